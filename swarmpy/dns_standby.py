@@ -35,7 +35,8 @@ _START_TIMEOUT = 120.0
 def load(state_dir: Path) -> tuple[ResolveFunc, Collection[str]]:
     """Return a resolver for the agent's last persisted state, and the IDs of the networks in it."""
     disk = FileDisk(state_dir)
-    saved, journal_state = journal.load_networks(disk), journal.load(disk)
+    saved = journal.load_networks(disk)
+    journal_state = journal.load(disk)
     task_upstreams = upstreams((task.assigned for task in journal_state.tasks), saved.tables)
     return Resolver(saved.tables, task_upstreams | saved.upstreams).answer, saved.tables.keys()
 
@@ -46,10 +47,15 @@ def make_spawner(state_dir: Path) -> Callable[[socket.socket], None]:
     def spawn(connection: socket.socket) -> None:
         command = [sys.executable, "-m", "swarmpy.standin", str(state_dir.absolute())]
         subprocess.run(
-            command, stdin=connection.fileno(), stdout=subprocess.DEVNULL, check=True, timeout=_START_TIMEOUT,
+            command,
+            stdin=connection.fileno(),
+            stdout=subprocess.DEVNULL,
+            check=True,
+            timeout=_START_TIMEOUT,
             # Python searches the cwd for modules, so only root may write to it
-            start_new_session=True, cwd="/",
-        )  # fmt: skip
+            start_new_session=True,
+            cwd="/",
+        )
 
     return spawn
 

@@ -44,7 +44,8 @@ class FallbackBalancer:
     """
 
     def __init__(self, disk: Disk, *candidates: Balancer) -> None:
-        self._disk, self._candidates = disk, candidates
+        self._disk = disk
+        self._candidates = candidates
         self._chosen: Balancer | None = None
         self._lock = asyncio.Lock()
         self.name = candidates[0].name
@@ -110,7 +111,8 @@ class MigratingBalancer:
     """
 
     def __init__(self, inner: Balancer, cleanup: Cleanup) -> None:
-        self._inner, self._cleanup = inner, cleanup
+        self._inner = inner
+        self._cleanup = cleanup
         self.name = inner.name
         self._migrated: set[str] = set()
         self._draining: set[str] = set()

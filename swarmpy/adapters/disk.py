@@ -159,7 +159,8 @@ class FileDisk:
 
     def close(self) -> None:
         """Wait for submitted jobs and stop the worker."""
-        pool, self._pool = self._pool, None
+        pool = self._pool
+        self._pool = None
         if pool is not None:
             pool.shutdown(wait=True)
         self.close_files()

@@ -18,7 +18,8 @@ class DoctorCommand:
     """Implements `HostDoctor` for the daemon that listens on `socket`. One process runs at a time."""
 
     def __init__(self, socket: Path) -> None:
-        self._host, self._lock = f"unix://{socket.absolute()}", asyncio.Lock()
+        self._host = f"unix://{socket.absolute()}"
+        self._lock = asyncio.Lock()
 
     async def examine(self) -> Report:
         """Return the findings."""

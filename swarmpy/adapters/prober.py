@@ -126,7 +126,8 @@ class UdpProber:
 
     async def stop(self) -> None:
         """Stop sending and answering probes."""
-        endpoint, self._endpoint = self._endpoint, None
+        endpoint = self._endpoint
+        self._endpoint = None
         if endpoint is not None:
             endpoint.cancel_read()
             await asyncio.to_thread(endpoint.close)
@@ -177,9 +178,13 @@ class _ProbeEndpoint:
         key: bytes,
         on_reply: ReplyCallback,
     ) -> None:
-        self.binding, self.other_key = (local, port, key), b""
+        self.binding = (local, port, key)
+        self.other_key = b""
         self._socket, self._hello_socket = sockets
-        self._local, self._port, self._key, self._on_reply = _packed(local), port, key, on_reply
+        self._local = _packed(local)
+        self._port = port
+        self._key = key
+        self._on_reply = on_reply
         self._peers: dict[bytes, str] = {}
         self._last_received: dict[bytes, tuple[int, float]] = {}
         """By peer: the number in its last probe or hello, and the monotonic time of receipt."""
@@ -212,7 +217,8 @@ class _ProbeEndpoint:
 
     def collect_acks(self) -> list[tuple[str, int, float]]:
         self._read_hellos()
-        acks, now = list(self._acks), time.time()
+        acks = list(self._acks)
+        now = time.time()
         self._acks.clear()
         return [(peer, number, max(0.0, now - at)) for peer, number, at in acks]
 
@@ -233,7 +239,8 @@ class _ProbeEndpoint:
             self._read_timer = None
 
     def _handle_hello(self, frame: bytes, ancillary: list[tuple[int, int, bytes]]) -> None:
-        header, tag = frame[:-_MAC_SIZE], frame[-_MAC_SIZE:]
+        header = frame[:-_MAC_SIZE]
+        tag = frame[-_MAC_SIZE:]
         if len(header) != _HEADER.size + _ECHO.size or not self._is_authentic(header, tag):
             return
         magic, _, _, number, source, target = _HEADER.unpack_from(header)
@@ -269,7 +276,8 @@ class _ProbeEndpoint:
     def _handle_frame(self, frame: bytes, sender: tuple[str, int]) -> None:
         if len(frame) < MIN_FRAME_SIZE or not frame.startswith(_MAGIC):
             return
-        header, tag = frame[: _HEADER.size], frame[_HEADER.size : MIN_FRAME_SIZE]
+        header = frame[: _HEADER.size]
+        tag = frame[_HEADER.size : MIN_FRAME_SIZE]
         if not self._is_authentic(header, tag):
             return
         _, kind, size, number, requester, responder = _HEADER.unpack(header)

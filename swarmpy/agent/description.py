@@ -37,7 +37,8 @@ def describe_node(info: Mapping[str, Any]) -> NodeDescription:
 
 
 def _with_resource(resources: dict[str, Resource], one: Mapping[str, Any]) -> dict[str, Resource]:
-    discrete, named = one.get("DiscreteResourceSpec"), one.get("NamedResourceSpec")
+    discrete = one.get("DiscreteResourceSpec")
+    named = one.get("NamedResourceSpec")
     if discrete:
         kind = str(discrete["Kind"])
         return {**resources, kind: Resource(kind, int(discrete.get("Value", 0)))}

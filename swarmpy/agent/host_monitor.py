@@ -59,8 +59,10 @@ class HostMonitor:
         vxlan_ports: Callable[[], Collection[int]],
         on_change: Callable[[], None],
     ) -> None:
-        self._sockets, self._engine = sockets, engine
-        self._vxlan_ports, self._on_change = vxlan_ports, on_change
+        self._sockets = sockets
+        self._engine = engine
+        self._vxlan_ports = vxlan_ports
+        self._on_change = on_change
         self.reported = HostUsage()
         self.polled = asyncio.Event()
         """Set once the first poll has ended."""
@@ -76,7 +78,8 @@ class HostMonitor:
         """When each of dockerd's sockets is no longer new; None before the first poll."""
         self._poll_throttle = Throttle(idle_factor=10.0, max_delay=30.0)
         self._network_throttle = Throttle(idle_factor=1000.0, max_delay=60.0)
-        self._new_port_limit, self._other_limit = _ReportLimit(), _ReportLimit()
+        self._new_port_limit = _ReportLimit()
+        self._other_limit = _ReportLimit()
         self._last_error = ""
 
     async def run(self) -> None:
@@ -119,7 +122,8 @@ class HostMonitor:
             started = clock()
             self._network = await self._sockets.host_network()
             self._network_throttle.record_run(started, clock())
-        found, vxlan = await self._sockets.host_sockets(), self._vxlan_ports()
+        found = await self._sockets.host_sockets()
+        vxlan = self._vxlan_ports()
         sockets = frozenset(
             item for item in found if item.program or item.protocol != "udp" or item.port not in vxlan
         )
@@ -145,7 +149,8 @@ class HostMonitor:
         """List the containers if their sockets changed recently, so that an idle node spares the Engine."""
         current = frozenset(item for item in sockets if item.container_id or item.program in ENGINE_PROGRAMS)
         if current != self._container_sockets:
-            self._container_sockets, self._engine_polls_due = current, ENGINE_POLLS
+            self._container_sockets = current
+            self._engine_polls_due = ENGINE_POLLS
         if not current:
             self._containers = []
         elif fresh or self._engine_polls_due:

@@ -24,7 +24,8 @@ class ConcurrencyLimiter:
     """
 
     def __init__(self, limit: int, max_hold: float = MAX_HOLD_TIME) -> None:
-        self._limit, self._max_hold = limit, max_hold
+        self._limit = limit
+        self._max_hold = max_hold
         self._active: dict[int, float] = {}
         """Grant time of each permit that counts against the limit, by ticket."""
         self._tickets = itertools.count()
@@ -71,7 +72,8 @@ class ConcurrencyLimiter:
         """Admit one extra waiter if nothing moved since `last_progress`. Re-arm while any are waiting."""
         if self._last_progress == last_progress:
             self._admit(len(self._active) + 1)
-        deadline, loop = self._last_progress + self._max_hold, asyncio.get_running_loop()
+        deadline = self._last_progress + self._max_hold
+        loop = asyncio.get_running_loop()
         self._stall_timer = (
             loop.call_at(deadline, self._check_stalled, self._last_progress) if self._waiters else None
         )

@@ -70,9 +70,11 @@ class LocalState:
         without_record = [
             running_task(container)
             for container in (() if self.tasks_complete else self.task_containers)
-            if container.state == "running" and container.health in ("", "healthy")
-            and TASK_LABEL in container.labels and container.labels[TASK_LABEL] not in self.tasks
-        ]  # fmt: skip
+            if container.state == "running"
+            and container.health in ("", "healthy")
+            and TASK_LABEL in container.labels
+            and container.labels[TASK_LABEL] not in self.tasks
+        ]
         return without_record + [
             RunningTask(task=replace(local.assigned, auth=""), status=local.status)
             for _, local in sorted(self.tasks.items())

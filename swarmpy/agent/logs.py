@@ -66,7 +66,9 @@ class LogSender:
     """Serves log subscriptions, each in its own asyncio task."""
 
     def __init__(self, transport: RpcTransport, engine: Engine, worker: Worker) -> None:
-        self._transport, self._engine, self._worker = transport, engine, worker
+        self._transport = transport
+        self._engine = engine
+        self._worker = worker
         self._subscriptions: dict[str, asyncio.Task[None]] = {}
 
     def subscribe(self, request: LogsSubscribe) -> None:
@@ -162,7 +164,8 @@ class LogSender:
 
     async def _follow(self, source: Source[Body], task: str, query: LogQuery) -> None:
         """Read a task's log until its container exits, and release `source` after the existing lines."""
-        backlog_end, last = await self._backlog_end(task, query), ""
+        backlog_end = await self._backlog_end(task, query)
+        last = ""
         if not backlog_end:
             source.release()
         container = await self._wait_for_container(task)
@@ -185,7 +188,8 @@ class LogSender:
         A followed stream does not mark that point. Reading the existing lines separately and then following
         from the last one would make the Engine scan the whole log.
         """
-        container, end = self._worker.container_of(task), ""
+        container = self._worker.container_of(task)
+        end = ""
         if container is not None and query.tail != 0:
             last_line = LogQuery(tail=1, since=query.since, timestamps=True)
             with suppress(EngineError):  # reported when the log itself is read
@@ -204,7 +208,8 @@ class LogSender:
         loop = asyncio.get_running_loop()
         deadline = loop.time() + TASK_WAIT_TIMEOUT
         while True:
-            container, local = self._worker.container_of(task), self._worker.tasks.get(task)
+            container = self._worker.container_of(task)
+            local = self._worker.tasks.get(task)
             if container is not None and container.state != "created":
                 return container
             if loop.time() > deadline if local is None else local.status.state in TERMINAL:

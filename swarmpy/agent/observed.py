@@ -91,10 +91,15 @@ def running_task(container: ObservedContainer) -> RunningTask:
         if OPTION_PREFIX + "network" in options
     )
     task = AssignedTask(
-        id=labels[TASK_LABEL], service_id=labels.get("com.docker.swarm.service.id", ""),
-        service_name=labels.get("com.docker.swarm.service.name", ""), node_id=labels.get(NODE_LABEL, ""),
-        slot=int(slot) if slot.isdecimal() and len(slot) < ID_LENGTH else 0, template="", endpoint="",
-        desired=TaskState.RUNNING, networks=networks,
-    )  # fmt: skip
+        id=labels[TASK_LABEL],
+        service_id=labels.get("com.docker.swarm.service.id", ""),
+        service_name=labels.get("com.docker.swarm.service.name", ""),
+        node_id=labels.get(NODE_LABEL, ""),
+        slot=int(slot) if slot.isdecimal() and len(slot) < ID_LENGTH else 0,
+        template="",
+        endpoint="",
+        desired=TaskState.RUNNING,
+        networks=networks,
+    )
     status = TaskStatus(state=TaskState.RUNNING, at=container.started_at, container_id=container.id)
     return RunningTask(task=task, status=status, image=container.image)

@@ -15,7 +15,8 @@ class Throttle:
     """
 
     def __init__(self, idle_factor: float, max_delay: float) -> None:
-        self._idle_factor, self._max_delay = idle_factor, max_delay
+        self._idle_factor = idle_factor
+        self._max_delay = max_delay
         self._next_at = float("-inf")
 
     def record_run(self, started_at: float, finished_at: float) -> None:

@@ -92,10 +92,17 @@ class Session:
         instance: int = 0,
         running_tasks: Callable[[], list[m.RunningTask] | None] = list,
     ) -> None:
-        self._instance, self._running_tasks = instance, running_tasks
-        self._local_manager, self._lost_peers = local_manager, lost_peers
-        self._node_id, self._transport, self._entropy, self._address = node_id, transport, entropy, address
-        self._describe, self._on_message, self._all_statuses = describe, on_message, all_statuses
+        self._instance = instance
+        self._running_tasks = running_tasks
+        self._local_manager = local_manager
+        self._lost_peers = lost_peers
+        self._node_id = node_id
+        self._transport = transport
+        self._entropy = entropy
+        self._address = address
+        self._describe = describe
+        self._on_message = on_message
+        self._all_statuses = all_statuses
         self.managers = managers
         self.connected = False
         self.unknown_node_error = ""
@@ -115,7 +122,8 @@ class Session:
         self._partial_tasks: tuple[m.AssignedTask, ...] = ()
         """The tasks received so far of an assignment that spans several messages."""
         self._last_received = 0.0
-        self._heartbeat_period, self._welcomed = 1.0, asyncio.Event()
+        self._heartbeat_period = 1.0
+        self._welcomed = asyncio.Event()
         self._period_changed = asyncio.Event()
         self._description_changed = False
         self._tunnel: TunnelReport | None = None
@@ -168,7 +176,8 @@ class Session:
     def report_tunnel(self, report: TunnelReport | None) -> None:
         """Queue the tunnel's report, if it has changed. Each new session gets the latest again."""
         if report != self._tunnel:
-            self._tunnel, self._tunnel_sent = report, None
+            self._tunnel = report
+            self._tunnel_sent = None
             self._report_due.set()
 
     async def run(self) -> None:
@@ -208,10 +217,8 @@ class Session:
             except RemoteError as rejected:
                 self._raise_if_final(rejected)
                 if rejected.code != "NotLeader":
-                    previous, self.unknown_node_error = (
-                        self.unknown_node_error,
-                        rejected.message if rejected.code == UNKNOWN_NODE_CODE else "",
-                    )
+                    previous = self.unknown_node_error
+                    self.unknown_node_error = rejected.message if rejected.code == UNKNOWN_NODE_CODE else ""
                     level = logging.DEBUG if previous == rejected.message else logging.INFO
                     logger.log(level, "session rejected: manager=%s error=%s", address, rejected.message)
                     return False
@@ -229,15 +236,19 @@ class Session:
             raise DuplicateNodeError(rejected.message)
 
     async def _run_session(self, address: str) -> bool:
-        self._advertised, self._dialed_address = self._address(), address
+        self._advertised = self._address()
+        self._dialed_address = address
         loop = asyncio.get_running_loop()
         hello = m.Hello(
             node_id=self._node_id, description=self._describe(), address=self._advertised, claim=self.claim()
         )
         channel = await self._transport.open(address, "session", m.to_body(hello), timeout=DIAL_TIMEOUT)
-        self._last_received, self._seq, self._unacked = loop.time(), 0, {}
+        self._last_received = loop.time()
+        self._seq = 0
+        self._unacked = {}
         self._applied = self._reported = m.Applied(seq=0)
-        self._partial_tasks, self._tunnel_sent = (), None
+        self._partial_tasks = ()
+        self._tunnel_sent = None
         self._welcomed.clear()
         loops = self._heartbeat_loop(channel), self._report_loop(channel), self._watch_address(channel)
         helpers = [asyncio.ensure_future(loop) for loop in loops]
@@ -296,7 +307,8 @@ class Session:
                     self._partial_tasks += message.tasks
                     if message.more:
                         return True
-                    message, self._partial_tasks = replace(message, tasks=self._partial_tasks), ()
+                    message = replace(message, tasks=self._partial_tasks)
+                    self._partial_tasks = ()
             case m.LogsSubscribe() | m.StreamRequest() | m.DiagnoseRequest():
                 message = replace(message, address=self.dial_address(message.address))
             case m.StatusAck():
@@ -352,7 +364,8 @@ class Session:
 
         The connection from the old address may be dead without any error, and the node would be marked down.
         """
-        previous, stable_polls = self._advertised, 0
+        previous = self._advertised
+        stable_polls = 0
         async with _close_on_exit(channel):
             while stable_polls < ADDRESS_STABLE_POLLS:
                 await asyncio.sleep(ADDRESS_POLL_INTERVAL)
@@ -393,7 +406,8 @@ class Session:
             self._transient_timer = None
         in_flight = {key: status for batch in self._unacked.values() for key, status in batch.items()}
         unsent = [(key, status) for key, status in self._pending.items() if in_flight.get(key) != status]
-        offsets, window = range(0, len(unsent), MAX_BATCH_SIZE), MAX_UNACKED_BATCHES - len(self._unacked)
+        offsets = range(0, len(unsent), MAX_BATCH_SIZE)
+        window = MAX_UNACKED_BATCHES - len(self._unacked)
         self._backlogged = len(offsets) > window
         for start in offsets[:window]:
             items = tuple(unsent[start : start + MAX_BATCH_SIZE])

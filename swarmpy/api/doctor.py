@@ -40,7 +40,8 @@ T = TypeVar("T")
 async def report(control: ControlPlane, clock: Clock, without: Sequence[str]) -> Json:
     """Examine the whole cluster, or only the loss of the nodes `without`. Raises ClusterError."""
     state, managers = await control.read_state_and_managers()
-    wall, cache = clock.now(), StatusCache()
+    wall = clock.now()
+    cache = StatusCache()
     facts = Facts(max(wall, state.at), wall, state, managers.leader, managers.reachable, cache.statuses)
     nodes = list({node.id: node for node in (lookup.node(state, name) for name in without)}.values())
     if nodes:
@@ -71,7 +72,8 @@ def examine(facts: Facts, cache: StatusCache) -> survival.Steps:
 
 
 async def _in_slices(steps: Generator[None, None, T]) -> T:
-    since, work = time.monotonic(), IncrementalWork(steps)
+    since = time.monotonic()
+    work = IncrementalWork(steps)
     for _ in work:
         if time.monotonic() - since >= TIME_SLICE:
             await asyncio.sleep(0)

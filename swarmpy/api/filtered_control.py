@@ -30,7 +30,8 @@ class _FilteredControl:
     """Returns the user's view in place of each cluster state, and refuses methods that have no rule."""
 
     def __init__(self, control: ControlPlane, user: User) -> None:
-        self._control, self._view = control, view_of(user)
+        self._control = control
+        self._view = view_of(user)
 
     async def read_state(self) -> ClusterState:
         return self._view.of(await self._control.read_state())

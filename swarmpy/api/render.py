@@ -79,7 +79,8 @@ def service(item: Service, *, defaults: bool = False, status: Json | None = None
     if (canary := item.canary) is not None:
         step = {"Step": canary.step + 1, "Steps": step_count(canary), "Percent": canary.percent}
         result["Canary"] = {"State": canary.state, **step, "Message": canary_notes.summary(item, canary)}
-    endpoint, item = _endpoint(item), item.requested
+    endpoint = _endpoint(item)
+    item = item.requested
     if item.held is not None:
         result["HeldSince"] = timestamp(item.held.since)
     if item.shared_volumes:
@@ -114,7 +115,8 @@ def service(item: Service, *, defaults: bool = False, status: Json | None = None
 
 def schedule(item: Service) -> Json:
     """Render the status of a scheduled job. Times that do not apply are omitted."""
-    status, last = runs.runs_of(item), runs.find(item, runs.SUCCEEDED, runs.FAILED)
+    status = runs.runs_of(item)
+    last = runs.find(item, runs.SUCCEEDED, runs.FAILED)
     times = {"NextRun": status.due, "LastSuccess": status.last_success}
     return {
         "Summary": status_line(item),

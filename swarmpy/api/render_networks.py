@@ -195,8 +195,10 @@ def attachments(state: ClusterState, items: tuple[Attachment, ...]) -> list[Json
 def _network_summary(item: Network) -> Json:
     spec = item.view
     labels = {key: value for key, value in json.loads(item.spec).items() if key == "Labels"}
-    ipam = {"Driver": {"Name": spec.ipam.driver or "default"},
-            "Configs": [_subnet(subnet, _ipam_config(item, subnet)) for subnet in item.subnets]}  # fmt: skip
+    ipam = {
+        "Driver": {"Name": spec.ipam.driver or "default"},
+        "Configs": [_subnet(subnet, _ipam_config(item, subnet)) for subnet in item.subnets],
+    }
     options: Json = {"IPv6Enabled": True} if spec.enable_ipv6 else {}
     return {
         "ID": item.id,

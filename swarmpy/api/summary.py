@@ -47,7 +47,8 @@ class Summary:
 
         `now` is cluster time, and `wall` the wall clock if that differs.
         """
-        old, self._state = self._state, state
+        old = self._state
+        self._state = state
         facts = Facts(now, wall or now, state, managers.leader, managers.reachable, self._statuses)
         for table, key, row in chain(self._candidates(now, old, state, managers), self._problems(facts)):
             rows = self._rows[table]
@@ -111,7 +112,8 @@ class Summary:
 
 
 def _node(state: ClusterState, node: Node, managers: ManagersView) -> Json:
-    about, manager = node.description, manager_role(state, node, managers.leader, managers.reachable)
+    about = node.description
+    manager = manager_role(state, node, managers.leader, managers.reachable)
     return {
         "name": node.hostname,
         "role": node.role.api_name,
@@ -150,9 +152,14 @@ def problem_row(problem: Problem) -> Json:
 
 
 def _service(state: ClusterState, health: ServiceHealth) -> Json:
-    service, counts, held = health.service, health.counts, health.held
-    spec, tasks, update = service.view, state.tasks_of(service.id), service.update
-    files, mounts = spec.task_template.container.files, spec.task_template.container.mounts
+    service = health.service
+    counts = health.counts
+    held = health.held
+    spec = service.view
+    tasks = state.tasks_of(service.id)
+    update = service.update
+    files = spec.task_template.container.files
+    mounts = spec.task_template.container.mounts
     return {
         "name": service.name,
         "stack": spec.labels.get(NAMESPACE_LABEL, ""),
@@ -187,7 +194,8 @@ def _service(state: ClusterState, health: ServiceHealth) -> Json:
 
 def _task(state: ClusterState, task: Task) -> Json:
     """Render a task that has not stopped. There are many, so fields that are empty are left out."""
-    service, reserved = state.services.get(task.service_id), task.view.resources.reservations
+    service = state.services.get(task.service_id)
+    reserved = task.view.resources.reservations
     row = {
         "name": f"{task.service_name}.{task.slot}" if task.slot else task.service_name,
         "service": task.service_id,

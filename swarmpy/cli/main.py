@@ -111,7 +111,8 @@ def _dispatch(argv: list[str]) -> int:
 
 
 def _dispatch_command(argv: list[str], host: str) -> int:
-    name, rest = argv[0], argv[1:]
+    name = argv[0]
+    rest = argv[1:]
     if name == "__complete":
         from swarmpy.cli.parser.completion import complete
 

@@ -88,15 +88,18 @@ class _Reader(io.RawIOBase):
     """The incoming direction of a connection, as a file. Closing it closes the connection."""
 
     def __init__(self, tls: TlsConnection) -> None:
-        self._tls, self._pending = tls, memoryview(b"")
+        self._tls = tls
+        self._pending = memoryview(b"")
 
     def readable(self) -> bool:
         return True
 
     def readinto(self, buffer: WriteableBuffer) -> int:
-        pending, target = self._pending or memoryview(self._tls.receive()), memoryview(buffer)
+        pending = self._pending or memoryview(self._tls.receive())
+        target = memoryview(buffer)
         size = min(len(target), len(pending))
-        target[:size], self._pending = pending[:size], pending[size:]
+        target[:size] = pending[:size]
+        self._pending = pending[size:]
         return size
 
     def close(self) -> None:
@@ -108,7 +111,9 @@ class _Link:
     """A verified connection to one manager."""
 
     def __init__(self, address: Address, tls: TlsConnection) -> None:
-        self.address, self.tls, self.source = address, tls, io.BufferedReader(_Reader(tls))
+        self.address = address
+        self.tls = tls
+        self.source = io.BufferedReader(_Reader(tls))
         self.used_at = 0.0
 
     def is_fresh(self) -> bool:
@@ -125,7 +130,8 @@ class Managers:
     """
 
     def __init__(self, addresses: tuple[Address, ...], token: str) -> None:
-        self._addresses, self._pin = addresses, user_tokens.pin_of(token)
+        self._addresses = addresses
+        self._pin = user_tokens.pin_of(token)
         self._authorization = f"Bearer {token}"
         self._context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         self._context.check_hostname, self._context.verify_mode = False, ssl.CERT_NONE  # the pin decides

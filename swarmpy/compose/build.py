@@ -233,7 +233,8 @@ def _source(reference: Section, scope: Scope) -> tuple[str, str]:
 
 def builds(model: Section, namespace: str) -> list[Build]:
     """The builds of a stack in the order of its services, one for each image. Raises ComposeError."""
-    scope, found = Scope(model, namespace), dict[str, Build]()
+    scope = Scope(model, namespace)
+    found = dict[str, Build]()
     for name, service in model["services"].items():
         if "build" in service:
             build = convert(name, service, scope)

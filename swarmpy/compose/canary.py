@@ -39,7 +39,8 @@ def label(service: Section) -> dict[str, str]:
     """Return the label for `x-canary`. Raises ComposeError."""
     if (text := service.get(KEY)) is None:
         return {}
-    where, deploy = service.at(KEY), service.get("deploy", {})
+    where = service.at(KEY)
+    deploy = service.get("deploy", {})
     if canary.LABEL in deploy.get("labels", {}):
         raise ComposeError(where, f"{KEY} and the label {canary.LABEL} are the same setting: keep one")
     if text == OFF:

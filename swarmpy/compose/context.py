@@ -91,7 +91,8 @@ class Context:
 
     def lookup(self, name: str, where: str, *, has_default: bool = False) -> str | None:
         """The value of a variable, or None. PROJECT_NAME is the project's name, unless the user sets it."""
-        value, project = self.variables.get(name), self.project_name.value
+        value = self.variables.get(name)
+        project = self.project_name.value
         if name != PROJECT_NAME or not project or value == project:
             return value
         if value is None and not has_default:

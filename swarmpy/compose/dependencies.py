@@ -38,7 +38,8 @@ def resolve(services: Section, defined: Section, context: Context) -> None:
             continue
         entries = service["depends_on"] = entries.clone()
         for target, entry in _conditional(service).items():
-            where, path = entries.at(target), f"services.{name}.depends_on.{target}"
+            where = entries.at(target)
+            path = f"services.{name}.depends_on.{target}"
             if entry.get("restart") is True:
                 context.warn(entry.at("restart"), f"{path}.restart is ignored: dependents are not restarted")
             if entry.get("required", True) is False:
@@ -147,7 +148,8 @@ def _why_idle(spec: dict[str, Any]) -> str:
 
 
 def _why_circular(graph: dict[str, list[str]], name: str, target: str) -> str:
-    paths, seen = [[name, target]], {target}
+    paths = [[name, target]]
+    seen = {target}
     for path in paths:
         if path[-1] == name:
             return f"that would be a cycle ({' -> '.join(path)})"

@@ -89,7 +89,8 @@ class _Builder:
             raise ComposeError(
                 where, f"unsupported YAML tag {quote(event.tag)}; remove it or quote the value"
             )
-        values, text = self.budget.values, self.budget.text
+        values = self.budget.values
+        text = self.budget.text
         self.budget.spend(where, 1, len(getattr(event, "value", "")))
         tag = event.tag if event.tag in ("!reset", "!override") else ""
         if isinstance(event, yaml.ScalarEvent):

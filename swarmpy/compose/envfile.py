@@ -31,10 +31,13 @@ def read_dotenv(
     """
     result: dict[str, str] = {}
     scope = replace(context, variables=ChainMap(context.variables, result, earlier or {}))  # type: ignore[arg-type]  # read only
-    position, counted, line = 0, 0, 1
+    position = 0
+    counted = 0
+    line = 1
     while (position := _end(_BLANK, text, position)) < len(text):
         line += text.count("\n", counted, position)
-        counted, where = position, f"{name}:{line}"
+        counted = position
+        where = f"{name}:{line}"
         context.budget.spend(where, 1)
         key = _KEY.match(text, position)
         if key is None:

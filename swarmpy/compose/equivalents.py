@@ -36,7 +36,10 @@ def tmpfs_mount(text: str) -> Json:
     target, _, options = text.partition(":")
     if not target.startswith("/") or not target.strip("/"):
         raise ValueError(text)
-    read_only, size, mode, others = False, 0, 0, []
+    read_only = False
+    size = 0
+    mode = 0
+    others = []
     for option in filter(None, options.split(",")):
         if option in ("ro", "rw"):
             read_only = option == "ro"
@@ -210,7 +213,8 @@ def _labels(service: Section, spec: Json) -> Any:
 
 
 def _swap(service: Section, spec: Json) -> Any:
-    total, memory = service["memswap_limit"], dig(spec, "TaskTemplate.Resources.Limits.MemoryBytes")
+    total = service["memswap_limit"]
+    memory = dig(spec, "TaskTemplate.Resources.Limits.MemoryBytes")
     if total > 0 and not (memory and memory <= total):
         raise _Conflict("it counts memory and swap together, so it needs a mem_limit that is not above it")
     return total - memory if total > 0 else total or None

@@ -17,7 +17,8 @@ class ComposeError(Exception):
 
     def __init__(self, where: str, text: str) -> None:
         super().__init__(message(where, text))
-        self.where, self.text = where, text
+        self.where = where
+        self.text = text
 
 
 def quote(text: str) -> str:

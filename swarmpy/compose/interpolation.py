@@ -72,7 +72,8 @@ class _Expansion:
         return "".join(parts) + self.text[self.position :]
 
     def _variable(self, match: re.Match[str], depth: int, used: bool) -> str:
-        name, operator = match["bare"] or match["name"], match["operator"] or "}"
+        name = match["bare"] or match["name"]
+        operator = match["operator"] or "}"
         if not name:
             raise ComposeError(
                 self.where,

@@ -42,7 +42,8 @@ def load(
     the stack's name, if it is known.
     """
     context = Context(environ, interpolate=interpolate)
-    by_default, files = not files, files or [_default_file(context)]
+    by_default = not files
+    files = files or [_default_file(context)]
     context = _project_context(context, os.path.dirname(os.path.abspath(files[0])), env_files, "")
     for variable, flag, given in (
         ("COMPOSE_FILE", "-c", not by_default),
@@ -299,7 +300,8 @@ def _resolve_environment(name: str, service: Section, environ: Mapping[str, str]
     path = f"services.{name}.environment"
     for key, value in result.items() if context.interpolate else ():
         if value == "":  # it may be empty on purpose, so only a release's record tells of a loss
-            is_set, has_effect = key in environ, bool(environ.get(key))
+            is_set = key in environ
+            has_effect = bool(environ.get(key))
             context.uses.append(VariableUse(key, result.where, path, is_set, has_effect, has_default=True))
         if value is None:
             result[key] = context.lookup(key, result.where)

@@ -32,7 +32,8 @@ def convert(project: Project, scope: Scope, specs: dict[str, Json], warnings: li
     aliases = _aliases(project, scope, specs, warnings)
     result = {}
     for name, service in services.items():
-        spec, platform = specs[name], service.get("platform", "")
+        spec = specs[name]
+        platform = service.get("platform", "")
         if platforms.split(platform or "/")[2]:
             text = f"the variant in services.{name}.platform applies to builds only: a node pulls its own"
             warnings.append(message(service.at("platform"), text))

@@ -54,7 +54,8 @@ def label(service: Section) -> dict[str, str]:
     """
     if not (entries := service.get(KEY)):
         return {}
-    where, deploy = service.at(KEY), service.get("deploy", {})
+    where = service.at(KEY)
+    deploy = service.get("deploy", {})
     found = (*routes.routes_of(deploy.get("labels", {})), *(_parse(one, where, KEY) for one in entries))
     text = routes.format_routes({one.address: one for one in found}.values())
     try:

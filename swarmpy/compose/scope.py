@@ -50,7 +50,8 @@ class Scope:
 
     def name(self, key: str, definition: Section) -> str:
         """The object's name in the cluster."""
-        external, name = definition.get("external"), definition.get("name")
+        external = definition.get("external")
+        name = definition.get("name")
         legacy = external.get("name") if isinstance(external, Section) else None
         if legacy and name and legacy != name:
             raise ComposeError(definition.at("name"), "`name` and `external.name` differ; keep only `name`")

@@ -164,7 +164,8 @@ def _mounts(service: Section, scope: Scope) -> list[Json]:
 
 
 def _mount(mount: Section, scope: Scope) -> Json:
-    kind, source = mount.get("type") or "volume", mount.get("source")
+    kind = mount.get("type") or "volume"
+    source = mount.get("source")
     for options in ("bind", "volume", "tmpfs", "image"):
         if options in mount and options != kind:
             raise ComposeError(mount.where, f"{options} options do not apply to a {kind} mount; remove them")
@@ -322,7 +323,8 @@ def _rollout(config: Section | None) -> Json | None:
 
 
 def _mode(deploy: Section) -> Json:
-    mode, replicas = deploy.get("mode") or "replicated", deploy.get("replicas")
+    mode = deploy.get("mode") or "replicated"
+    replicas = deploy.get("replicas")
     if mode == "replicated":
         return {"Replicated": omit_none(Replicas=replicas)}
     if mode == "replicated-job":

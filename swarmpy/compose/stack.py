@@ -147,7 +147,8 @@ def _network(network: Section) -> dict[str, Any]:
 
 def _payload(kind: str, key: str, definition: Section) -> dict[str, Any]:
     """The `Data` and `Templating` of a secret or config."""
-    what, limit = f"{kind} {quote(key)}", MAX_BYTES[kind]
+    what = f"{kind} {quote(key)}"
+    limit = MAX_BYTES[kind]
     valid = ("file", "environment", "content") if kind == "config" else ("file", "environment")
     sources = [source for source in valid if source in definition]
     if len(sources) != 1:

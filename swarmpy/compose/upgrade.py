@@ -71,7 +71,8 @@ def _lacks_name(old: str, new: str, namespace: str) -> bool:
 def _check_mounts(old: Json, new: Json, namespace: str, where: str) -> None:
     sources = {mount["Target"]: mount.get("Source") for mount in dig(old, f"{_CONTAINER}.Mounts") or ()}
     for mount in dig(new, f"{_CONTAINER}.Mounts") or ():
-        before, after = sources.get(mount["Target"]), mount.get("Source")
+        before = sources.get(mount["Target"])
+        after = mount.get("Source")
         if before and after and _lacks_name(before, after, namespace):
             raise ComposeError(
                 where,

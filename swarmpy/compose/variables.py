@@ -85,7 +85,8 @@ def _owner(path: str, services: list[str]) -> tuple[str, str]:
 
 def _loses(use: VariableUse, key: str, old: Json, new: Json) -> bool:
     """Return whether the deployed spec has something in the place of the unset variable."""
-    before, after = _environment(old), _environment(new)
+    before = _environment(old)
+    after = _environment(new)
     if use.text is None:
         return bool(before.get(use.name)) and not after.get(use.name)
     if key in _FIELDS:

@@ -41,7 +41,8 @@ class Budget:
     """
 
     def __init__(self, steps: int = sys.maxsize, output: int = sys.maxsize) -> None:
-        self.max_steps, self.max_output = steps, output
+        self.max_steps = steps
+        self.max_output = output
         self._steps = self._output = self._intermediate = 0
 
     def step(self, count: int = 1) -> None:
@@ -171,7 +172,8 @@ class _Evaluator:
         argument = self._pipeline(node.argument, dot)
         if node.name not in self._definitions:
             raise TemplateError(f"template {node.name!r} not defined")
-        outer, self._variables = self._variables, {ROOT_SLOT: argument}
+        outer = self._variables
+        self._variables = {ROOT_SLOT: argument}
         self.run(self._definitions[node.name], argument)
         self._variables = outer
 
@@ -190,14 +192,16 @@ class _Evaluator:
         if isinstance(head, Constant):
             return head.value
         if isinstance(head, Function):
-            name, function = head.name, self._functions[head.name]
+            name = head.name
+            function = self._functions[head.name]
         else:
             value = self._access(head, dot)
             if not callable(value):
                 if arguments:
                     raise TemplateError("can't give argument to non-function")
                 return value
-            name, function = "a field", value
+            name = "a field"
+            function = value
         values = []
         for argument in arguments:
             values.append(self._command(argument, [], dot))

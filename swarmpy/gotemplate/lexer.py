@@ -38,7 +38,8 @@ class Token(NamedTuple):
 
 def tokenize(text: str) -> Iterator[Token]:
     """Yield the tokens of a template, ending with "eof". Raises TemplateError."""
-    offset, trim = 0, False
+    offset = 0
+    trim = False
     while True:
         opening = _OPEN.search(text, offset)
         literal = text[offset : opening.start() if opening else len(text)]
@@ -84,7 +85,8 @@ def _skip_space(text: str, offset: int) -> int:
 
 def unquote(literal: str) -> str:
     """The value of a Go string or character literal. Raises TemplateError."""
-    quote, body = literal[0], literal[1:-1]
+    quote = literal[0]
+    body = literal[1:-1]
     if quote == "`" or "\\" not in body:
         return body
 

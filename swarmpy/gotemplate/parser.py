@@ -165,7 +165,8 @@ class _Parser:
             if name in self.definitions:
                 raise TemplateError(f"multiple definition of template {name!r}")
             outer = self._scope, self._loops
-            self._scope, self._loops = ChainMap({"$": ROOT_SLOT}), 0
+            self._scope = ChainMap({"$": ROOT_SLOT})
+            self._loops = 0
             self.definitions[name], terminator = self._nested_block()
             self._scope, self._loops = outer
             self._end(terminator)
@@ -177,7 +178,8 @@ class _Parser:
         return pipeline
 
     def _pipeline(self, max_variables: int = 1) -> Pipeline:
-        names, operator = [], ""
+        names = []
+        operator = ""
         while not operator and self._peek().kind == "variable" and self._peek(1).text in (",", ":=", "="):
             names.append(self._next().text)
             operator = self._next().text.strip(",")

@@ -41,7 +41,8 @@ def printf(
         width = _size(width_text, take)
         precision = None if precision_text is None else _size(precision_text, take)
         if index:
-            position, reordered = int(index) - 1, True
+            position = int(index) - 1
+            reordered = True
         if plain_q is not None and match[0] == "%q":
             yield plain_q(take())
         else:

@@ -297,7 +297,8 @@ def _quorum(seen: Observed) -> Iterator[Finding]:
         )
         yield Finding("quorum", "error", cluster["error"], fix)
         return
-    total, reachable = len(seen.node["managers"]), len(cluster["reachable"])
+    total = len(seen.node["managers"])
+    reachable = len(cluster["reachable"])
     spare = max(0, reachable - (total // 2 + 1))
     message = f"{reachable} of {total} managers are reachable, and {spare} more may fail"
     if reachable < total:

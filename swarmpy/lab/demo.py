@@ -149,7 +149,9 @@ def _demo_stack(lab: Lab, manager: str) -> None:
 def _demo_https(lab: Lab, manager: str) -> None:
     """Deploy a folder from source, and verify its certificate at every node."""
     _log("deploying a folder with a Dockerfile behind HTTPS, with a certificate from the lab's test CA")
-    variables, root, ca = lab.folder / "site.env", lab.folder / "issuing-root.pem", pebble.of_lab(lab)
+    variables = lab.folder / "site.env"
+    root = lab.folder / "issuing-root.pem"
+    ca = pebble.of_lab(lab)
     variables.write_text(f"IMAGE=registry:5000/busybox\nDOMAIN={SITE}\n")
     files = ["-c", os.path.relpath(SAMPLES / "from-source/compose.yaml"), "--env-file", str(variables)]
     use_pebble(lab)

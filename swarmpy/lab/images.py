@@ -153,5 +153,7 @@ def _script_layer(scripts: dict[str, str]) -> bytes:
 
 def _tar_entry(name: str, *, size: int = 0, kind: bytes = tarfile.REGTYPE) -> tarfile.TarInfo:
     entry = tarfile.TarInfo(name)
-    entry.size, entry.type, entry.mode = size, kind, 0o755
+    entry.size = size
+    entry.type = kind
+    entry.mode = 0o755
     return entry

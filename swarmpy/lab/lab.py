@@ -73,9 +73,16 @@ def up(  # noqa: PLR0913 - a keyword for each flag of `lab up`
     current = identify(os.getpid())
     owner = (current.pid, current.start_time) if owned else None
     lab = layout.create(
-        name, managers, workers, cluster=with_cluster, balancer=balancer, owner=owner, engine_dir=engine_dir,
-        underlay=underlay, nat=behind_nat,
-    )  # fmt: skip
+        name,
+        managers,
+        workers,
+        cluster=with_cluster,
+        balancer=balancer,
+        owner=owner,
+        engine_dir=engine_dir,
+        underlay=underlay,
+        nat=behind_nat,
+    )
     try:
         with layout.locked(lab.folder / "lab.json"):
             _bring_up(lab, report, host_link=host_link)

@@ -99,7 +99,9 @@ class LoadGenerator:
         host: str = "",
     ) -> None:
         self._targets = itertools.cycle(targets)
-        self._timeout, self._max_requests, self._keep_alive = timeout, max_requests, keep_alive
+        self._timeout = timeout
+        self._max_requests = max_requests
+        self._keep_alive = keep_alive
         self._headers = ({} if keep_alive else {"Connection": "close"}) | ({"Host": host} if host else {})
         self._interval = 1 / rate if rate else 0.0
         self._next_send_at = time.monotonic()
@@ -131,7 +133,8 @@ class LoadGenerator:
             connection.close()
 
     def _request(self, target: str, idle_connections: dict[str, http.client.HTTPConnection]) -> None:
-        at, started = time.time(), time.monotonic()
+        at = time.time()
+        started = time.monotonic()
         connection = idle_connections.pop(target, None)
         try:
             if connection is not None:

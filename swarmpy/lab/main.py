@@ -123,22 +123,29 @@ def _add_up_flags(up: argparse.ArgumentParser) -> None:
     )
     up.add_argument("--host-link", action="store_true", help="make node addresses reachable from this host")
     up.add_argument(
-        "--balancer", choices=layout.BALANCERS, default="auto",
+        "--balancer",
+        choices=layout.BALANCERS,
+        default="auto",
         help="load balancer for services (default: %(default)s, see swarmpy daemon --help)",
-    )  # fmt: skip
+    )
     up.add_argument(
-        "--engine-dir", type=Path, metavar="DIR",
+        "--engine-dir",
+        type=Path,
+        metavar="DIR",
         help="run the Docker Engine, docker CLI and plugins unpacked in DIR (default: the host's)",
-    )  # fmt: skip
+    )
     up.add_argument(
-        "--underlay", choices=layout.UNDERLAYS, default="plain",
+        "--underlay",
+        choices=layout.UNDERLAYS,
+        default="plain",
         help="what carries the overlays (default: %(default)s, see swarmpy init --help)",
-    )  # fmt: skip
+    )
     up.add_argument(
-        "--nat", metavar="NODE[=KIND],...",
+        "--nat",
+        metavar="NODE[=KIND],...",
         help="put each of these nodes behind a NAT router of its own. KIND is plain (the default for "
         "workers), random (random ports, which defeat hole punching) or 1:1 (managers)",
-    )  # fmt: skip
+    )
 
 
 def _progress_printer() -> Callable[[str], None]:

@@ -54,7 +54,8 @@ class Pebble:
 
         With `bindings`, HMAC keys by their ID, accounts need an external account binding.
         """
-        server, config = self.folder / "pebble-server.pem", self.folder / "pebble.json"
+        server = self.folder / "pebble-server.pem"
+        config = self.folder / "pebble.json"
         if not server.exists():
             cert, key = pki.create_ca("swarmpy lab", time.time_ns())
             issued = pki.issue(cert, key, self.name, time.time_ns())

@@ -81,7 +81,8 @@ def is_static(program: Path) -> bool:
     head = program.read_bytes()[:4096]
     if head[:4] != b"\x7fELF":
         return False
-    is_64bit, order = head[4] == 2, "<" if head[5] == 1 else ">"
+    is_64bit = head[4] == 2
+    order = "<" if head[5] == 1 else ">"
     offset = struct.unpack_from(order + ("Q" if is_64bit else "I"), head, 32 if is_64bit else 28)[0]
     size, count = struct.unpack_from(order + "HH", head, 54 if is_64bit else 42)
     kinds = [struct.unpack_from(order + "I", head, offset + i * size)[0] for i in range(count)]

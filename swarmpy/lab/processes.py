@@ -200,7 +200,8 @@ def cpu_slowdown() -> float:
 
 
 def _time_benchmark() -> float:
-    started, total = time.thread_time(), 0
+    started = time.thread_time()
+    total = 0
     for number in range(20_000):
         total += number
     return time.thread_time() - started
@@ -211,7 +212,8 @@ def wait_until(condition: Callable[[], bool], seconds: float, message: str) -> N
 
     Raises LabError with `message` after `seconds` multiplied by `timeout_scale()`.
     """
-    start, limit = time.monotonic(), 0.0
+    start = time.monotonic()
+    limit = 0.0
     while True:
         started = time.monotonic()
         if condition():

@@ -17,7 +17,8 @@ class AttachmentService:
     """Turns attach and detach requests into commands for the leader's writer."""
 
     def __init__(self, submit: Submit, state: Callable[[], ClusterState]) -> None:
-        self._submit, self._state = submit, state
+        self._submit = submit
+        self._state = state
 
     async def attach(self, peer: Peer, body: Body) -> Body:
         """Attach a container to networks given by ID or name. Raises RemoteError."""

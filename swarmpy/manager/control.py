@@ -83,8 +83,14 @@ class ManagerControl:
         diagnostics: NetworkDiagnostics,
         streams: StreamBroker,
     ) -> None:
-        self._log, self._store, self._writer, self._streams = log, store, writer, streams
-        self._leader, self._entropy, self._broker, self._diagnostics = leader, entropy, broker, diagnostics
+        self._log = log
+        self._store = store
+        self._writer = writer
+        self._streams = streams
+        self._leader = leader
+        self._entropy = entropy
+        self._broker = broker
+        self._diagnostics = diagnostics
         self._usage = UsageCollector(self.open_stream)
         self._traffic = TrafficMeter(self.open_stream)
 
@@ -98,7 +104,8 @@ class ManagerControl:
         """Commit the command through the leader and wait until this manager has applied it."""
         if not command.request_id:
             command = replace(command, request_id=random_id(self._entropy.token))
-        maybe_applied, caller = False, current_caller.get()
+        maybe_applied = False
+        caller = current_caller.get()
 
         async def attempt() -> Result:
             nonlocal maybe_applied

@@ -50,8 +50,10 @@ class NetworkDiagnostics:
     def __init__(
         self, entropy: Entropy, address: Callable[[], str], call_leader: CallLeader, notifier: AgentNotifier
     ) -> None:
-        self._entropy, self._address = entropy, address
-        self._call_leader, self._notifier = call_leader, notifier
+        self._entropy = entropy
+        self._address = address
+        self._call_leader = call_leader
+        self._notifier = notifier
         self._runs: dict[str, _DiagnosticRun] = {}
 
     # ------------------------------------------------------------ requesting manager
@@ -87,8 +89,12 @@ class NetworkDiagnostics:
 
     async def _request_reports(self, run_id: str, run: _DiagnosticRun, networks: tuple[str, ...]) -> set[str]:
         """Request reports through the leader, and return the nodes that it could not reach."""
-        body = {"examination": run_id, "address": self._address(), "nodes": sorted(run.pending),
-                "networks": list(networks)}  # fmt: skip
+        body = {
+            "examination": run_id,
+            "address": self._address(),
+            "nodes": sorted(run.pending),
+            "networks": list(networks),
+        }
         try:
             async with asyncio.timeout(FORWARD_TIMEOUT):
                 while True:
@@ -159,9 +165,10 @@ class NetworkDiagnostics:
     async def serve_diagnose(self, _peer: Peer, body: Body) -> Body:
         """Serve `net.examine`: forward the request to the agents and return the unreachable nodes."""
         message = m.DiagnoseRequest(
-            request_id=str(body["examination"]), address=str(body["address"]),
+            request_id=str(body["examination"]),
+            address=str(body["address"]),
             networks=tuple(str(item) for item in body["networks"]),
-        )  # fmt: skip
+        )
         return {"missing": await self._notifier.notify({str(node): message for node in body["nodes"]})}
 
     async def serve_sync_status(self, _peer: Peer, body: Body) -> Body:

@@ -35,13 +35,11 @@ class LeaderClient:
         transport: RpcTransport,
         handlers: Mapping[str, CallHandler],
     ) -> None:
-        self._member_id, self._own_address, self._log, self._transport, self._handlers = (
-            member_id,
-            own_address,
-            log,
-            transport,
-            handlers,
-        )
+        self._member_id = member_id
+        self._own_address = own_address
+        self._log = log
+        self._transport = transport
+        self._handlers = handlers
 
     def address(self) -> str:
         """Return the leader's address, or "" if there is no leader."""

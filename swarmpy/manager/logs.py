@@ -68,8 +68,11 @@ class LogBroker:
         call_leader: CallLeader,
         notifier: AgentNotifier,
     ) -> None:
-        self._store, self._entropy, self._address = store, entropy, address
-        self._call_leader, self._notifier = call_leader, notifier
+        self._store = store
+        self._entropy = entropy
+        self._address = address
+        self._call_leader = call_leader
+        self._notifier = notifier
         self._subscriptions: dict[str, _Subscription] = {}
         self._background: set[asyncio.Future[Any]] = set()
 
@@ -186,7 +189,8 @@ class LogBroker:
         subscription.channels.add(channel)
         subscription.connected.add(node)
         services = {task_id: self._service_of(task_id) for task_id in subscription.nodes[node]}
-        source, complete = subscription.sources[node], False
+        source = subscription.sources[node]
+        complete = False
         if subscription.follow and hello.get("merged") is not True:
             source.release()  # an agent on 0.1.0 does not say where its existing lines end
         try:
@@ -244,7 +248,9 @@ def _parse_frames(node: str, body: Body, services: dict[str, str]) -> list[TaskL
     for item in batch[:MAX_BATCH_FRAMES] if isinstance(batch, list) else (body,):
         if not isinstance(item, dict):
             continue
-        task_id, data, problem = str(item.get("task")), item.get("data", b""), str(item.get("problem", ""))
+        task_id = str(item.get("task"))
+        data = item.get("data", b"")
+        problem = str(item.get("problem", ""))
         if task_id in services and isinstance(data, bytes) and (data or problem):
             stream = "stderr" if problem or item.get("stream") == "stderr" else "stdout"
             time = str(item.get("time", ""))

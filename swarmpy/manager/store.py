@@ -44,7 +44,9 @@ class Store:
 
         A rejected entry changes nothing on any replica. Raises UnreadableEntryError.
         """
-        before, cached, self._last_encoded = self.state, self._last_encoded, None
+        before = self.state
+        cached = self._last_encoded
+        self._last_encoded = None
         try:
             batch = cached[1] if cached is not None and cached[0] == entry else codec.decode(Batch, entry)
         except codec.CodecError as error:
@@ -73,7 +75,8 @@ class Store:
             ) from None
 
         def install() -> None:
-            before, self.state = self.state, state
+            before = self.state
+            self.state = state
             self._notify(before)
 
         return install
@@ -94,7 +97,8 @@ class Store:
         return self.state
 
     def _notify(self, before: ClusterState) -> None:
-        event, self._change_event = self._change_event, asyncio.Event()
+        event = self._change_event
+        self._change_event = asyncio.Event()
         event.set()
         for watcher in tuple(self._watchers):
             watcher(before, self.state)

@@ -47,7 +47,8 @@ class _NodeStream:
     """Implements `Stream` on the channel that an agent opened."""
 
     def __init__(self, channel: Channel, hostname: str) -> None:
-        self._channel, self._hostname = channel, hostname
+        self._channel = channel
+        self._hostname = hostname
 
     async def send(self, body: Body) -> None:
         try:
@@ -72,8 +73,10 @@ class StreamBroker:
     def __init__(
         self, entropy: Entropy, address: Callable[[], str], call_leader: CallLeader, notifier: AgentNotifier
     ) -> None:
-        self._entropy, self._address = entropy, address
-        self._call_leader, self._notifier = call_leader, notifier
+        self._entropy = entropy
+        self._address = address
+        self._call_leader = call_leader
+        self._notifier = notifier
         self._requests: dict[str, _Request] = {}
 
     # ------------------------------------------------------------ requesting manager

@@ -79,8 +79,11 @@ def _drop_unknown_fields(kind: inspect.Type, value: Any) -> Any:
         )
     if isinstance(kind, inspect.StructType) and isinstance(value, dict):
         fields = {field.encode_name: field.type for field in kind.fields}
-        return {name: _drop_unknown_fields(fields[name], item) if name in fields else item
-                for name, item in value.items() if name in fields or name == kind.tag_field}  # fmt: skip
+        return {
+            name: _drop_unknown_fields(fields[name], item) if name in fields else item
+            for name, item in value.items()
+            if name in fields or name == kind.tag_field
+        }
     if isinstance(kind, inspect.VarTupleType | inspect.ListType) and isinstance(value, list | tuple):
         return [_drop_unknown_fields(kind.item_type, item) for item in value]
     if isinstance(kind, inspect.TupleType) and isinstance(value, list | tuple):

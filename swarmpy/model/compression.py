@@ -119,7 +119,9 @@ class Decompressor:
             self._head += data
             if len(self._head) < HEAD_BYTES and not ended:
                 return
-            data, self._format, self._head = self._head, detect(self._head), None
+            data = self._head
+            self._format = detect(self._head)
+            self._head = None
         if self._format is None:
             yield from filter(None, [data])
             return
@@ -137,6 +139,7 @@ class Decompressor:
             if output:
                 yield output
             if member.eof:
-                data, self._member = member.unused_data, None
+                data = member.unused_data
+                self._member = None
             elif not (data := getattr(member, "unconsumed_tail", b"")) and not output:  # only zlib has one
                 return

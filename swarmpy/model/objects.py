@@ -696,7 +696,8 @@ class Service(Object, frozen=True, kw_only=True, tag="service"):
     @property
     def awaits_verdict(self) -> bool:
         """Whether its update in progress may not complete until its requests have been judged."""
-        check, update = self.traffic_check, self.update
+        check = self.traffic_check
+        update = self.update
         if check is None or update is None or (check.state, update.state) != ("judging", "updating"):
             return False
         return (check.spec_version, check.started_at) == (self.spec_version, update.started_at)
@@ -723,9 +724,12 @@ class Service(Object, frozen=True, kw_only=True, tag="service"):
         """
         latest: DependencyHold | Canary
         if self.held is not None and self.held.spec:
-            latest, since, message = self.held, self.held.since, "update waiting for dependencies"
+            latest = self.held
+            since = self.held.since
+            message = "update waiting for dependencies"
         elif self.canary is not None and self.canary.active:
-            latest, since = self.canary, self.canary.started_at
+            latest = self.canary
+            since = self.canary.started_at
             message = f"canary {self.canary.state} with {self.canary.percent}% of the traffic"
         else:
             return self

@@ -51,7 +51,8 @@ def parse(text: str) -> str:
 
 def runs_on(image_architecture: str, node_architecture: str) -> bool:
     """Return whether a node runs an image without emulation. An unknown architecture matches any."""
-    image, node = architecture(image_architecture), architecture(node_architecture)
+    image = architecture(image_architecture)
+    node = architecture(node_architecture)
     return not image or not node or image in (node, _COMPATIBLE.get(node))
 
 

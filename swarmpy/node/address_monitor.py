@@ -46,7 +46,9 @@ class AddressMonitor:
         peer_addresses: Callable[[], Sequence[str]],
         current: NodeAddress | None = None,
     ) -> None:
-        self._deps, self._records, self._peer_addresses = deps, records, peer_addresses
+        self._deps = deps
+        self._records = records
+        self._peer_addresses = peer_addresses
         self.current = current or self._original
         """The address that a manager currently uses and advertises."""
         self.current = self.detect()

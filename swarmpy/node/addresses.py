@@ -22,7 +22,8 @@ InterfaceLister = Callable[[], Sequence[Interface]]
 
 def split(text: str, default_port: int) -> tuple[str, int]:
     """Split HOST[:PORT] or [V6][:PORT] into host and port. Raises InvalidArgument."""
-    host, port = text, str(default_port)
+    host = text
+    port = str(default_port)
     if text.startswith("["):
         host, _, rest = text[1:].partition("]")
         port = rest.removeprefix(":") or port
@@ -61,7 +62,8 @@ def resolve_advertise(text: str, listening: tuple[str, int], interfaces: Interfa
             "could not find an IP address to advertise on this host: specify one with --advertise-addr"
         )
     if len(candidates) > 1:
-        first, second = candidates[0], candidates[1]
+        first = candidates[0]
+        second = candidates[1]
         raise InvalidArgument(
             "could not choose an IP address to advertise since this system has multiple addresses on "
             f"different interfaces ({first.address} on {first.name} and {second.address} on {second.name}) "

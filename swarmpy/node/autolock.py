@@ -50,9 +50,13 @@ class Autolock:
         is_worker: Callable[[], bool],
         on_change: Callable[[bool], None],
     ) -> None:
-        self._disk, self._keyring, self._manager = disk, keyring, manager
-        self._is_worker, self._on_change = is_worker, on_change
-        self._lock, self._due = asyncio.Lock(), asyncio.Event()
+        self._disk = disk
+        self._keyring = keyring
+        self._manager = manager
+        self._is_worker = is_worker
+        self._on_change = on_change
+        self._lock = asyncio.Lock()
+        self._due = asyncio.Event()
         self.problem = ""
         """The error that keeps the last change from completing, or ""."""
         on_change(keyring.autolock)
@@ -110,7 +114,8 @@ class Autolock:
             self._on_change(self._keyring.autolock)
 
     async def _reencrypt(self) -> None:
-        disk, keyring = self._disk, self._keyring
+        disk = self._disk
+        keyring = self._keyring
         if (manager := self._manager()) is not None:
             await manager.log.reencrypt()
         elif await disk.run_blocking(lambda: has_raft_log(disk)):

@@ -20,7 +20,9 @@ class RotationFollower:
     """Follows the phases of `ca_rotation`. It stores nothing: each session announces the phase."""
 
     def __init__(self, node_id: str, renewal: CertificateRenewer, transport: RpcTransport) -> None:
-        self._node_id, self._renewal, self._transport = node_id, renewal, transport
+        self._node_id = node_id
+        self._renewal = renewal
+        self._transport = transport
         self._step: m.RotationStep | None = None
         self._due = asyncio.Event()
 
@@ -32,7 +34,9 @@ class RotationFollower:
 
     async def run(self) -> None:
         """Apply and confirm phases until cancelled."""
-        delay, last_error, confirmed = INITIAL_RETRY_DELAY, "", ""
+        delay = INITIAL_RETRY_DELAY
+        last_error = ""
+        confirmed = ""
         while True:
             await self._due.wait()
             self._due.clear()
@@ -49,7 +53,9 @@ class RotationFollower:
             else:
                 if step.id != confirmed:
                     logger.info("CA rotation phase confirmed: phase=%s", step.id)
-                delay, last_error, confirmed = INITIAL_RETRY_DELAY, "", step.id
+                delay = INITIAL_RETRY_DELAY
+                last_error = ""
+                confirmed = step.id
 
     async def _apply(self, step: m.RotationStep) -> None:
         await self._renewal.adopt_roots(step.bundle.encode(), step.issuer.encode())

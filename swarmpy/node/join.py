@@ -101,7 +101,8 @@ async def _call_leader(deps: NodeDependencies, remote: str, bundle: bytes, body:
         except TransportError as error:
             if address == remote:
                 raise
-            address, last_error = remote, error
+            address = remote
+            last_error = error
         if deps.clock.monotonic() > deadline:
             raise TransportError(f"no leader responded: {last_error}")
         # Jitter spreads out the retries of nodes that are waiting for the same leader.

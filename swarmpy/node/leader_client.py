@@ -28,7 +28,9 @@ class LeaderClient:
         get_managers: Callable[[], list[tuple[str, str]]],
         claim: Callable[[], Claim],
     ) -> None:
-        self._transport, self._get_managers, self._claim = transport, get_managers, claim
+        self._transport = transport
+        self._get_managers = get_managers
+        self._claim = claim
 
     async def notify(self, method: str, body: Body, *, timeout: float) -> None:
         """Send a best-effort notice to the leader within `timeout` seconds.

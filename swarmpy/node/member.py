@@ -74,9 +74,13 @@ class ClusterMember:
         current_address: NodeAddress | None = None,
         manager_started: Callable[[], None] = lambda: None,
     ) -> None:
-        self._duplicated_callback, self._duplicate_error = duplicated, ""
-        self._deps, self._encryptor, self._manager_started = deps, encryptor, manager_started
-        self._removed_callback, self._moved_callback = removed, moved
+        self._duplicated_callback = duplicated
+        self._duplicate_error = ""
+        self._deps = deps
+        self._encryptor = encryptor
+        self._manager_started = manager_started
+        self._removed_callback = removed
+        self._moved_callback = moved
         self._records = RecordStore(deps.disk, record)
         self._address_monitor = AddressMonitor(deps, self._records, self._peer_addresses, current_address)
         self._identity = IdentityHolder(identity)
@@ -103,7 +107,8 @@ class ClusterMember:
         )
         self._manager: Manager | None = None
         self._tasks: set[asyncio.Task[None]] = set()
-        self._role_changed, self._role_applied = asyncio.Event(), asyncio.Event()
+        self._role_changed = asyncio.Event()
+        self._role_applied = asyncio.Event()
         self._role = self._identity.certificate.role
         self._managers_changed = asyncio.Event()
         self._listening = False
@@ -383,7 +388,8 @@ class ClusterMember:
 
         store = Store()
         store.watch(self._on_state_change)
-        member_id, address = self._raft_member.id, self._address_monitor.current
+        member_id = self._raft_member.id
+        address = self._address_monitor.current
         log = self._make_log(store, bootstrap=bootstrap)
         manager = Manager(
             member_id,

@@ -93,7 +93,8 @@ class Node:
     """A node's cluster membership. `on_change` is called after it joins, leaves or becomes a manager."""
 
     def __init__(self, deps: NodeDependencies, on_change: Callable[[], None] = lambda: None) -> None:
-        self._deps, self._on_change = deps, on_change
+        self._deps = deps
+        self._on_change = on_change
         self._member: ClusterMember | None = None
         self._lock = asyncio.Lock()
         self._join_task: asyncio.Task[None] | None = None
@@ -110,7 +111,8 @@ class Node:
 
     def view(self) -> NodeView:
         """Return the node's current status."""
-        member, locked = self._member, self._locked
+        member = self._member
+        locked = self._locked
         if locked is not None:
             return NodeView(
                 "locked", locked.node_id, is_manager=True, error=LOCKED, cluster_id=locked.cluster_id
@@ -360,7 +362,8 @@ class Node:
 
     async def _resume(self, current_address: NodeAddress | None = None) -> bool:
         """Resume the membership stored on disk, if any. Returns False if this should be retried."""
-        previous_member, previous_error = self._member, self._error
+        previous_member = self._member
+        previous_error = self._error
         self._error = ""
         try:
             membership = record.load(self._deps.disk)
@@ -368,7 +371,8 @@ class Node:
                 return True
             if self._deps.disk.exists(record.DUPLICATE_FILE):
                 reason = self._deps.disk.read(record.DUPLICATE_FILE).decode(errors="replace")
-                self._member, self._error = None, reason or DUPLICATE
+                self._member = None
+                self._error = reason or DUPLICATE
                 logger.error("node identity is in use on another machine: error=%s", self._error)
                 # The daemon may have stopped before it had removed the duplicate containers.
                 self._resume_task = asyncio.create_task(
@@ -394,9 +398,11 @@ class Node:
             )
             await self._member.resume()
         except (OSError, ValueError, TransportError) as error:
-            self._error, retry = str(error), False
+            self._error = str(error)
+            retry = False
             if isinstance(error, OSError) and self._member is previous_member:
-                self._error, retry = RECORD_UNREADABLE.format(why=error.strerror or error), True
+                self._error = RECORD_UNREADABLE.format(why=error.strerror or error)
+                retry = True
             if self._error != previous_error:
                 logger.error("cannot resume cluster membership: error=%s", self._error)
             return not retry
@@ -404,7 +410,8 @@ class Node:
 
     async def _begin_locked(self, membership: MembershipRecord) -> None:
         """Wait for the unlock key. No agent runs, so containers, networks and standby DNS stay as is."""
-        self._locked, self._error = membership, LOCKED
+        self._locked = membership
+        self._error = LOCKED
         logger.warning("manager is locked, run 'swarmpy swarm unlock': node=%s", membership.node_id)
         try:
             await self._deps.network.driver.start(LockedEndpointHandler())
@@ -520,7 +527,8 @@ class Node:
         if self._resume_task is not None:
             self._resume_task.cancel()  # there is nothing left to resume
         self._deps.wipe()
-        self._error, self._keyring = "", None
+        self._error = ""
+        self._keyring = None
         self._on_change()
 
     async def _on_removed(self) -> None:
@@ -541,7 +549,8 @@ class Node:
 
         The state is kept until `leave`, because it may include a Raft log.
         """
-        member, disk = self._member, self._deps.disk
+        member = self._member
+        disk = self._deps.disk
         if member is None:
             return
         logger.error("node identity is in use on another machine: error=%s", error)
@@ -550,7 +559,8 @@ class Node:
         except OSError as failure:  # after a restart, the leader turns this machine away again
             logger.warning("cannot record that this machine is a copy: error=%s", failure)
         await member.wipe()
-        self._member, self._error = None, error
+        self._member = None
+        self._error = error
         self._on_change()
 
     async def _on_moved(self, current_address: NodeAddress) -> None:

@@ -39,7 +39,9 @@ class LocalRaftMember:
         address: Callable[[], str],
         request_join: Callable[[Body], Awaitable[Body]],
     ) -> None:
-        self._records, self._address, self._request_join = records, address, request_join
+        self._records = records
+        self._address = address
+        self._request_join = request_join
         self.joined = asyncio.Event()
         """Set once this node is a Raft member, or no longer needs to be one."""
         self.must_rejoin = False
@@ -80,7 +82,8 @@ class LocalRaftMember:
         self.joined.set()
 
     async def _join(self, log: ReplicatedLog) -> None:
-        epoch, member_id = log.epoch, self.id
+        epoch = log.epoch
+        member_id = self.id
         try:
             await self.record_log_exists(log)
             record = self._records.current
@@ -98,7 +101,8 @@ class LocalRaftMember:
         except (OSError, TransportError, RaftError) as error:
             logger.info("raft join failed, retrying: error=%s", error)
         else:
-            self._epoch_mismatch, self._unreachable_error = False, ""
+            self._epoch_mismatch = False
+            self._unreachable_error = ""
             self.joined.set()
 
     def _handle_rejection(self, rejection: RemoteError) -> None:

@@ -59,12 +59,16 @@ class CertificateRenewer:
         role: Callable[[], str],
         before_promotion: Callable[[str], Awaitable[None]],
     ) -> None:
-        self._deps, self._identity, self._encryptor = deps, identity, encryptor
-        self.call_leader, self._role = call_leader, role
+        self._deps = deps
+        self._identity = identity
+        self._encryptor = encryptor
+        self.call_leader = call_leader
+        self._role = role
         self._before_promotion = before_promotion
         self._lock = asyncio.Lock()
         """Serializes renewals, so that a late reply cannot restore the previous role."""
-        self._saved, self._renewed = identity.current, asyncio.Event()
+        self._saved = identity.current
+        self._renewed = asyncio.Event()
         """The identity on disk, and an event that is set when there may be a newer one."""
         self._renew_error = self._save_error = ""
         """The last renewal and save errors; "" after a success."""
@@ -72,7 +76,8 @@ class CertificateRenewer:
     @property
     def problem(self) -> str:
         """Why the certificate is or will soon be unusable, such as expiry; otherwise ""."""
-        certificate, now = self._identity.certificate, self._deps.clock.now()
+        certificate = self._identity.certificate
+        now = self._deps.clock.now()
         try:
             certificate.check_time(now)
         except CertificateError as error:
@@ -117,7 +122,8 @@ class CertificateRenewer:
         A future-dated certificate is renewed at once: the issuer's clock was ahead, so it would be valid for
         too long. The exception is a local clock earlier than the CA's validity, which is itself wrong.
         """
-        certificate, now = self._identity.certificate, self._deps.clock.now()
+        certificate = self._identity.certificate
+        now = self._deps.clock.now()
         if self._identity.current.ca_not_before <= now < certificate.key_not_before:
             return now
         return renewal_time(certificate, jitter)
@@ -180,7 +186,8 @@ class CertificateRenewer:
     async def _save(self) -> None:
         """Persist the current certificate. Raises OSError with a user-facing message."""
         async with self._lock:
-            disk, current = self._deps.disk, self._identity.current
+            disk = self._deps.disk
+            current = self._identity.current
             if current is self._saved:
                 return
             try:
@@ -188,4 +195,5 @@ class CertificateRenewer:
             except OSError as error:
                 self._save_error = SAVE_FAILED.format(why=error.strerror or error)
                 raise OSError(self._save_error) from error
-            self._saved, self._save_error = current, ""
+            self._saved = current
+            self._save_error = ""

@@ -52,7 +52,8 @@ async def prepare(deps: NodeDependencies, request: RestoreRequest, hostname: str
     advertised = addresses.resolve_advertise(request.advertise_address, listening, deps.interfaces)
     cluster = require_cluster(request.state)
     node_id = await _former_node_id(deps, request.state, cluster) or random_id(deps.entropy.token)
-    identity, address = issue_identity(cluster, node_id, deps.clock.now()), addresses.join(*advertised)
+    identity = issue_identity(cluster, node_id, deps.clock.now())
+    address = addresses.join(*advertised)
     manager = JoinNode(
         id=node_id,
         role=Role.MANAGER,

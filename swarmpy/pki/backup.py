@@ -59,7 +59,8 @@ DEFAULT_COST = Cost()
 def encrypt(plaintext: Data, passphrase: str, salt: bytes, cost: Cost = DEFAULT_COST) -> bytearray:
     """Return the file's content. `salt` must be `SALT_BYTES` fresh random bytes: it makes the key unique."""
     header = _HEADER.pack(MAGIC, FORMAT_VERSION, cost.log2_n, cost.r, cost.p, salt)
-    cipher, data = _cipher(passphrase, salt, cost), bytearray(header)
+    cipher = _cipher(passphrase, salt, cost)
+    data = bytearray(header)
     for nonce, chunk in _chunks(memoryview(plaintext), CHUNK_BYTES):
         data += cipher.encrypt(nonce, bytes(chunk), header)
     data += hashlib.sha256(data).digest()
@@ -78,7 +79,8 @@ def decrypt(data: Data, passphrase: str) -> bytearray:
             f"the backup's scrypt parameters (N=2^{log2_n}, r={r}, p={p}) are outside the limits of this "
             "version of swarmpy: restore it with the version that wrote it"
         )
-    cipher, plaintext = _cipher(passphrase, salt, cost), bytearray()
+    cipher = _cipher(passphrase, salt, cost)
+    plaintext = bytearray()
     try:
         for nonce, chunk in _chunks(view[_HEADER.size : -_CHECKSUM_BYTES], CHUNK_BYTES + _TAG_BYTES):
             plaintext += cipher.decrypt(nonce, bytes(chunk), header)
@@ -95,7 +97,8 @@ def _check_integrity(view: memoryview) -> None:
             f"the backup has format version {version}, and this swarmpy reads only version "
             f"{FORMAT_VERSION}: upgrade swarmpy on this machine"
         )
-    body, checksum = view[:-_CHECKSUM_BYTES], view[-_CHECKSUM_BYTES:]
+    body = view[:-_CHECKSUM_BYTES]
+    checksum = view[-_CHECKSUM_BYTES:]
     if len(body) < _HEADER.size + _TAG_BYTES or hashlib.sha256(body).digest() != checksum:
         raise BackupError("the backup is damaged or truncated (checksum mismatch): use another copy")
 

@@ -99,7 +99,9 @@ class AesGcmEncryptor:
         """
         if len(encrypted) < OVERHEAD or encrypted[0] != _VERSION:
             raise EncryptionError("the encrypted data is corrupt: invalid header")
-        header, nonce, ciphertext = encrypted[:21], encrypted[21:33], encrypted[33:]
+        header = encrypted[:21]
+        nonce = encrypted[21:33]
+        ciphertext = encrypted[33:]
         if header[1:5] not in self._keys:
             raise UnknownKeyError("the data was encrypted with a key that this node does not have")
         try:

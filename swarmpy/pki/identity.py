@@ -139,8 +139,10 @@ class IdentityHolder:
         certificate = identity.certificate
         server = server_context(identity)
         client = client_context(identity)
-        self._current, self._certificate = identity, certificate
-        self._server, self._client = server, client
+        self._current = identity
+        self._certificate = certificate
+        self._server = server
+        self._client = client
 
     @property
     def current(self) -> NodeIdentity:

@@ -35,7 +35,9 @@ class FileKeyring:
     """The `Keyring` in the node's key file. A key is on disk before anything is encrypted with it."""
 
     def __init__(self, store: KeyStore, keys: DataKeys) -> None:
-        self._store, self._keys, self._encryptor = store, keys, keys.encryptor()
+        self._store = store
+        self._keys = keys
+        self._encryptor = keys.encryptor()
         self._write_failed = False
         """A write that failed may still have replaced the file."""
 

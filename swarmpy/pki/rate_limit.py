@@ -44,7 +44,9 @@ class RateLimiter:
     """
 
     def __init__(self, per_source: Rate, total: Rate, sources: int = 4096) -> None:
-        self._per_source, self._total, self._max_sources = per_source, total, sources
+        self._per_source = per_source
+        self._total = total
+        self._max_sources = sources
         self._total_bucket = _TokenBucket(total.burst, 0.0)
         self._buckets: dict[str, _TokenBucket] = {}
 

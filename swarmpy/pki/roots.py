@@ -99,7 +99,8 @@ def _try_handshake(authority: CertificateAuthority, now: int) -> None:
     key, csr = make_key_and_csr()
     certificate = authority.issue(csr, "trial", MANAGER, "trial", now, ROOT_LIFETIME)
     identity = NodeIdentity(certificate, key, authority.cert_pem)
-    to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
+    to_server = ssl.MemoryBIO()
+    to_client = ssl.MemoryBIO()
     client = client_context(identity).wrap_bio(to_client, to_server)
     server = server_context(identity).wrap_bio(to_server, to_client, server_side=True)
     try:
@@ -138,7 +139,8 @@ def with_endorsed_root(pinned_pem: bytes, reply: Mapping[str, object]) -> bytes:
 
     Raises CertificateError unless the pinned root has signed it.
     """
-    next_pem, signature = reply.get("next"), reply.get("endorsement")
+    next_pem = reply.get("next")
+    signature = reply.get("endorsement")
     if not isinstance(next_pem, bytes) or not isinstance(signature, bytes):
         return pinned_pem
     message = _ENDORSEMENT_CONTEXT + next_pem

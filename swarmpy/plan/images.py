@@ -65,7 +65,8 @@ def stored_auth(
     """Return the service's credentials if they are for the registry or repository of `reference`, or ""."""
     if (service := state.services.get(service_id)) is None:
         return ""
-    latest, part = service.requested, repository_of if same_repository else registry_of
+    latest = service.requested
+    part = repository_of if same_repository else registry_of
     return latest.auth if part(latest.view.task_template.container.image) == part(reference) else ""
 
 

@@ -103,14 +103,16 @@ def expand_hostname(text: str, context: TemplateContext) -> str:
 
 def expand_file(content: bytes, context: TemplateContext, functions: Functions) -> bytes:
     """Expand a secret or config, which can call the additional `functions`. Raises TemplateError."""
-    text, functions = from_bytes(content), {**SPEC_FUNCTIONS, **functions}
+    text = from_bytes(content)
+    functions = {**SPEC_FUNCTIONS, **functions}
     budget = _budget(FILE_LIMITS, text)
     return to_bytes(render(parse(text, functions), context.fields(), functions, budget=budget))
 
 
 def expand_container(spec: ContainerSpec, context: TemplateContext) -> ContainerSpec:
     """Expand the fields that Swarm expands: Env, Hostname and Mounts. Raises TemplateError."""
-    data, budget = context.fields(), _budget(SPEC_LIMITS, *_collect_templates(spec))
+    data = context.fields()
+    budget = _budget(SPEC_LIMITS, *_collect_templates(spec))
     expanded = _map_env_and_mounts(spec, lambda text: _expand(text, data, budget))
     return msgspec.structs.replace(expanded, hostname=expand_hostname(spec.hostname, context))
 
@@ -169,7 +171,8 @@ def check_container(spec: ContainerSpec, service_name: str, service_labels: Mapp
     sample = TemplateContext(
         "s" * 25, service_name, task_id, f"{service_name}.1.{task_id}", "1", node, service_labels
     )
-    data, schema = sample.fields(), sample.fields()
+    data = sample.fields()
+    schema = sample.fields()
     schema["Service"]["Labels"] = None  # a branch that is not taken may name a label that is not set
     texts = _collect_templates(spec)
     shared = _budget(SPEC_LIMITS, *texts)

@@ -73,10 +73,15 @@ def main(argv: Sequence[str] | None = None) -> int:
     for seed in _seeds(options):
         with planted(options.bug):
             outcome = run_seed(
-                options.world, seed, managers=options.managers, workers=options.workers,
-                duration=options.duration, faults=faults, sink=_printer(enabled=options.transcript),
+                options.world,
+                seed,
+                managers=options.managers,
+                workers=options.workers,
+                duration=options.duration,
+                faults=faults,
+                sink=_printer(enabled=options.transcript),
                 features=ALL_BUGS[options.bug].features if options.bug else None,
-            )  # fmt: skip
+            )
         _report(outcome, options)
         failures += outcome.violation is not None
         if failures and options.first:
@@ -121,8 +126,10 @@ def _report(outcome: Outcome, options: argparse.Namespace) -> None:
     faults = " ".join(f"{name}×{count}" for name, count in sorted(outcome.faults.items())) or "none"
     features = "".join(f"{name} {count}, " for name, count in outcome.features.items())
     state = "BROKEN" if outcome.violation else "ok"
-    write(f"seed {outcome.seed}: {state}  hash {outcome.hash}  {features}{outcome.time:.1f} s virtual, "
-        f"{outcome.steps} steps, {outcome.acked} acknowledged, faults: {faults}")  # fmt: skip
+    write(
+        f"seed {outcome.seed}: {state}  hash {outcome.hash}  {features}{outcome.time:.1f} s virtual, "
+        f"{outcome.steps} steps, {outcome.acked} acknowledged, faults: {faults}"
+    )
     if outcome.violation is None:
         return
     write(f"\n{outcome.violation}\n\nlast events:")

@@ -307,7 +307,9 @@ class _StateEditor(dict[str, _TableEditor[Any]]):
     """The tables under modification, by kind. Each is copied once, on its first change."""
 
     def __init__(self, base: ClusterState, index: int, at: int) -> None:
-        self.base, self.index, self.at = base, index, at
+        self.base = base
+        self.index = index
+        self.at = at
 
     def __missing__(self, kind: str) -> _TableEditor[Any]:
         table = self[kind] = _TableEditor(self.base, REGISTRY[kind])
@@ -336,9 +338,11 @@ class _StateEditor(dict[str, _TableEditor[Any]]):
 
     def _stamp(self, item: O, old: Object | None) -> O:
         return msgspec.structs.replace(
-            item, version=self.index, updated_at=self.at,
+            item,
+            version=self.index,
+            updated_at=self.at,
             created_at=old.created_at if old is not None else (item.created_at or self.at),
-        )  # fmt: skip
+        )
 
 
 def build_indexes(tables: Mapping[str, Table[Any]]) -> dict[IndexName, Index[Any]]:

@@ -28,7 +28,9 @@ class PersistentMap(Mapping[str, V]):
     __slots__ = ("_base", "_delta", "_merged", "_size")
 
     def __init__(self, base: dict[str, V], delta: dict[str, V], size: int) -> None:
-        self._base, self._delta, self._size = base, delta, size
+        self._base = base
+        self._delta = delta
+        self._size = size
         self._merged: dict[str, V] | None = None
 
     def merged(self) -> dict[str, V]:
@@ -99,9 +101,11 @@ class MapEditor(Generic[V]):
         self._size = len(old)
         if isinstance(old, PersistentMap):
             base, delta = old.layers()
-            self._base, self._delta = base, dict(delta)
+            self._base = base
+            self._delta = dict(delta)
         else:
-            self._base, self._delta = cast("dict[str, V]", old), {}
+            self._base = cast("dict[str, V]", old)
+            self._delta = {}
 
     def get(self, key: str) -> V | None:
         """Return the value for `key`, or None."""

@@ -76,9 +76,11 @@ def changed_ids(old: Table[O], new: Table[O]) -> set[str]:
     if old is new:
         return set()
     touched: set[str] = set()
-    old_position, new_position = len(old.history) - 1, len(new.history) - 1
+    old_position = len(old.history) - 1
+    new_position = len(new.history) - 1
     while old_position >= 0 and new_position >= 0:
-        old_change, new_change = old.history[old_position], new.history[new_position]
+        old_change = old.history[old_position]
+        new_change = new.history[new_position]
         if old_change is new_change:
             return touched
         # Totals grow along a history, so the change with the larger total cannot be a common ancestor.
@@ -88,6 +90,7 @@ def changed_ids(old: Table[O], new: Table[O]) -> set[str]:
         if new_change.total >= old_change.total:
             touched |= new_change.keys
             new_position -= 1
-    before, after = old.rows, new.rows
+    before = old.rows
+    after = new.rows
     changed = {key for key, item in after.items() if before.get(key) is not item}
     return changed | (before.keys() - after.keys())

@@ -49,7 +49,8 @@ def read(data: Data, passphrase: str) -> Backup:
 
 def encode(state: ClusterState, manifest: Manifest) -> bytearray:
     """Return the plaintext of a backup."""
-    text, data = msgspec.json.encode(manifest), serialization.save(state)
+    text = msgspec.json.encode(manifest)
+    data = serialization.save(state)
     data[:0] = _LENGTH.pack(len(text)) + text
     return data
 

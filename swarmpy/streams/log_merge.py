@@ -39,7 +39,8 @@ class Source(Generic[T]):
     """One input of a `LogMerge`. Its items keep their order, whatever their timestamps."""
 
     def __init__(self, merge: LogMerge[T], index: int) -> None:
-        self._merge, self._index = merge, index
+        self._merge = merge
+        self._index = index
         self._items: deque[tuple[str, T, int]] = deque()
         self._bytes = 0
         self._has_room = asyncio.Event()
@@ -120,7 +121,8 @@ class LogMerge(Generic[T]):
         self.sources = [Source(self, index) for index in range(count)]
         self.heads: list[tuple[str, int]] = []
         """Heap of (key of the first item, index) for the sources that have items."""
-        self.unfinished, self.awaited = set(range(count)), set(range(count))
+        self.unfinished = set(range(count))
+        self.awaited = set(range(count))
         self.blocking = set(range(count))
         """The awaited sources that have no item."""
         self.changed = asyncio.Event()
@@ -165,7 +167,8 @@ class LogMerge(Generic[T]):
             await self.changed.wait()
             return
         clock = asyncio.get_running_loop().time
-        started, blocking = clock(), [self.sources[index] for index in sorted(self.blocking)]
+        started = clock()
+        blocking = [self.sources[index] for index in sorted(self.blocking)]
         with suppress(TimeoutError):
             async with asyncio.timeout(min(source.wait_left for source in blocking)):
                 await self.changed.wait()

@@ -47,7 +47,10 @@ class Lease:
     def __init__(
         self, control: Control, holder: str, names: tuple[str, ...], nodes: Sequence[Node], reason: str
     ) -> None:
-        self._control, self._names, self._nodes, self._reason = control, names, nodes, reason
+        self._control = control
+        self._names = names
+        self._nodes = nodes
+        self._reason = reason
         self.holder = holder
         self._lost: ClusterError | None = None
 

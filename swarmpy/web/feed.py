@@ -47,7 +47,8 @@ class Feed:
         """Yield a snapshot as soon as there is one, and then the changes."""
         queue: asyncio.Queue[str] = asyncio.Queue()
         if not self._queues:
-            self._summary, self._problem = {}, None
+            self._summary = {}
+            self._problem = None
             self._followers = [
                 asyncio.create_task(self._follow_summary()),
                 asyncio.create_task(self._follow_events()),
@@ -98,7 +99,8 @@ class Feed:
             await asyncio.sleep(delay)
 
     async def _read_summary(self) -> None:
-        path, is_first = "/swarmpy/v1/summary", True
+        path = "/swarmpy/v1/summary"
+        is_first = True
         # The other ways to connect give full access. A change of the user's permissions ends the stream.
         is_user = is_tcp(self._upstream.host)
         access = {"permissions": await self._upstream.get("/swarmpy/v1/permissions")} if is_user else {}
@@ -113,7 +115,8 @@ class Feed:
                     continue
                 self._problem = None
                 if is_first:
-                    self._summary, is_first = message | access, False
+                    self._summary = message | access
+                    is_first = False
                     self._is_connected.set()
                     self._publish(self._snapshot())
                 else:
@@ -170,7 +173,8 @@ class Feed:
         self._new_events.append(row)
 
     def _flush_events(self) -> None:
-        events, self._new_events = self._new_events, []
+        events = self._new_events
+        self._new_events = []
         self._publish(_encode({"events": events[-MAX_EVENTS:]}))
 
 

@@ -38,7 +38,8 @@ class LogParser:
         return [(_STDOUT, line) for line in lines]
 
     def _split_frames(self, data: bytes) -> list[tuple[int, bytes]]:
-        frames, offset = [], 0
+        frames = []
+        offset = 0
         while (start := offset + _HEADER_BYTES) <= len(data):
             end = start + int.from_bytes(data[start - 4 : start])
             if end > len(data):

@@ -36,7 +36,8 @@ async def service_details(upstream: Upstream, service_id: str) -> Json:
         upstream.get("/tasks", filters=json.dumps({"service": [service_id]})),
         upstream.get("/swarmpy/v1/explain", ref=service_id),
     )
-    spec, previous = service["Spec"], service.get("PreviousSpec")
+    spec = service["Spec"]
+    previous = service.get("PreviousSpec")
     return {
         "settings": specs.settings(spec),
         "changes": specs.differences(previous, spec) if previous else [],

@@ -41,7 +41,8 @@ async def preview_rollback(upstream: Upstream, stack: str, number: str) -> Json:
     releases = (await history(upstream, stack))["releases"]
     plan = await upstream.post(f"/swarmpy/v1/stacks/{stack}/rollback", {"To": int(number)}, plan="true")
     current = releases[-1]["number"] if releases else 0
-    old, new = await _specs(upstream, stack, current), await _specs(upstream, stack, number)
+    old = await _specs(upstream, stack, current)
+    new = await _specs(upstream, stack, number)
     objects = [_service(step, old, new) for step in (*plan["steps"], *plan["leftovers"])]
     return {
         "current": current,

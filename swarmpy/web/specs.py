@@ -43,7 +43,8 @@ def _port(port: Json) -> str:
 
 
 def _resources(resources: Json) -> list[str]:
-    cpus, memory = resources.get("NanoCPUs"), resources.get("MemoryBytes")
+    cpus = resources.get("NanoCPUs")
+    memory = resources.get("MemoryBytes")
     return [*([f"{cpus / 1e9:g} CPU"] if cpus else []), *([f"{memory / 2**20:g} MiB"] if memory else [])]
 
 
@@ -109,7 +110,8 @@ def differences(old: Json, new: Json) -> list[Json]:
         if _leaves(_value_at(old, path)) != _leaves(_value_at(new, path))
     ]
     known = tuple(f".{path}." for path, _ in _SETTINGS.values())
-    before, after = _leaves(old), _leaves(new)
+    before = _leaves(old)
+    after = _leaves(new)
     if any(before.get(path) != after.get(path) for path in before | after if not path.startswith(known)):
         found.append({"title": "Other settings", "old": [], "new": []})
     return found

@@ -26,7 +26,8 @@ class RequestError(Exception):
 
     def __init__(self, status: int, message: str) -> None:
         super().__init__(message)
-        self.status, self.message = status, message
+        self.status = status
+        self.message = message
 
 
 class _Connector(aiohttp.BaseConnector):

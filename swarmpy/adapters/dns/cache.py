@@ -40,7 +40,8 @@ class ClientRateLimiter:
     """A token bucket per client, refilled at `rate` tokens per second up to `burst`."""
 
     def __init__(self, rate: float, burst: float) -> None:
-        self._rate, self._burst = rate, burst
+        self._rate = rate
+        self._burst = burst
         self._buckets: dict[str, list[float]] = {}
 
     def allow(self, client: str, cost: float, now: float) -> bool:

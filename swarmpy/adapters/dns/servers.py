@@ -47,7 +47,9 @@ class NetworkDnsServers:
         limits: DnsLimits | None = None,
         supervisor: StandbySupervisor | None = None,
     ) -> None:
-        self._resolve, self._port, self._supervisor = resolve, port, supervisor
+        self._resolve = resolve
+        self._port = port
+        self._supervisor = supervisor
         self._resolv_conf = ResolvConf(resolv_conf)
         self._upstream = upstream or Forwarder()
         self._limits = limits or DnsLimits()

@@ -43,7 +43,9 @@ class StandbyServer:
         load: ResolverLoader,
         make_servers: Callable[[], NetworkDnsServers] = NetworkDnsServers,
     ) -> None:
-        self._path, self._version, self._load = path, version, load
+        self._path = path
+        self._version = version
+        self._load = load
         self._bindings: dict[str, tuple[Binding, list[ListenSockets]]] = {}
         self._servers = make_servers()
         self._serving: set[str] = set()
@@ -114,7 +116,8 @@ class StandbyServer:
         except BlockingIOError:
             return
         except OSError:
-            data, sockets = b"", []
+            data = b""
+            sockets = []
         if not data:
             self._detach_daemon()
         self._events.put_nowait((daemon, data, sockets))
@@ -128,7 +131,8 @@ class StandbyServer:
             if data is None or self._daemon is None:
                 await self._serve(self._bindings.keys() - self._serving)
             return
-        reply, pairs = Reply(self._version), list[ListenSockets]()
+        reply = Reply(self._version)
+        pairs = list[ListenSockets]()
         try:
             request = codec.decode(Request, data)
             pairs = await self._execute(request, sockets)

@@ -39,7 +39,9 @@ class StandbySupervisor:
     """
 
     def __init__(self, path: str, version: str, spawn: Spawn) -> None:
-        self._path, self._version, self._spawn = path, version, spawn
+        self._path = path
+        self._version = version
+        self._spawn = spawn
         self._connection: socket.socket | None = None
         self._bindings: dict[str, tuple[Binding, Sequence[ListenSockets]]] = {}
         self._lock = asyncio.Lock()

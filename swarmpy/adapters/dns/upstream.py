@@ -45,9 +45,11 @@ class ResolvConf:
                 text = self._path.read_text(errors="replace")
                 words = [line.split() for line in text.splitlines()]
                 servers = [line[1] for line in words if len(line) > 1 and line[0] == "nameserver"]
-                self._servers, self._signature = tuple(servers[:MAX_SERVERS]), signature
+                self._servers = tuple(servers[:MAX_SERVERS])
+                self._signature = signature
         except OSError:
-            self._servers, self._signature = (), None
+            self._servers = ()
+            self._signature = None
         return self._servers
 
 
@@ -56,7 +58,8 @@ class _ReplyProtocol(asyncio.DatagramProtocol):
 
     def __init__(self, query_id: bytes, raw_question: bytes) -> None:
         self.reply: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
-        self._query_id, self._raw_question = query_id, raw_question
+        self._query_id = query_id
+        self._raw_question = raw_question
 
     def datagram_received(self, data: bytes, addr: object) -> None:
         if not self.reply.done() and packets.is_reply_to(data, self._query_id, self._raw_question):
@@ -73,7 +76,9 @@ class Forwarder:
     def __init__(
         self, *, port: int = 53, deadline: float = QUERY_TIMEOUT, stagger: float = STAGGER_DELAY
     ) -> None:
-        self._port, self._deadline, self._stagger = port, deadline, stagger
+        self._port = port
+        self._deadline = deadline
+        self._stagger = stagger
         self._penalized_until: dict[str, float] = {}
 
     async def forward(self, packet: bytes, raw_question: bytes, servers: Sequence[str]) -> bytes | None:
@@ -86,7 +91,8 @@ class Forwarder:
         end = loop.time() + self._deadline
         queue = deque(self._order_servers(servers, loop.time()) * ROUNDS)
         in_flight: dict[asyncio.Task[bytes | None], str] = {}
-        fallback, winner = None, ""
+        fallback = None
+        winner = ""
         try:
             while queue or in_flight:
                 if queue:

@@ -62,7 +62,9 @@ class Zone:
     def __init__(self, network_id: str, resolve: ResolveFunc, forward: Forward, limits: DnsLimits) -> None:
         self.network_id = network_id
         self.cache = ResponseCache()
-        self._resolve, self._forward, self._limits = resolve, forward, limits
+        self._resolve = resolve
+        self._forward = forward
+        self._limits = limits
         self._rate_limiter = ClientRateLimiter(limits.rate, limits.burst)
         self._pairs: list[ListenSockets] = []
         self._tasks: set[asyncio.Task[None]] = set()
@@ -113,9 +115,12 @@ class Zone:
 
     def _on_readable(self, pair: ListenSockets) -> None:
         """Read and answer a batch of UDP queries. This is the hot path, so cache hits are handled inline."""
-        receive, send = pair.udp.recvfrom, pair.udp.sendto
-        entries, allow = self.cache.entries, self._rate_limiter.allow
-        now, misses = time.monotonic(), 0
+        receive = pair.udp.recvfrom
+        send = pair.udp.sendto
+        entries = self.cache.entries
+        allow = self._rate_limiter.allow
+        now = time.monotonic()
+        misses = 0
         for _ in range(MAX_BATCH):
             try:
                 packet, peer = receive(packets.MAX_QUERY_SIZE + 1)

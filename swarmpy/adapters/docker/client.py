@@ -80,7 +80,8 @@ class DockerClient:
         for response in tuple(self._responses):  # closing the session would leave their readers waiting
             response.close()
         await asyncio.gather(*tasks, return_exceptions=True)
-        session, self._session = self._session, None
+        session = self._session
+        self._session = None
         if session is not None:
             await session.close()
 
@@ -89,9 +90,15 @@ class DockerClient:
         return EngineUnavailableError(f"the container engine at {self._url} is not responding: {reason}")
 
     async def request(
-        self, method: str, path: str, *, query: Query | None = None, body: Mapping[str, Any] | None = None,
-        read_timeout: float | None = READ_TIMEOUT, slow: bool = False,
-    ) -> Any:  # fmt: skip
+        self,
+        method: str,
+        path: str,
+        *,
+        query: Query | None = None,
+        body: Mapping[str, Any] | None = None,
+        read_timeout: float | None = READ_TIMEOUT,
+        slow: bool = False,
+    ) -> Any:
         """Send a request and return its decoded JSON. The request continues if the caller is cancelled.
 
         `read_timeout` is the allowed time without data, in seconds (None for no limit). `slow` counts the
@@ -121,9 +128,13 @@ class DockerClient:
         return await asyncio.shield(task)
 
     async def _read_json(
-        self, method: str, path: str, query: Query | None, body: Mapping[str, Any] | None,
+        self,
+        method: str,
+        path: str,
+        query: Query | None,
+        body: Mapping[str, Any] | None,
         read_timeout: float | None,
-    ) -> Any:  # fmt: skip
+    ) -> Any:
         async with self.stream(method, path, query=query, body=body, read_timeout=read_timeout) as response:
             raw = await response.read()
         try:
@@ -135,10 +146,16 @@ class DockerClient:
 
     @asynccontextmanager
     async def stream(
-        self, method: str, path: str, *, query: Query | None = None, body: Mapping[str, Any] | None = None,
-        headers: Mapping[str, str] | None = None, read_timeout: float | None = None,
+        self,
+        method: str,
+        path: str,
+        *,
+        query: Query | None = None,
+        body: Mapping[str, Any] | None = None,
+        headers: Mapping[str, str] | None = None,
+        read_timeout: float | None = None,
         upload: AsyncIterator[bytes] | None = None,
-    ) -> AsyncIterator[aiohttp.ClientResponse]:  # fmt: skip
+    ) -> AsyncIterator[aiohttp.ClientResponse]:
         """Yield the response once its headers arrive; leaving the block ends it. Errors are as for
         `request`. `upload` is a streamed body.
         """
@@ -149,7 +166,8 @@ class DockerClient:
             all_headers = dict(headers or {})
             data: bytes | AsyncIterator[bytes] | None = upload
             if body is not None:
-                data, all_headers["Content-Type"] = json.dumps(body).encode(), "application/json"
+                data = json.dumps(body).encode()
+                all_headers["Content-Type"] = "application/json"
             path = f"/v{self._version}{path}"
             async with self._send(method, path, all_headers, query, data, read_timeout) as response:
                 if response.status >= 400:
@@ -190,15 +208,24 @@ class DockerClient:
             ) from None
 
     def _send(
-        self, method: str, path: str, headers: Mapping[str, str], query: Query | None = None,
-        data: bytes | AsyncIterator[bytes] | None = None, read_timeout: float | None = None,
-    ) -> AbstractAsyncContextManager[aiohttp.ClientResponse]:  # fmt: skip
+        self,
+        method: str,
+        path: str,
+        headers: Mapping[str, str],
+        query: Query | None = None,
+        data: bytes | AsyncIterator[bytes] | None = None,
+        read_timeout: float | None = None,
+    ) -> AbstractAsyncContextManager[aiohttp.ClientResponse]:
         if self._session is None:
             self._session = aiohttp.ClientSession(
                 connector=aiohttp.UnixConnector(self._url.removeprefix("unix://"), limit=0),
                 skip_auto_headers=("Content-Type", "Accept-Encoding"),
             )
         return self._session.request(
-            method, f"http://docker{path}", params=query, data=data, headers=headers,
+            method,
+            f"http://docker{path}",
+            params=query,
+            data=data,
+            headers=headers,
             timeout=aiohttp.ClientTimeout(total=None, sock_connect=READ_TIMEOUT, sock_read=read_timeout),
-        )  # fmt: skip
+        )

@@ -148,7 +148,8 @@ def with_managed_plugins(info: Mapping[str, Any], plugins: Iterable[Mapping[str,
 def container_from_list(listed: Mapping[str, Any]) -> ObservedContainer:
     """Decode an entry of GET /containers/json. The result is complete only for a container that never ran."""
     status = str(listed.get("Status") or "")
-    code, health = _EXITED.match(status), _HEALTH.search(status)
+    code = _EXITED.match(status)
+    health = _HEALTH.search(status)
     return ObservedContainer(
         id=str(listed["Id"]),
         name=str((listed.get("Names") or [""])[0]).lstrip("/"),

@@ -57,7 +57,8 @@ class DockerEngine:
         self.url = url
         self.client = DockerClient(url)
         self._network_lock = asyncio.Lock()
-        self._task_cache, self._standalone_cache = InspectCache(), InspectCache(always_inspect=True)
+        self._task_cache = InspectCache()
+        self._standalone_cache = InspectCache(always_inspect=True)
 
     async def close(self) -> None:
         """Close all connections. The next call reconnects."""
@@ -121,7 +122,8 @@ class DockerEngine:
 
         async def fetch() -> Counters | None:
             # Not `request`: this can take a second, and must not hold a slot that a start or stop needs.
-            path, query = f"/containers/{container_id}/stats", {"stream": 0, "one-shot": 1}
+            path = f"/containers/{container_id}/stats"
+            query = {"stream": 0, "one-shot": 1}
             async with self.client.stream("GET", path, query=query) as response:
                 body = await response.read()  # empty if the container is removed meanwhile
             return counters_from_stats(json.loads(body)) if body.strip() else None

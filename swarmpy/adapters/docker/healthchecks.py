@@ -61,7 +61,8 @@ async def _check_container(
         return previous  # the container is gone or damaged
     check = inspected["Config"].get("Healthcheck") or {}
     probes = (inspected["State"].get("Health") or {}).get("Log") or [{"End": "none yet"}]
-    ended, now = str(probes[-1]["End"]), time.monotonic()
+    ended = str(probes[-1]["End"])
+    now = time.monotonic()
     if ended != previous[0]:
         return ended, now
     if (

@@ -63,7 +63,8 @@ class InspectCache:
         self, client: DockerClient, listed: list[Mapping[str, Any]]
     ) -> list[ObservedContainer]:
         """Inspect the containers of a fresh listing, and evict all others from the cache."""
-        found, started = list[ObservedContainer](), time.monotonic()
+        found = list[ObservedContainer]()
+        started = time.monotonic()
         for entry in listed:
             if (observed := await self._inspect(client, entry)) is not None:
                 found.append(observed)
@@ -79,14 +80,13 @@ class InspectCache:
         """Inspect a listed container, or return None if it is gone. One failure must not hide the others."""
         if listed.get("State") == "created" and not self._always_inspect:
             return container_from_list(listed)  # an inspect would block on its start, which can hang
-        container_id, signature = str(listed["Id"]), _signature(listed)
+        container_id = str(listed["Id"])
+        signature = _signature(listed)
         cached = self._cached.get(container_id)
         if cached is not None and self.streams and cached[0] == signature:
             return cached[1]
-        timed_out_at, inspected_before = (
-            self._timed_out_at.get(container_id),
-            container_id in self._last_inspected,
-        )
+        timed_out_at = self._timed_out_at.get(container_id)
+        inspected_before = container_id in self._last_inspected
         if timed_out_at is not None and time.monotonic() < timed_out_at + (
             RETRY_INTERVAL if inspected_before else FIRST_RETRY_INTERVAL
         ):
@@ -126,7 +126,8 @@ class InspectCache:
         """Return the last inspect result updated from the listing, for a container that cannot be
         inspected.
         """
-        current, last = container_from_list(listed), self._last_inspected.get(str(listed["Id"]))
+        current = container_from_list(listed)
+        last = self._last_inspected.get(str(listed["Id"]))
         if last is None:
             return current
         if self._always_inspect:

@@ -31,7 +31,8 @@ class EngineTaskAccess:
     """Access to the containers of the Engine at `url` (unix:///path), which `client` is connected to."""
 
     def __init__(self, url: str, client: DockerClient) -> None:
-        self._path, self._client = url.removeprefix("unix://"), client
+        self._path = url.removeprefix("unix://")
+        self._client = client
 
     async def container_of_exec(self, exec_id: str) -> str:
         """Return the ID of the container that an exec instance belongs to."""
@@ -63,7 +64,8 @@ class EngineTaskAccess:
 
     async def start_exec(self, exec_id: str, options: Mapping[str, Any]) -> socket.socket:
         """Start an exec instance, and return the upgraded connection. aiohttp cannot half-close one."""
-        loop, body = asyncio.get_running_loop(), json.dumps(options).encode()
+        loop = asyncio.get_running_loop()
+        body = json.dumps(options).encode()
         request = (
             f"POST /exec/{exec_id}/start HTTP/1.1\r\nHost: docker\r\nConnection: Upgrade\r\nUpgrade: tcp\r\n"
             f"Content-Type: application/json\r\nContent-Length: {len(body)}\r\n\r\n"

@@ -15,7 +15,8 @@ def counters_from_stats(stats: Mapping[str, Any]) -> Counters | None:
     if not cpu_time:
         return None
     memory = stats.get("memory_stats") or {}  # empty if the kernel's memory controller is disabled
-    details, used = memory.get("stats") or {}, int(memory.get("usage", 0))
+    details = memory.get("stats") or {}
+    used = int(memory.get("usage", 0))
     # cgroup v1 has both keys, and only the first includes child groups.
     inactive = int(details.get("total_inactive_file", details.get("inactive_file", 0)))
     interfaces = (stats.get("networks") or {}).values()

@@ -124,7 +124,8 @@ class NetworkDriver:
         """Stop serving, cancel calls in progress and remove the socket. Idempotent."""
         if self._runner is None:
             return
-        runner, self._runner = self._runner, None
+        runner = self._runner
+        self._runner = None
         # Keep the socket if a newer driver has replaced it.
         with contextlib.suppress(FileNotFoundError):
             stat = self._path.stat()

@@ -77,7 +77,8 @@ class IpvsBalancer:
     def _apply(self, sandbox: str, table: SandboxTable) -> str:
         if any(service.canaries for service in table.services) and not _has_weights():
             table = replace(table, services=tuple(map(_without_canaries, table.services)))
-        marker, desired = self._marker(), diff.backends_of(table)
+        marker = self._marker()
+        desired = diff.backends_of(table)
         kernel.configure()
         conntrack.keep_half_closed()
         current = marker.read(sandbox)

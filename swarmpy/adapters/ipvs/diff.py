@@ -138,7 +138,8 @@ def _weighted(service: VirtualService) -> tuple[str, ...]:
     stable, canaries = split_backends(service.backends, service.canaries)
     if not canaries:
         return tuple(map(normalize_address, stable))
-    stable_weight, canary_weight = (100 - service.percent) * len(canaries), service.percent * len(stable)
+    stable_weight = (100 - service.percent) * len(canaries)
+    canary_weight = service.percent * len(stable)
     unit = math.gcd(stable_weight, canary_weight)
     return (
         *[normalize_address(one) for one in stable] * (stable_weight // unit),

@@ -143,14 +143,18 @@ def _rules_by_table(family: str, numbers: Mapping[str, int]) -> list[tuple[str, 
     for vip, one in sorted(numbers.items(), key=lambda item: item[1] & ~NO_BACKENDS):
         connections, datagrams = marks_of(vip, one & ~NO_BACKENDS)
         prefix = f"-A {_CHAIN} -d {vip}/{128 if ':' in vip else 32}"
-        marking += [f"{prefix} -p udp -j MARK --set-xmark {datagrams:#x}/0xffffffff",
-                    f"{prefix} ! -p udp -j MARK --set-xmark {connections:#x}/0xffffffff"]  # fmt: skip
+        marking += [
+            f"{prefix} -p udp -j MARK --set-xmark {datagrams:#x}/0xffffffff",
+            f"{prefix} ! -p udp -j MARK --set-xmark {connections:#x}/0xffffffff",
+        ]
         if has_no_backends(one):
             new = "-m conntrack --ctstate NEW"
             marking.append(f"{prefix} {new} -j MARK --set-xmark {connections | NO_BACKENDS:#x}/0xffffffff")
     echo, unreachable = _FAMILIES[family][1:]
-    rejects = [f"-A {_CHAIN} -p tcp {empty} -j REJECT --reject-with tcp-reset",
-               f"-A {_CHAIN} {empty} -j REJECT --reject-with {unreachable}"]  # fmt: skip
+    rejects = [
+        f"-A {_CHAIN} -p tcp {empty} -j REJECT --reject-with tcp-reset",
+        f"-A {_CHAIN} {empty} -j REJECT --reject-with {unreachable}",
+    ]
     redirects = [f"-A {_CHAIN} -p {echo} {marked} -j REDIRECT"]
     return [("mangle", marking), ("nat", redirects), ("filter", rejects)]
 

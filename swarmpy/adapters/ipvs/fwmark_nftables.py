@@ -127,9 +127,11 @@ def _render_diff(
     unchanged = {vip for vip in after if before.get(vip) == after[vip]}
     for vip in before.keys() - unchanged:
         chain = _Chain.of(vip, before[vip])
-        lines += [f"delete element {balancer_rules.TABLE} {chain.map} {{ {vip} }}",
-                  f"flush chain {balancer_rules.TABLE} {chain.name}",
-                  f"delete chain {balancer_rules.TABLE} {chain.name}"]  # fmt: skip
+        lines += [
+            f"delete element {balancer_rules.TABLE} {chain.map} {{ {vip} }}",
+            f"flush chain {balancer_rules.TABLE} {chain.name}",
+            f"delete chain {balancer_rules.TABLE} {chain.name}",
+        ]
     lines += _add_chains(_Chain.of(vip, after[vip]) for vip in after.keys() - unchanged)
     lines += balancer_rules.return_rules(table, path) if path else balancer_rules.remove_return_rules()
     return lines + balancer_rules.isolation_rules(table, path)
@@ -140,8 +142,10 @@ def _add_chains(chains: Iterable[_Chain]) -> list[str]:
     for chain in chains:
         number = int(chain.name.split(".")[1])
         connections, datagrams = marks_of(chain.vip, number & ~NO_BACKENDS)
-        rules = [f"meta l4proto udp meta mark set {datagrams:#x}",
-                 f"meta l4proto != udp meta mark set {connections:#x}"]  # fmt: skip
+        rules = [
+            f"meta l4proto udp meta mark set {datagrams:#x}",
+            f"meta l4proto != udp meta mark set {connections:#x}",
+        ]
         if has_no_backends(number):
             rules.append(f"ct state new meta mark set {connections | NO_BACKENDS:#x}")
         lines += [

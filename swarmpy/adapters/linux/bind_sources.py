@@ -57,7 +57,8 @@ def _inspect(path: Path, details: bool) -> Source:
     if is_file:
         digest = hashlib.sha256(_content(path, MAX_FILE_BYTES["config"])).hexdigest()
         return Source(kind="file", empty=not found.st_size, shared=shared, digest=digest)
-    entries, total = list(islice(_walk(path), MAX_ENTRIES)), hashlib.sha256()
+    entries = list(islice(_walk(path), MAX_ENTRIES))
+    total = hashlib.sha256()
     for entry in entries:
         content = b"" if entry.is_symlink() else _content(entry, MAX_ENTRY_BYTES)
         total.update(os.fsencode(entry.relative_to(path)) + b"\0" + hashlib.sha256(content).digest())

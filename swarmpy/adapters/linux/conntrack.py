@@ -95,13 +95,17 @@ def _parse_flow(body: bytes) -> Flow | None:
 def _parse_tuple(data: bytes) -> tuple[int, str, str, int, int]:
     """Return (protocol, source, destination, destination port, source port)."""
     attrs = attributes(data)
-    ip_attrs, proto_attrs = attributes(attrs.get(1, b"")), attributes(attrs.get(2, b""))
+    ip_attrs = attributes(attrs.get(1, b""))
+    proto_attrs = attributes(attrs.get(2, b""))
     source = ip_attrs.get(1) or ip_attrs.get(3) or b""
     target = ip_attrs.get(2) or ip_attrs.get(4) or b""
     return (
-        int.from_bytes(proto_attrs.get(1, b"")), _format_address(source), _format_address(target),
-        int.from_bytes(proto_attrs.get(3, b"")), int.from_bytes(proto_attrs.get(2, b"")),
-    )  # fmt: skip
+        int.from_bytes(proto_attrs.get(1, b"")),
+        _format_address(source),
+        _format_address(target),
+        int.from_bytes(proto_attrs.get(3, b"")),
+        int.from_bytes(proto_attrs.get(2, b"")),
+    )
 
 
 def _format_address(address: bytes) -> str:

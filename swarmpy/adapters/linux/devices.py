@@ -24,7 +24,8 @@ class DeviceFiles:
     """Scans the file system for the character and block devices that `patterns` cover."""
 
     def __init__(self, privileged: bool, patterns: Iterable[str]) -> None:
-        self._privileged, self._patterns = privileged, tuple(dict.fromkeys(patterns))
+        self._privileged = privileged
+        self._patterns = tuple(dict.fromkeys(patterns))
         self._warned = False
 
     async def scan(self) -> DeviceAccess:

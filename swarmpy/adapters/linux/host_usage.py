@@ -53,14 +53,16 @@ class SocketScanner:
 
     def scan(self) -> list[HostSocket]:
         """Return the current sockets. Raises OSError."""
-        now, ephemeral = time.monotonic(), _ephemeral_ports()
+        now = time.monotonic()
+        ephemeral = _ephemeral_ports()
         self._first_seen = first_seen = {item: self._first_seen.get(item, now) for item in _dump_sockets()}
         servers = [
             (protocol, address, port, inode)
             for (protocol, address, port, inode), since in first_seen.items()
             if protocol == "tcp" or port not in ephemeral or now - since >= MIN_EPHEMERAL_AGE
         ]
-        inodes, known = {inode for *_, inode in servers}, self._owners
+        inodes = {inode for *_, inode in servers}
+        known = self._owners
         known = known | _find_owners(inodes - known.keys())
         self._owners = {inode: known[inode] for inode in inodes}
         return [
@@ -124,7 +126,8 @@ def _find_owners(inodes: set[int]) -> dict[int, _Owner | None]:
     missing = {f"socket:[{inode}]": inode for inode in inodes}
     if not missing:
         return owners
-    namespace, own = os.readlink("/proc/thread-self/ns/net"), os.getpid()
+    namespace = os.readlink("/proc/thread-self/ns/net")
+    own = os.getpid()
     # Highest PID first: a new socket tends to belong to a new process, and a daemon is a better name than
     # the systemd that passed it the socket.
     for pid in (own, *sorted((int(name) for name in os.listdir("/proc") if name.isdigit()), reverse=True)):

@@ -87,10 +87,17 @@ def interface_addresses(names: Iterable[str]) -> dict[str, tuple[str, ...]]:
             links[name] = socket.if_nametoindex(name)
     current = addresses() if links else []
     return {
-        name: tuple(sorted({item.address for item in current
-                            if item.link == links.get(name) and not item.address.startswith("fe80:")}))
+        name: tuple(
+            sorted(
+                {
+                    item.address
+                    for item in current
+                    if item.link == links.get(name) and not item.address.startswith("fe80:")
+                }
+            )
+        )
         for name in names
-    }  # fmt: skip
+    }
 
 
 def families() -> tuple[int, ...]:

@@ -138,21 +138,24 @@ def desired_state(table: IpsecTable) -> XfrmState:
     if table.secrets and table.sending not in numbers:
         raise NetworkError(f"cannot encrypt: sending key {table.sending} is not in the key ring")
     associations: set[Association] = set()
-    policies = {_block_policy(direction, family, table.port) for direction in (DIR_IN, DIR_OUT)
-                for family in (socket.AF_INET, socket.AF_INET6)}  # fmt: skip
+    policies = {
+        _block_policy(direction, family, table.port)
+        for direction in (DIR_IN, DIR_OUT)
+        for family in (socket.AF_INET, socket.AF_INET6)
+    }
     for peer in table.peers if table.secrets else ():
         remote = _packed(peer)
         if len(remote) != len(local):
             continue  # no traffic flows between IPv4 and IPv6 addresses
         for secret in table.secrets:
-            outbound, inbound = (
-                _derive_association(secret.key, local, remote),
-                _derive_association(secret.key, remote, local),
-            )
+            outbound = _derive_association(secret.key, local, remote)
+            inbound = _derive_association(secret.key, remote, local)
             associations |= {outbound, inbound}
             if secret.number == table.sending:
-                policies |= {_peer_policy(DIR_OUT, local, remote, table.port, outbound.spi),
-                             _peer_policy(DIR_IN, remote, local, table.port, bytes(4))}  # fmt: skip
+                policies |= {
+                    _peer_policy(DIR_OUT, local, remote, table.port, outbound.spi),
+                    _peer_policy(DIR_IN, remote, local, table.port, bytes(4)),
+                }
     return XfrmState(frozenset(associations), frozenset(policies))
 
 
@@ -165,7 +168,8 @@ def _derive_association(secret: bytes, source: bytes, target: bytes) -> Associat
     info = b"swarmpy esp\0" + source + target
     first = hmac.new(secret, info + b"\x01", hashlib.sha256).digest()
     second = hmac.new(secret, first + info + b"\x02", hashlib.sha256).digest()
-    key, spi = (first + second)[:_KEY_BYTES], second[8:12]
+    key = (first + second)[:_KEY_BYTES]
+    spi = second[8:12]
     return Association(source, target, bytes([spi[0] | 1]) + spi[1:], key)  # SPIs to 255 are reserved
 
 
@@ -232,8 +236,13 @@ def _parse_association(body: bytes) -> Association | None:
     is_gcm = aead[:64].rstrip(b"\0") == _ALGORITHM and len(aead) >= 72
     bits, icv_bits = struct.unpack_from("=II", aead, 64) if is_gcm else (0, 0)
     key = aead[72 : 72 + bits // 8] if is_gcm else b""
-    return Association(_trim_address(source, family), _trim_address(target, family), spi, key,
-                       (reqid, mode, window, flags, icv_bits))  # fmt: skip
+    return Association(
+        _trim_address(source, family),
+        _trim_address(target, family),
+        spi,
+        key,
+        (reqid, mode, window, flags, icv_bits),
+    )
 
 
 def _parse_policy(body: bytes) -> Policy | None:
@@ -242,7 +251,11 @@ def _parse_policy(body: bytes) -> Policy | None:
         return None
     target, source, port, _, _, _, family, dst_len, src_len, protocol, _, _ = _SELECTOR.unpack(selector)
     template = attributes(body[_POLICY.size :]).get(_XFRMA_TMPL, b"")
-    spi, reqid, mode, kind, optional = bytes(4), 0, 0, 0, 0
+    spi = bytes(4)
+    reqid = 0
+    mode = 0
+    kind = 0
+    optional = 0
     if len(template) >= _USER_TMPL.size:
         _, spi, kind, _, _, reqid, mode, _, optional, *_ = _USER_TMPL.unpack_from(template)
     params = (src_len, dst_len, protocol, action, priority, reqid, mode, kind, optional)

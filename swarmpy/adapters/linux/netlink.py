@@ -232,7 +232,8 @@ class Netlink:
 
     def _send_batch(self, messages: Sequence[Message], operation: str) -> list[NetlinkError]:
         """The kernel always reports errors and replies in order, so only the last message needs an ACK."""
-        first, last = self._sequence + 1, messages[-1]
+        first = self._sequence + 1
+        last = messages[-1]
         self._send([*messages[:-1], last._replace(flags=last.flags | ACK)])
         errors: list[NetlinkError] = []
         while True:

@@ -144,7 +144,8 @@ def mounts_are_slave(directory: str = NETNS_DIR) -> bool:
     with suppress(OSError):  # a containerized host may itself have slave mounts, and may deny this check
         if os.path.samefile("/proc/self/ns/mnt", "/proc/1/ns/mnt"):
             return False
-    best, fields = "", ""
+    best = ""
+    fields = ""
     with open("/proc/self/mountinfo") as mounts:
         for line in mounts:
             mount_fields = line.partition(" - ")[0].split()
@@ -214,7 +215,8 @@ class NetnsManager:
 
     def return_to_host(self) -> None:
         """Enter the host namespace, unless the thread is already in it."""
-        current, host_ns = os.stat(_THREAD_NETNS), os.fstat(self.host_fd)
+        current = os.stat(_THREAD_NETNS)
+        host_ns = os.fstat(self.host_fd)
         if (current.st_ino, current.st_dev) != (host_ns.st_ino, host_ns.st_dev):
             _libc_call("setns", self.host_fd, _CLONE_NEWNET)
 

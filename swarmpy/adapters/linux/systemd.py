@@ -17,7 +17,8 @@ class ReadinessNotifier:
 
     def notify_ready(self) -> None:
         """Let the units that wait for this one start. Does nothing the second time, or without systemd."""
-        address, self._address = self._address, ""
+        address = self._address
+        self._address = ""
         if not address:
             return
         try:

@@ -45,7 +45,8 @@ class TmpfsMounts:
         daemon_socket: Path,
         root: Path = ROOT,
     ) -> None:
-        self._root, self._directory = root, root / node_id
+        self._root = root
+        self._directory = root / node_id
         self._accept = accept
         self._replaced = {CLUSTER: Path(engine_socket), DAEMON: daemon_socket}
         self.daemon_paths: tuple[str, ...] = (str(daemon_socket.absolute()), os.path.realpath(daemon_socket))

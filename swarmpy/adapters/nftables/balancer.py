@@ -120,10 +120,12 @@ class NftBalancer:
     def _apply(self, sandbox: str, table: SandboxTable, before: SandboxTable | None) -> str:
         policy_routing.validate_returns(table.returns, balancer_rules.MAX_ZONE)
         conntrack.keep_half_closed()
-        label, current = balancer_rules.digest(table), self._read_fingerprint(sandbox)
+        label = balancer_rules.digest(table)
+        current = self._read_fingerprint(sandbox)
         if current.label == label and current.env_digest == fingerprint.digest(policy_routing.environment()):
             return label
-        known, path = _known_services(current, before), policy_routing.find_return_path(table)
+        known = _known_services(current, before)
+        path = policy_routing.find_return_path(table)
         env_digest = fingerprint.digest(policy_routing.apply_return_routes(table, path))
         rewrite_returns = _return_rules_changed(current, table, before, env_digest)
         if known is None:
@@ -147,7 +149,8 @@ class NftBalancer:
         return fingerprint.read(_TABLE, balancer_rules.MAPS, self._fingerprints.get(sandbox))
 
     def _observe(self, sandbox: str) -> str:
-        checkpoints, current = self._cache.checkpoints(sandbox), self._read_fingerprint(sandbox)
+        checkpoints = self._cache.checkpoints(sandbox)
+        current = self._read_fingerprint(sandbox)
         if current.provisional:
             current = fingerprint.write(
                 _TABLE,

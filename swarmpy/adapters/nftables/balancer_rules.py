@@ -210,8 +210,11 @@ def _elements(verb: str, vips: Iterable[str]) -> list[str]:
     found: dict[str, list[str]] = {"vip4": [], "vip6": []}
     for vip in vips:
         found["vip6" if ":" in vip else "vip4"].append(f"{vip} : goto {chain_of(vip)}")
-    return [f"{verb} element {TABLE} {name} {{ {', '.join(entries)} }}"
-            for name, entries in found.items() if entries]  # fmt: skip
+    return [
+        f"{verb} element {TABLE} {name} {{ {', '.join(entries)} }}"
+        for name, entries in found.items()
+        if entries
+    ]
 
 
 def return_rules(table: SandboxTable, path: ReturnPath) -> list[str]:

@@ -86,8 +86,7 @@ def environment() -> tuple[object, ...]:
 def _global_links() -> set[int]:
     """Return the indexes of links with an IPv6 address that is neither link-local nor loopback."""
     found = ((address.link, ipaddress.ip_address(address.address)) for address in ip_config.addresses())
-    return {link for link, one in found
-            if one.version == 6 and not one.is_link_local and not one.is_loopback}  # fmt: skip
+    return {link for link, one in found if one.version == 6 and not one.is_link_local and not one.is_loopback}
 
 
 def _is_bridge(index: int) -> bool:
@@ -117,7 +116,9 @@ def _ra_links() -> set[int]:
     found = set()
     with Netlink(netlink.ROUTE) as nl:
         for reply in nl.dump(_GET_ROUTE, struct.pack("=B11x", socket.AF_INET6)):
-            family, length, protocol = reply[0], reply[1], reply[5]
+            family = reply[0]
+            length = reply[1]
+            protocol = reply[5]
             link = attributes(reply[12:]).get(4, b"")
             if (family, length, protocol) == (socket.AF_INET6, 0, _RTPROT_RA) and len(link) == 4:
                 found.add(struct.unpack("=I", link)[0])
@@ -129,7 +130,9 @@ def _loopback_route_links() -> set[int]:
     found = set()
     with Netlink(netlink.ROUTE) as nl:
         for reply in nl.dump(_GET_ROUTE, struct.pack("=B11x", socket.AF_INET6)):
-            family, length, kind = reply[0], reply[1], reply[7]
+            family = reply[0]
+            length = reply[1]
+            kind = reply[7]
             attrs = attributes(reply[12:])
             if (family, length, kind) == (socket.AF_INET6, 128, _LOCAL_ROUTE) and attrs.get(1) == _LOOPBACK:
                 found.add(struct.unpack("=I", attrs.get(4, bytes(4)))[0])

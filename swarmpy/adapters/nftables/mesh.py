@@ -110,7 +110,8 @@ class NftMesh:
         return found
 
     def _apply(self, table: MeshTable, before: MeshTable | None) -> str:
-        netns_path, label = self._namespace(table.network_id), balancer_rules.digest(table)
+        netns_path = self._namespace(table.network_id)
+        label = balancer_rules.digest(table)
         if not os.path.exists(netns_path):
             raise NetworkError(f"ingress network namespace {netns_path} does not exist yet")
         # At boot the daemon starts before the Engine, which sets the FORWARD policy to DROP only if it
@@ -146,10 +147,8 @@ class NftMesh:
             ip_config.set_default_route(pair.outer6, INNER)
             for name in (bridge, INNER):
                 veth.add_link_local(name)
-        current, env_digest = (
-            fingerprint.read(NAME, MAPS, self._fingerprints.get(netns_path)),
-            fingerprint.digest(_ingress_environment()),
-        )
+        current = fingerprint.read(NAME, MAPS, self._fingerprints.get(netns_path))
+        env_digest = fingerprint.digest(_ingress_environment())
         if (current.label, current.env_digest) == (label, env_digest):
             return
         same = before is not None and balancer_rules.digest(before) == current.label
@@ -240,7 +239,8 @@ def _observe_host(
     cached: fingerprint.Fingerprint | None, interfaces: tuple[str, ...]
 ) -> tuple[str, str, bool]:
     """Return (ingress network ID, label of the host ruleset, whether our iptables rules are missing)."""
-    network_id, current = veth.ingress_network_id(), fingerprint.read(NAME, HOST_MAPS, cached)
+    network_id = veth.ingress_network_id()
+    current = fingerprint.read(NAME, HOST_MAPS, cached)
     env_digest = _host_environment(ip_config.interface_addresses(interfaces))
     label = current.label if current.label and current.env_digest == fingerprint.digest(env_digest) else ""
     return network_id, label, bool(label and veth.missing_accept_commands())
@@ -263,9 +263,20 @@ def _observe_ingress(cached: fingerprint.Fingerprint | None) -> str:
 
 
 def _host_environment(addresses: Mapping[str, tuple[str, ...]]) -> tuple[object, ...]:
-    return (mesh_rules.HOST_RULES_VERSION, _link_state(OUTER), *(ip_config.read_sysctl(path) for path in (
-        f"ipv4/conf/{OUTER}/route_localnet", f"ipv4/conf/{OUTER}/rp_filter", "ipv4/ip_forward")),
-        *ipv6.environment(), *addresses.items())  # fmt: skip
+    return (
+        mesh_rules.HOST_RULES_VERSION,
+        _link_state(OUTER),
+        *(
+            ip_config.read_sysctl(path)
+            for path in (
+                f"ipv4/conf/{OUTER}/route_localnet",
+                f"ipv4/conf/{OUTER}/rp_filter",
+                "ipv4/ip_forward",
+            )
+        ),
+        *ipv6.environment(),
+        *addresses.items(),
+    )
 
 
 def _ingress_environment() -> tuple[object, ...]:
@@ -288,10 +299,15 @@ def _ingress_environment() -> tuple[object, ...]:
         item for item in found if inner and item.link == inner.number and item.address.startswith("fe80:")
     }
     addresses = sorted(item for item in found if item.link in addressed and item not in autoconfigured)
-    return (_link_state(INNER), defaults, [ip_config.has_egress_rule(name) for name in names], addresses,
-            ip_config.read_sysctl("ipv4/ip_forward"),
-            ip_config.read_sysctl("ipv6/conf/all/forwarding"),
-            [ip_config.read_sysctl(f"ipv4/conf/{name}/rp_filter") for name in ("all", *names)])  # fmt: skip
+    return (
+        _link_state(INNER),
+        defaults,
+        [ip_config.has_egress_rule(name) for name in names],
+        addresses,
+        ip_config.read_sysctl("ipv4/ip_forward"),
+        ip_config.read_sysctl("ipv6/conf/all/forwarding"),
+        [ip_config.read_sysctl(f"ipv4/conf/{name}/rp_filter") for name in ("all", *names)],
+    )
 
 
 def _link_state(name: str) -> tuple[object, ...]:

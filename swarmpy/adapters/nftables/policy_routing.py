@@ -81,10 +81,13 @@ def find_return_path(table: SandboxTable) -> ReturnPath | None:
     index = socket.if_nametoindex(link)
     address6 = table.ingress_address6 if table.ingress_address6 in _addresses6(index) else ""
     return ReturnPath(
-        link, table.ingress_address, _egress_address(index, socket.AF_INET),
-        address6, _egress_address(index, socket.AF_INET6) if address6 else "",
+        link,
+        table.ingress_address,
+        _egress_address(index, socket.AF_INET),
+        address6,
+        _egress_address(index, socket.AF_INET6) if address6 else "",
         next((item.address6 for item in table.returns if item.address6), "") if address6 else "",
-    )  # fmt: skip
+    )
 
 
 def _addresses6(index: int) -> list[str]:
@@ -100,10 +103,13 @@ def _addresses6(index: int) -> list[str]:
 def _egress_address(ingress: int, family: int) -> str:
     """Return the address of the default route's link, ignoring routes over the `ingress` link."""
     defaults = sorted(
-        (route for route in ip_config.routes(family)
-         if route.table == ip_config.MAIN_TABLE and not route.destination and route.link != ingress),
+        (
+            route
+            for route in ip_config.routes(family)
+            if route.table == ip_config.MAIN_TABLE and not route.destination and route.link != ingress
+        ),
         key=lambda item: item.metric,
-    )  # fmt: skip
+    )
     for default in defaults[:1]:
         if family == socket.AF_INET6:
             return next(iter(_addresses6(default.link)), "")
@@ -159,8 +165,10 @@ def _desired_routing(
     if path is None or (family == socket.AF_INET6 and not path.address6):
         return set(), set()
     link = socket.if_nametoindex(path.link)
-    gateways = {MARK + item.number: item.address if family == socket.AF_INET else item.address6
-                for item in table.returns}  # fmt: skip
+    gateways = {
+        MARK + item.number: item.address if family == socket.AF_INET else item.address6
+        for item in table.returns
+    }
     hops = {_Hop(number, gateway, link, "") for number, gateway in gateways.items() if gateway}
     rules = {_Rule(_PRIORITY, hop.table, "", 0, hop.table) for hop in hops}
     if family == socket.AF_INET6 and path.fallback_gateway6:
@@ -207,16 +215,24 @@ def _read_routing(family: int) -> tuple[set[_Rule], set[_Hop]]:
     with Netlink(netlink.ROUTE) as nl:
         for reply in nl.dump(_GET_RULE, struct.pack("=B11x", family)):
             attrs = attributes(reply[12:])
-            rule = _Rule(read_uint(attrs.get(6)), read_uint(attrs.get(10)), _format_address(attrs.get(2)),
-                         (attrs.get(22) or b"\0")[0], read_uint(attrs.get(15)))  # fmt: skip
+            rule = _Rule(
+                read_uint(attrs.get(6)),
+                read_uint(attrs.get(10)),
+                _format_address(attrs.get(2)),
+                (attrs.get(22) or b"\0")[0],
+                read_uint(attrs.get(15)),
+            )
             if (
                 reply[0] == family
                 and rule.priority in (_PRIORITY, _FALLBACK_PRIORITY)
                 and rule.table & MARK_MASK == MARK
             ):
                 rules.add(rule)
-    hops = {_Hop(route.table, route.gateway, route.link, route.source)
-            for route in ip_config.routes(family) if route.table & MARK_MASK == MARK}  # fmt: skip
+    hops = {
+        _Hop(route.table, route.gateway, route.link, route.source)
+        for route in ip_config.routes(family)
+        if route.table & MARK_MASK == MARK
+    }
     return rules, hops
 
 

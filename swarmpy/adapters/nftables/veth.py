@@ -182,10 +182,16 @@ def _inner_has_address(address: str) -> bool:
 
 def _used_subnets() -> list[ipaddress.IPv4Network]:
     """Return the IPv4 subnets covered by the namespace's addresses and routes."""
-    covered = [ipaddress.IPv4Network((address.address, address.prefix), strict=False)
-               for address in ip_config.addresses() if ":" not in address.address]  # fmt: skip
-    return covered + [ipaddress.IPv4Network(route.destination, strict=False)
-                      for route in ip_config.routes() if route.destination]  # fmt: skip
+    covered = [
+        ipaddress.IPv4Network((address.address, address.prefix), strict=False)
+        for address in ip_config.addresses()
+        if ":" not in address.address
+    ]
+    return covered + [
+        ipaddress.IPv4Network(route.destination, strict=False)
+        for route in ip_config.routes()
+        if route.destination
+    ]
 
 
 def _pick_subnet(inner: Iterable[ipaddress.IPv4Network]) -> ipaddress.IPv4Network:

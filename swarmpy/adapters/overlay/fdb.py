@@ -22,7 +22,8 @@ _DST, _LLADDR = 1, 2
 def _parse_entry(body: bytes) -> tuple[bytes, bytes]:
     """Return an entry's (destination, MAC), each empty if absent. Parsed inline for speed."""
     destination = mac = b""
-    offset, end = _NDMSG.size, len(body)
+    offset = _NDMSG.size
+    end = len(body)
     while offset + 4 <= end:
         size, kind = ATTRIBUTE_HEADER.unpack_from(body, offset)
         if kind == _DST:

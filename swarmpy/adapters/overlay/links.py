@@ -113,9 +113,14 @@ def add_bridge(name: str, *, mac: str, mtu: int) -> tuple[Message, Message]:
     """
     initial_mtu = mtu - 1
     data = nested(_DATA, attribute(_SNOOPING, b"\0"))
-    body = (_LINK.pack(0, 0, 0, UP, UP) + MANAGED_GROUP + string(_NAME, name) + u32(_MTU, initial_mtu)
-            + attribute(_MAC, mac_bytes(mac))
-            + nested(_INFO, attribute(_KIND, b"bridge\0"), data))  # fmt: skip
+    body = (
+        _LINK.pack(0, 0, 0, UP, UP)
+        + MANAGED_GROUP
+        + string(_NAME, name)
+        + u32(_MTU, initial_mtu)
+        + attribute(_MAC, mac_bytes(mac))
+        + nested(_INFO, attribute(_KIND, b"bridge\0"), data)
+    )
     return Message(_NEWLINK, CREATE | EXCL, body), set_link(name, mtu=mtu)
 
 
@@ -136,20 +141,36 @@ def add_vxlan(
         attribute(_LEARNING, b"\0"),
         attribute(_PROXY, b"\1"),
     )
-    body = (_LINK.pack(0, 0, 0, UP, UP) + MANAGED_GROUP + string(_NAME, name) + u32(_MTU, mtu)
-            + u32(_NETNS, namespace) + u32(_MASTER, master)
-            + nested(_INFO, attribute(_KIND, b"vxlan\0"), data))  # fmt: skip
+    body = (
+        _LINK.pack(0, 0, 0, UP, UP)
+        + MANAGED_GROUP
+        + string(_NAME, name)
+        + u32(_MTU, mtu)
+        + u32(_NETNS, namespace)
+        + u32(_MASTER, master)
+        + nested(_INFO, attribute(_KIND, b"vxlan\0"), data)
+    )
     return Message(_NEWLINK, CREATE | EXCL, body)
 
 
 def add_veth(name: str, master: int, peer: str, namespace: int, *, mac: str, mtu: int) -> Message:
     """Build a request that creates a veth pair: `name` up on the bridge `master`, `peer` in `namespace`."""
-    peer_info = attribute(_PEER, _LINK.pack(0, 0, 0, 0, 0) + string(_NAME, peer)
-                      + u32(_MTU, mtu) + attribute(_MAC, mac_bytes(mac))
-                      + u32(_NETNS, namespace))  # fmt: skip
-    body = (_LINK.pack(0, 0, 0, UP, UP) + MANAGED_GROUP + string(_NAME, name)
-            + u32(_MTU, mtu) + u32(_MASTER, master)
-            + nested(_INFO, attribute(_KIND, b"veth\0"), nested(_DATA, peer_info)))  # fmt: skip
+    peer_info = attribute(
+        _PEER,
+        _LINK.pack(0, 0, 0, 0, 0)
+        + string(_NAME, peer)
+        + u32(_MTU, mtu)
+        + attribute(_MAC, mac_bytes(mac))
+        + u32(_NETNS, namespace),
+    )
+    body = (
+        _LINK.pack(0, 0, 0, UP, UP)
+        + MANAGED_GROUP
+        + string(_NAME, name)
+        + u32(_MTU, mtu)
+        + u32(_MASTER, master)
+        + nested(_INFO, attribute(_KIND, b"veth\0"), nested(_DATA, peer_info))
+    )
     return Message(_NEWLINK, CREATE | EXCL, body)
 
 

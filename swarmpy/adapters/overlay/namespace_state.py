@@ -86,19 +86,26 @@ def read(descriptor: int, netlink: Netlink, *, sysctls_ok: bool) -> NamespaceSta
         devices=devices,
         addresses=tuple(cidr for index, cidr in found if bridge and index == bridge.index),
         sysctls_ok=sysctls_ok,
-        ports={name: naming.parse_endpoint_alias(one.alias) for name, one in devices.items()
-               if one.kind == "veth" and name.startswith(naming.PORT_PREFIX)},
-    )  # fmt: skip
+        ports={
+            name: naming.parse_endpoint_alias(one.alias)
+            for name, one in devices.items()
+            if one.kind == "veth" and name.startswith(naming.PORT_PREFIX)
+        },
+    )
 
 
 def to_observed(ns: NamespaceState) -> ObservedLink | None:
     """Convert `ns` to an ObservedLink. Return None if swarmpy does not manage the namespace."""
     if ns.identity is None:
         return None
-    bridge, vxlan = ns.devices.get(BRIDGE), ns.devices.get(VXLAN)
+    bridge = ns.devices.get(BRIDGE)
+    vxlan = ns.devices.get(VXLAN)
     index = bridge.index if bridge else 0
-    plugs = {plug.endpoint_id: plug for name, plug in ns.ports.items()
-             if plug is not None and index and ns.devices[name].master == index}  # fmt: skip
+    plugs = {
+        plug.endpoint_id: plug
+        for name, plug in ns.ports.items()
+        if plug is not None and index and ns.devices[name].master == index
+    }
     known = read_neighbours(ns.netlink, vxlan) if vxlan and vxlan.kind == "vxlan" else {}
     return ObservedLink(ns.identity.network_id, intact_link(ns), known, plugs)
 
@@ -109,12 +116,20 @@ def intact_link(ns: NamespaceState) -> Link | None:
     if ns.identity is None or not ns.sysctls_ok or bridge is None or vxlan is None or loopback is None:
         return None
     intact = (
-        loopback.up and bridge.up and vxlan.up and bridge.kind == "bridge" and vxlan.kind == "vxlan"
-        and vxlan.proxy and not vxlan.learning and vxlan.master == bridge.index
+        loopback.up
+        and bridge.up
+        and vxlan.up
+        and bridge.kind == "bridge"
+        and vxlan.kind == "vxlan"
+        and vxlan.proxy
+        and not vxlan.learning
+        and vxlan.master == bridge.index
         and bridge.mtu == vxlan.mtu
-        and all(plug is not None and port_matches(ns.devices[name], plug, bridge.index)
-                for name, plug in ns.ports.items())
-    )  # fmt: skip
+        and all(
+            plug is not None and port_matches(ns.devices[name], plug, bridge.index)
+            for name, plug in ns.ports.items()
+        )
+    )
     if not intact:
         return None
     return Link(
@@ -145,6 +160,9 @@ def read_neighbours(netlink: Netlink, vxlan: Device) -> dict[str, Neighbor]:
         vteps.setdefault(mac, []).append(vtep)
     for address, mac in fdb.list_neighbours(netlink, vxlan.index):
         addresses.setdefault(mac, []).append(address)
-    return {mac: Neighbor(mac, ",".join(sorted(vteps.get(mac, ()))),
-                           tuple(naming.sort_addresses(addresses.get(mac, ()))))
-            for mac in sorted({*vteps, *addresses})}  # fmt: skip
+    return {
+        mac: Neighbor(
+            mac, ",".join(sorted(vteps.get(mac, ()))), tuple(naming.sort_addresses(addresses.get(mac, ())))
+        )
+        for mac in sorted({*vteps, *addresses})
+    }

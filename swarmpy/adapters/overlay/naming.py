@@ -79,8 +79,12 @@ class NamespaceIdentity:
     @property
     def alias(self) -> str:
         """The encoded loopback alias."""
-        return _format_alias(_NETWORK_TAG, id=self.network_id, mac="own" if self.explicit_mac else "any",
-                      order=".".join(map(str, self.order)))  # fmt: skip
+        return _format_alias(
+            _NETWORK_TAG,
+            id=self.network_id,
+            mac="own" if self.explicit_mac else "any",
+            order=".".join(map(str, self.order)),
+        )
 
     def gateways(self, found: Iterable[str]) -> tuple[str, ...]:
         """Return the addresses in `found` in their originally requested order."""
@@ -102,8 +106,14 @@ def parse_network_alias(alias: str) -> NamespaceIdentity | None:
 
 def format_endpoint_alias(plug: VethPort) -> str:
     """Return the alias for both ends of an endpoint's veth pair."""
-    return _format_alias(_ENDPOINT_TAG, endpoint=plug.endpoint_id, network=plug.network_id, task=plug.task_id,
-                  mac=plug.mac, mtu=str(plug.mtu))  # fmt: skip
+    return _format_alias(
+        _ENDPOINT_TAG,
+        endpoint=plug.endpoint_id,
+        network=plug.network_id,
+        task=plug.task_id,
+        mac=plug.mac,
+        mtu=str(plug.mtu),
+    )
 
 
 def parse_endpoint_alias(alias: str) -> VethPort | None:
@@ -123,8 +133,10 @@ def parse_endpoint_alias(alias: str) -> VethPort | None:
 def _format_alias(kind: str, **fields: str) -> str:
     text = " ".join([kind, *(f"{key}={value}" for key, value in fields.items())])
     if len(text.encode()) > ALIAS_LIMIT or len(text.split()) != len(fields) + 1:
-        raise NetworkError(f"cannot set link alias {text!r}: a value contains spaces or the alias exceeds "
-        f"{ALIAS_LIMIT} bytes; use shorter IDs")  # fmt: skip
+        raise NetworkError(
+            f"cannot set link alias {text!r}: a value contains spaces or the alias exceeds "
+            f"{ALIAS_LIMIT} bytes; use shorter IDs"
+        )
     return text
 
 

@@ -179,7 +179,8 @@ class KernelOverlay:
             raise errors.network_error(operation, network_id, first_error)
 
     def _plug(self, plug: VethPort) -> str:
-        port, peer = port_name(plug.endpoint_id), container_end_name(plug.endpoint_id)
+        port = port_name(plug.endpoint_id)
+        peer = container_end_name(plug.endpoint_id)
         alias = naming.format_endpoint_alias(plug)
         operation = f"attach endpoint {plug.endpoint_id}"
         with self._open_namespace(operation, plug.network_id, errors.VETH_HINTS) as (_, netlink):

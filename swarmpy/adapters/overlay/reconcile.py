@@ -68,7 +68,8 @@ class LinkReconciler:
                         path.write_text(value)
 
     def _ensure_bridge(self, ns: NamespaceState) -> NamespaceState:
-        link, bridge = self._link, ns.devices.get(BRIDGE)
+        link = self._link
+        bridge = ns.devices.get(BRIDGE)
         with wrap_errors("create the bridge", link.network_id, errors.BRIDGE_HINTS):
             if bridge is not None and bridge.kind != "bridge":
                 self._on_step("bridge-wrong")
@@ -96,11 +97,15 @@ class LinkReconciler:
                 ns.netlink.execute([links.add_address(index, cidr)])
 
     def _ensure_vxlan(self, ns: NamespaceState) -> None:
-        link, vxlan = self._link, ns.devices.get(VXLAN)
+        link = self._link
+        vxlan = ns.devices.get(VXLAN)
         bridge = ns.devices[BRIDGE].index
         entries: Sequence[Neighbor] = ()
-        with wrap_errors(f"create the VXLAN device (VNI {link.vni}, UDP port {link.port})", link.network_id,
-                   errors.vxlan_hints(link)):  # fmt: skip
+        with wrap_errors(
+            f"create the VXLAN device (VNI {link.vni}, UDP port {link.port})",
+            link.network_id,
+            errors.vxlan_hints(link),
+        ):
             if vxlan is not None:
                 # These attributes are immutable: recreate the device and restore its entries.
                 actual = (vxlan.kind, vxlan.vni, vxlan.local, vxlan.port, vxlan.learning, vxlan.proxy)
@@ -146,8 +151,12 @@ class LinkReconciler:
     def _ensure_attributes(
         self, ns: NamespaceState, device: Device, mtu: int, *, master: int = 0, mac: str = ""
     ) -> None:
-        drifted = (device.mtu != mtu or not device.up or (master and device.master != master)
-                 or (mac and device.mac != mac))  # fmt: skip
+        drifted = (
+            device.mtu != mtu
+            or not device.up
+            or (master and device.master != master)
+            or (mac and device.mac != mac)
+        )
         if drifted:
             self._on_step(f"tune-{device.name}")
             ns.netlink.execute([links.set_link(device.name, up=True, mtu=mtu, master=master, mac=mac)])

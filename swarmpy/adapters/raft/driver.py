@@ -206,7 +206,8 @@ class Driver:
 
     async def _step(self) -> None:
         core = self.core
-        durable_term, durable_index = core.term, core.last_index
+        durable_term = core.term
+        durable_index = core.last_index
         with core.env:
             while self._events:
                 self._events.popleft()()
@@ -214,7 +215,8 @@ class Driver:
             self._start_membership_changes()  # after the tick, or a sole leader would commit before syncing
             core.confirm_reads()
             batch = core.log.take_batch()
-            outgoing, core.outbox = core.outbox, []
+            outgoing = core.outbox
+            core.outbox = []
         self._inbox_space.set()
         if batch is not None:
             term_durable = core.term == durable_term
@@ -284,7 +286,8 @@ class Driver:
             self._wake.set()  # proposals are left over for the next iteration
         self._snapshot_if_due()
         if core.blob_wanted and not self._reading_blob:
-            core.blob_wanted, self._reading_blob = False, True
+            core.blob_wanted = False
+            self._reading_blob = True
             self._spawn(self._read_blob())
         while core.received_snapshots:
             self._spawn(self._install(core.received_snapshots.pop()))
@@ -340,9 +343,11 @@ class Driver:
             self._snapshotting = False
 
     def _on_snapshot_stored(self, index: int) -> None:
-        core, settings = self.core, self._settings
+        core = self.core
+        settings = self._settings
         if index > core.log.snapshot_index:
-            keep, keep_bytes = settings.keep_entries, settings.keep_bytes
+            keep = settings.keep_entries
+            keep_bytes = settings.keep_bytes
             oldest = core.oldest_transfer_index()
             if oldest is not None and core.raft_state == LEADER:
                 # A member that is receiving an older snapshot needs the entries after it. Compacting them

@@ -22,7 +22,8 @@ class DiskError(OSError):
         if error.filename:
             reason = f"{reason}: {error.filename}"
         if error.errno in DISK_FULL_ERRNOS:
-            problem, remedy = DISK_FULL, "free disk space and the log will restart automatically"
+            problem = DISK_FULL
+            remedy = "free disk space and the log will restart automatically"
         else:
             problem = "its disk failed"
             remedy = (

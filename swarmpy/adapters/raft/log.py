@@ -71,18 +71,22 @@ class RaftLog:
         snapshot_disk: Disk | None = None,
         on_empty_disk: Callable[[], None] = lambda: None,
     ) -> None:
-        self.self_id, self.address = self_id, address
+        self.self_id = self_id
+        self.address = address
         self.failed = asyncio.Event()
         """Set when the log stops on an error, which is in `failure`. The log may be started again."""
         self.failure: str | None = None
         self.outdated = False
         self._disks = (disk, snapshot_disk or disk)
         self._rpc = rpc
-        self._clock, self._entropy = clock, entropy
-        self._state_machine, self._encryptor = state_machine, encryptor
+        self._clock = clock
+        self._entropy = entropy
+        self._state_machine = state_machine
+        self._encryptor = encryptor
         self._bootstrap = tuple(bootstrap_members or ())
         self._settings = settings or RaftSettings()
-        self._directory, self._on_empty_disk = folder, on_empty_disk
+        self._directory = folder
+        self._on_empty_disk = on_empty_disk
         self._driver: Driver | None = None
         self._initial_state: SnapshotData | None = None
         self._membership_lock = asyncio.Lock()
@@ -149,7 +153,8 @@ class RaftLog:
 
         It is idempotent, and safe after a cancelled `start`.
         """
-        driver, self._driver = self._driver, None
+        driver = self._driver
+        self._driver = None
         if driver is not None:
             await driver.stop()
         self._fail_waiters()
@@ -161,7 +166,8 @@ class RaftLog:
 
     def _on_failed(self, reason: str, *, outdated: bool = False) -> None:
         """Record that the log has stopped applying. If `outdated`, it still stores entries and votes."""
-        self.failure, self.outdated = reason, outdated
+        self.failure = reason
+        self.outdated = outdated
         self.failed.set()
         self._fail_waiters()
 

@@ -64,7 +64,8 @@ class _Staging:
     """Implements `StagedVolume` in the directory of a staging volume."""
 
     def __init__(self, client: DockerClient, directory: Path) -> None:
-        self._client, self._directory = client, directory
+        self._client = client
+        self._directory = directory
 
     async def extract(self, archive: AsyncIterator[bytes]) -> None:
         async def while_there_is_room() -> AsyncIterator[bytes]:

@@ -38,9 +38,13 @@ class Child:
     ) -> None:
         assert process.stdin is not None
         assert process.stdout is not None
-        self._process, self._fatal, self._error_filter = process, fatal, error_filter
-        self.stdin, self.stdout = process.stdin, process.stdout
-        self._errors, self._failed = b"", False
+        self._process = process
+        self._fatal = fatal
+        self._error_filter = error_filter
+        self.stdin = process.stdin
+        self.stdout = process.stdout
+        self._errors = b""
+        self._failed = False
         self._collector = asyncio.create_task(self._collect_errors())
 
     async def _collect_errors(self) -> None:
@@ -100,16 +104,30 @@ async def run(
     error_filter: ErrorFilter = bytes,
 ) -> AsyncIterator[Child]:
     """Run `command` confined to `directory`. It can also read `basis`. Raises VolumeError."""
-    program, path = command[0], shutil.which(command[0], path=PATH)
+    program = command[0]
+    path = shutil.which(command[0], path=PATH)
     if path is None:
         raise VolumeError(f"{program} is not installed: install it on that node")
-    pipe, access = asyncio.subprocess.PIPE, "rw" if writable else "ro"
+    pipe = asyncio.subprocess.PIPE
+    access = "rw" if writable else "ro"
     try:
         process = await asyncio.create_subprocess_exec(
-            sys.executable, "-I", "-S", confine.__file__, access, directory, basis or "", path, *command[1:],
-            stdin=pipe, stdout=pipe, stderr=pipe, env={"LC_ALL": "C", "PATH": PATH}, limit=MAX_CHUNK_BYTES,
+            sys.executable,
+            "-I",
+            "-S",
+            confine.__file__,
+            access,
+            directory,
+            basis or "",
+            path,
+            *command[1:],
+            stdin=pipe,
+            stdout=pipe,
+            stderr=pipe,
+            env={"LC_ALL": "C", "PATH": PATH},
+            limit=MAX_CHUNK_BYTES,
             start_new_session=True,
-        )  # fmt: skip
+        )
     except OSError as error:
         raise VolumeError(f"cannot start {program}: {error}") from error
     child = Child(process, fatal, error_filter)

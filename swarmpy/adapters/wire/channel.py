@@ -39,7 +39,9 @@ class WebSocketChannel:
         not_after: int,
         method: str = "",
     ) -> None:
-        self.peer, self.method, self.transport = peer, method, frames.transport
+        self.peer = peer
+        self.method = method
+        self.transport = frames.transport
         self.not_after = not_after
         """When the certificate that opened the channel expires, ns since the epoch."""
         self._frames = frames
@@ -120,7 +122,8 @@ class WebSocketChannel:
         # Credit is granted on the next call, not when a body is returned: only then is the reader known to be
         # making progress.
         if self._consumed * 2 >= self._settings.window and self._close_error is None:
-            granted, self._consumed = self._consumed, 0
+            granted = self._consumed
+            self._consumed = 0
             self._frames.send(codec.pack([codec.CREDIT, granted]))
         while not self._inbox:
             if self._close_error is not None:

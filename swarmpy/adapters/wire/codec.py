@@ -112,7 +112,9 @@ def error_to_body(error: RemoteError) -> dict[str, Any]:
 
 def error_from_body(value: Mapping[str, Any]) -> RemoteError:
     """Decode an error body. A malformed one becomes an `Internal` error."""
-    code, message, data = value.get("code"), value.get("message"), value.get("data")
+    code = value.get("code")
+    message = value.get("message")
+    data = value.get("data")
     if not isinstance(code, str) or not isinstance(message, str):
         return RemoteError("Internal", "the remote node returned a malformed error")
     return RemoteError(code, message, data if isinstance(data, dict) else None)

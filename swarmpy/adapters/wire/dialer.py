@@ -149,7 +149,8 @@ async def connect(
 
     The hello is not sent yet. aiohttp and socket errors propagate.
     """
-    rule, url = require_rule(method, "channel"), build_url(address, "channel", method)
+    rule = require_rule(method, "channel")
+    url = build_url(address, "channel", method)
     key = base64.b64encode(os.urandom(16)).decode()  # required by the server; TLS authenticates it
     response = await session.get(
         url,

@@ -42,7 +42,8 @@ class WebSocketProtocol(asyncio.Protocol):
 
     def __init__(self, transport: asyncio.Transport, limit: int, heartbeat: float, *, client: bool) -> None:
         self.transport = transport
-        self._limit, self._heartbeat = limit, heartbeat
+        self._limit = limit
+        self._heartbeat = heartbeat
         self._mask = _NO_MASK if client else b""
         self._buffer = bytearray()
         self._pending: deque[bytes] = deque()
@@ -52,7 +53,8 @@ class WebSocketProtocol(asyncio.Protocol):
         self._close_reason: str | None = None
         self._activity = asyncio.Event()
         """Set when a message arrives or the connection closes."""
-        self._writable, self._disconnected = asyncio.Event(), asyncio.Event()
+        self._writable = asyncio.Event()
+        self._disconnected = asyncio.Event()
         self._writable.set()
         self._loop = asyncio.get_running_loop()
         self._received_at = self._pong_sent_at = self._loop.time()
@@ -87,7 +89,9 @@ class WebSocketProtocol(asyncio.Protocol):
         `on_close` is called once with what the peer did (such as "closed the channel"). `on_lost` is called
         last.
         """
-        self._on_message, self._on_close, self._on_lost = on_message, on_close, on_lost
+        self._on_message = on_message
+        self._on_close = on_close
+        self._on_lost = on_lost
         while self._pending:
             self._abort_on_error(on_message, self._pending.popleft())
         if self._close_reason is not None:
@@ -140,7 +144,8 @@ class WebSocketProtocol(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         """Buffer `data` and dispatch the complete frames."""
-        self._received_at, self._ping_sent = self._loop.time(), False
+        self._received_at = self._loop.time()
+        self._ping_sent = False
         self._buffer += data
         self._abort_on_error(self._dispatch_frames)
         # The sender cannot ping in the middle of a long message, so send it unsolicited pongs.
@@ -197,7 +202,9 @@ class WebSocketProtocol(asyncio.Protocol):
         buffer = self._buffer
         if len(buffer) < 2:
             return None
-        kind, size, start = buffer[0], buffer[1] & ~_MASKED, 2
+        kind = buffer[0]
+        size = buffer[1] & ~_MASKED
+        start = 2
         if size > _MAX_SHORT_LENGTH:
             start = 4 if size == _LENGTH_16 else 10
             if len(buffer) < start:
@@ -209,7 +216,8 @@ class WebSocketProtocol(asyncio.Protocol):
             raise FrameError("unsupported or oversized WebSocket frame")
         mask = b""
         if buffer[1] & _MASKED:
-            mask, start = bytes(buffer[start : start + 4]), start + 4
+            mask = bytes(buffer[start : start + 4])
+            start = start + 4
         end = start + size
         if len(buffer) < end:
             return None
@@ -218,7 +226,8 @@ class WebSocketProtocol(asyncio.Protocol):
         return kind, data if mask in (b"", _NO_MASK) else _unmask(data, mask)
 
     def _write_frame(self, kind: int, data: bytes) -> None:
-        size, masked = len(data), _MASKED if self._mask else 0
+        size = len(data)
+        masked = _MASKED if self._mask else 0
         if size <= _MAX_SHORT_LENGTH:
             header = bytes((kind, masked | size))
         elif size < 1 << 16:

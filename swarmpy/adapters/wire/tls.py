@@ -118,7 +118,8 @@ class TlsTransport:
         )
         listener = TlsListener(self._identity.server_context, http, self._admit, self._settings)
         await listener.start(listen)
-        self._http, self._listener = http, listener
+        self._http = http
+        self._listener = listener
         self._sweeper = asyncio.create_task(self._close_expired_loop())
 
     async def stop(self) -> None:
@@ -154,7 +155,8 @@ class TlsTransport:
         It always uses a new connection. A channel is often opened because another just broke, and pooled
         connections may then be dead too, for example after this host lost its address.
         """
-        session, rule = self._get_session(fresh=True), dialer.require_rule(method, "channel")
+        session = self._get_session(fresh=True)
+        rule = dialer.require_rule(method, "channel")
         context = self._identity.client_context()
         frames: WebSocketProtocol | None = None
         release: Callable[[], None]
@@ -301,7 +303,8 @@ class TlsTransport:
 
     def _admit_node(self, transport: asyncio.Transport) -> None:
         """Enforce the per-node connection limit, so that one node cannot starve the others."""
-        node_id, limit = self._authenticator.node_id(transport), self._settings.max_node_connections
+        node_id = self._authenticator.node_id(transport)
+        limit = self._settings.max_node_connections
         self._node_connections = {
             one: owner for one, owner in self._node_connections.items() if not one.is_closing()
         }

@@ -64,8 +64,12 @@ class AttachmentManager:
         reconciler: NetworkReconciler,
         call_leader: CallLeader,
     ) -> None:
-        self._node_id, self._engine, self._networks = node_id, engine, networks
-        self._state, self._reconciler, self._call_leader = state, reconciler, call_leader
+        self._node_id = node_id
+        self._engine = engine
+        self._networks = networks
+        self._state = state
+        self._reconciler = reconciler
+        self._call_leader = call_leader
         self._missing_since: Mapping[p.AttachmentKey, float] = {}
         self._expected: Counter[str] = Counter()
         self._wake = asyncio.Event()
@@ -107,10 +111,14 @@ class AttachmentManager:
     async def _attach(self, request: AttachRequest) -> tuple[StandaloneContainer, Mapping[str, LocalNetwork]]:
         standalone = await self._request_attach(
             AttachContainer(
-                id=request.standalone_id, node=self._node_id, name=request.name, hostname=request.hostname,
-                container_id=request.container_id, networks=request.networks,
+                id=request.standalone_id,
+                node=self._node_id,
+                name=request.name,
+                hostname=request.hostname,
+                container_id=request.container_id,
+                networks=request.networks,
             )
-        )  # fmt: skip
+        )
         network_ids = {attachment.network_id for attachment in standalone.networks}
         try:
             async with asyncio.timeout(ATTACH_TIMEOUT):
@@ -239,10 +247,8 @@ class AttachmentManager:
         state = self._state
         previous = state.standalone_polled_at >= 0, state.standalone_sandboxes, state.standalone_upstreams
         state.standalone_polled_at = started
-        state.standalone_sandboxes, state.standalone_upstreams = (
-            running_sandboxes(containers, sandbox_key),
-            upstreams,
-        )
+        state.standalone_sandboxes = running_sandboxes(containers, sandbox_key)
+        state.standalone_upstreams = upstreams
         if previous != (True, state.standalone_sandboxes, upstreams):
             self._reconciler.changed()
         self._networks.set_used({name for item in containers for name, _ in item.networks})
@@ -267,9 +273,13 @@ class AttachmentManager:
         A rejected attachment is disconnected, because its address may have been reassigned.
         """
         command = AttachContainer(
-            id=standalone.id, node=self._node_id, name=standalone.name, hostname=standalone.hostname,
-            container_id=standalone.container_id, networks=tuple(standalone.attachments.values()),
-        )  # fmt: skip
+            id=standalone.id,
+            node=self._node_id,
+            name=standalone.name,
+            hostname=standalone.hostname,
+            container_id=standalone.container_id,
+            networks=tuple(standalone.attachments.values()),
+        )
         try:
             await self._request_attach(command)
         except Unavailable:

@@ -60,13 +60,14 @@ class NodeDiagnostics:
         read_host: Callable[[], Awaitable[HostUsage]],
         proxy_problems: Callable[[], Collection[str]] = tuple,
     ) -> None:
-        self._read_host, self._proxy_problems = read_host, proxy_problems
-        self._node_id, self._transport, self._engine = node_id, transport, engine
-        self._reconciler, self._peer_monitor, self._running_standalones = (
-            reconciler,
-            peer_monitor,
-            running_standalones,
-        )
+        self._read_host = read_host
+        self._proxy_problems = proxy_problems
+        self._node_id = node_id
+        self._transport = transport
+        self._engine = engine
+        self._reconciler = reconciler
+        self._peer_monitor = peer_monitor
+        self._running_standalones = running_standalones
         self._running: set[asyncio.Task[None]] = set()
         self._had_engine_rules = False
         """Whether the Engine ever had firewall rules. It can be configured to create none."""
@@ -93,9 +94,7 @@ class NodeDiagnostics:
 
     async def _run_and_report(self, request: DiagnoseRequest) -> None:
         report = await self.diagnose(request.networks)
-        body = {
-            "node_id": self._node_id, "examination": request.request_id, "report": codec.encode(report)
-        }  # fmt: skip
+        body = {"node_id": self._node_id, "examination": request.request_id, "report": codec.encode(report)}
         try:
             await self._transport.call(request.address, "net.report", body, timeout=REPORT_TIMEOUT)
         except (TransportError, RemoteError) as error:
@@ -170,16 +169,15 @@ class NodeDiagnostics:
         source, peers = diagnostics.probe_targets(table, self._node_id)
         if source is None or not peers:
             return []
-        prober, namespace = (
-            self._reconciler.ports.path_prober,
-            self._reconciler.ports.overlay.namespace(table.id),
-        )
+        prober = self._reconciler.ports.path_prober
+        namespace = self._reconciler.ports.overlay.namespace(table.id)
         targets = list(peers.values())
         small, full = await asyncio.gather(
             _or_none(prober.probe_overlay(namespace, source, targets, SMALL_PACKET_BYTES, PROBE_TIMEOUT)),
             _or_none(prober.probe_overlay(namespace, source, targets, table.mtu, PROBE_TIMEOUT)),
         )
-        full_ok, reachable = full or frozenset(), (small or frozenset()) | (full or frozenset())
+        full_ok = full or frozenset()
+        reachable = (small or frozenset()) | (full or frozenset())
         return [
             OverlayPath(table.id, node, one.address, one in reachable, one in full_ok)
             for node, one in peers.items()

@@ -51,10 +51,14 @@ class EngineNetworks:
     """
 
     def __init__(
-        self, engine: Engine, local_networks: Callable[[], Mapping[str, LocalNetwork]],
+        self,
+        engine: Engine,
+        local_networks: Callable[[], Mapping[str, LocalNetwork]],
         wake: Callable[[], None] = lambda: None,
-    ) -> None:  # fmt: skip
-        self._engine, self._local_networks, self._wake = engine, local_networks, wake
+    ) -> None:
+        self._engine = engine
+        self._local_networks = local_networks
+        self._wake = wake
         self._lock = asyncio.Lock()
         self.stale = False
         """Whether any network may need pruning."""

@@ -45,13 +45,15 @@ class OverlaySecurity:
         match action:
             case firewall.SetFirewall(None):
                 await self._ports.firewall.clear()
-                self._firewall, self._firewall_leftover = None, False
+                self._firewall = None
+                self._firewall_leftover = False
             case firewall.SetFirewall(FirewallTable() as table):
                 self._firewall = None
                 self._firewall = (table, await self._ports.firewall.apply(table))
             case firewall.SetIpsec(None):
                 await self._ports.ipsec.clear()
-                self._ipsec, self._ipsec_leftover = None, False
+                self._ipsec = None
+                self._ipsec_leftover = False
             case firewall.SetIpsec(IpsecTable() as ipsec_table):
                 self._ipsec = None
                 self._ipsec = (ipsec_table, await self._ports.ipsec.apply(ipsec_table))

@@ -22,9 +22,11 @@ class HostPortFlusher:
     """Follows the host-mode ports of the running tasks in `state`. All are flushed once at startup."""
 
     def __init__(self, mesh: RoutingMesh, state: LocalState) -> None:
-        self._mesh, self._state = mesh, state
+        self._mesh = mesh
+        self._state = state
         self._flushed = frozenset[HostBinding]()
-        self._wake, self._backoff = asyncio.Event(), Backoff(logger)
+        self._wake = asyncio.Event()
+        self._backoff = Backoff(logger)
 
     def containers_polled(self) -> None:
         """Request a flush if the bindings have changed."""

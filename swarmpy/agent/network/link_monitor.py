@@ -25,7 +25,8 @@ class LinkMonitor:
 
     def __init__(self, state: LocalState, refresh: Callable[[], None], on_lost: Callable[[], None]) -> None:
         self._state = state
-        self._refresh, self._on_lost = refresh, on_lost
+        self._refresh = refresh
+        self._on_lost = on_lost
         self._containers_polled_at = -1.0
         self._missing_since: Mapping[p.LinkKey, float] = {}
         self._errors: dict[str, str] = {}

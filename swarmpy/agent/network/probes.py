@@ -52,12 +52,10 @@ class PeerMonitor:
         tables: Callable[[], Mapping[str, NetworkTable]],
         on_lost_changed: Callable[[frozenset[str]], None],
     ) -> None:
-        self._prober, self._local_address, self._tables, self._on_lost_changed = (
-            prober,
-            local_address,
-            tables,
-            on_lost_changed,
-        )
+        self._prober = prober
+        self._local_address = local_address
+        self._tables = tables
+        self._on_lost_changed = on_lost_changed
         self._detector = p.DetectorState()
         self._seq = int.from_bytes(entropy.token(8))
         self._sent: dict[int, tuple[str, float]] = {}
@@ -108,7 +106,8 @@ class PeerMonitor:
     async def run(self) -> None:
         """Probe until cancelled."""
         path_checker = asyncio.ensure_future(self._check_paths_loop())
-        clock, due = asyncio.get_running_loop().time, -inf
+        clock = asyncio.get_running_loop().time
+        due = -inf
         try:
             while not path_checker.done():
                 if self._wake.is_set() or clock() >= due:
@@ -132,18 +131,21 @@ class PeerMonitor:
     # ------------------------------------------------------------ liveness probes
 
     async def _bind(self) -> None:
-        now, wanted = asyncio.get_running_loop().time(), (self._local_address(), self._key)
+        now = asyncio.get_running_loop().time()
+        wanted = (self._local_address(), self._key)
         if not all(wanted) or wanted == self._bound or now < self._bind_attempted_at + BIND_RETRY_INTERVAL:
             return
         if not self._has_address:
             return
-        self._bind_attempted_at, self._bound = now, None
+        self._bind_attempted_at = now
+        self._bound = None
         try:
             await self._prober.serve(wanted[0], p.PORT, wanted[1])
         except NetworkError as error:
             self._report_problem("probes", str(error))
         else:
-            self._bound, self._bind_attempted_at = wanted, -inf
+            self._bound = wanted
+            self._bind_attempted_at = -inf
             self.problems.pop("probes", None)
 
     def _tick(self) -> float:
@@ -152,7 +154,8 @@ class PeerMonitor:
             sent = self._sent.get(seq)
             if sent is not None and sent[0] == peer:
                 self._replies.append((peer, p.alive_until(sent[1], now - ago, len(self._peers))))
-        replies, self._replies = self._replies, []
+        replies = self._replies
+        self._replies = []
         previously_lost = self._detector.lost
         result = p.tick(self._detector, now, self._peers, replies)
         self._detector = result.state
@@ -247,8 +250,11 @@ class PeerMonitor:
             self._checked = {key: one for key, one in self._checked.items() if sizes.get(key) == one[0]}
             for stale_key in [key for key in self.problems if key not in {"probes", *map(_path_key, sizes)}]:
                 del self.problems[stale_key]
-            due = {key: size for key, size in sizes.items()
-                   if key not in self._checked or self._checked[key][1] <= loop.time()}  # fmt: skip
+            due = {
+                key: size
+                for key, size in sizes.items()
+                if key not in self._checked or self._checked[key][1] <= loop.time()
+            }
             for path in await self.probe_paths(due) if due else ():
                 self._checked[path.peer] = (
                     path.size,

@@ -76,33 +76,43 @@ class NetworkReconciler:
         on_ready: Callable[[], None],
         on_applied: Callable[[int], None],
     ) -> None:
-        self._node_id, self._address, self.ports, self._disk = node_id, address, ports, disk
-        self._state, self._link_listener, self._on_ready, self._on_applied = (
-            state,
-            link_listener,
-            on_ready,
-            on_applied,
-        )
+        self._node_id = node_id
+        self._address = address
+        self.ports = ports
+        self._disk = disk
+        self._state = state
+        self._link_listener = link_listener
+        self._on_ready = on_ready
+        self._on_applied = on_applied
         self.tunnel_address = ""
         self.tables: dict[str, NetworkTable] = {}
         self._received: dict[str, NetworkTable] = {}
         """The tables as the leader sent them. They differ from `tables` only after a restore."""
-        self.complete, self._seq, self._session_number = False, 0, 0
+        self.complete = False
+        self._seq = 0
+        self._session_number = 0
         self.links = LinkCache(ports.overlay)
         self.drift = DriftLog()
-        self._rules, self._security = RuleManager(ports, self.drift), OverlaySecurity(ports)
-        self._pending, self._preprogram_tasks = PendingEndpoints(), set[asyncio.Task[None]]()
+        self._rules = RuleManager(ports, self.drift)
+        self._security = OverlaySecurity(ports)
+        self._pending = PendingEndpoints()
+        self._preprogram_tasks = set[asyncio.Task[None]]()
         self._ready_sandboxes = frozenset[str]()
-        self._throttle, self._defer_additions = Throttle(idle_factor=3.0, max_delay=5.0), False
-        self._link_checks, self._rule_checks = drift_throttle(30.0), drift_throttle(5.0)
+        self._throttle = Throttle(idle_factor=3.0, max_delay=5.0)
+        self._defer_additions = False
+        self._link_checks = drift_throttle(30.0)
+        self._rule_checks = drift_throttle(5.0)
         self._converged_state: p.NetworkState | None = None
         """The last state that needed no actions. An equal state skips planning."""
         self._wake = asyncio.Event()
         self._resolver: Resolver | None = None
-        self._unsaved, self._inputs_changed, self.reserved_ports = False, True, frozenset[int]()
+        self._unsaved = False
+        self._inputs_changed = True
+        self.reserved_ports = frozenset[int]()
         self.problems: dict[str, str] = {}
         self._backoff = Backoff(logger)
-        self.probe_key, self._lost_peers = b"", frozenset[str]()
+        self.probe_key = b""
+        self._lost_peers = frozenset[str]()
         self._cut_off_peers = frozenset[str]()
         self._persist_probe_key = True
         self._effective_tables: dict[str, NetworkTable] | None = None
@@ -144,13 +154,15 @@ class NetworkReconciler:
     def set_probe_key(self, probe_key: bytes) -> None:
         """Store a probe key that changed during the session."""
         if probe_key != self.probe_key:
-            self.probe_key, self._unsaved = probe_key, True
+            self.probe_key = probe_key
+            self._unsaved = True
             self.changed()
 
     def persist_probe_key(self, persist: bool) -> None:
         """Set whether the probe key is saved with the tables."""
         if persist != self._persist_probe_key:
-            self._persist_probe_key, self._unsaved = persist, True
+            self._persist_probe_key = persist
+            self._unsaved = True
             self.wake_up()
 
     def set_lost_peers(self, lost_peers: frozenset[str]) -> None:
@@ -181,12 +193,15 @@ class NetworkReconciler:
 
     def clear_tables(self) -> None:
         """Drop all tables, so that every network is removed."""
-        self.tables, self._received, self.complete = {}, {}, True
+        self.tables = {}
+        self._received = {}
+        self.complete = True
         self.changed()
 
     def changed(self) -> None:
         """Invalidate derived state and request a pass, after a change to tables, peers or containers."""
-        self._effective_tables, self._inputs_changed = None, True
+        self._effective_tables = None
+        self._inputs_changed = True
         self.tasks_changed()
         self.wake_up()
 
@@ -233,12 +248,15 @@ class NetworkReconciler:
                 await asyncio.gather(*self._preprogram_tasks, return_exceptions=True)
 
     async def _run(self) -> None:
-        ticks, clock = 0, asyncio.get_running_loop().time
+        ticks = 0
+        clock = asyncio.get_running_loop().time
         verify_at = clock() + VERIFY_INTERVAL
         while True:
             self._wake.clear()
-            seq, session = self._seq, self._session_number
-            waiters, self._waiters = self._waiters, []
+            seq = self._seq
+            session = self._session_number
+            waiters = self._waiters
+            self._waiters = []
             if waiters or self.links.cached is None:
                 await self._poll_links()
                 ticks = 0
@@ -295,7 +313,9 @@ class NetworkReconciler:
 
     def current_state(self) -> p.NetworkState:
         """Return the planner's input."""
-        running, rules, polled_at = self._state.sandboxes(), self._rules, self._state.standalone_polled_at
+        running = self._state.sandboxes()
+        rules = self._rules
+        polled_at = self._state.standalone_polled_at
         # An endpoint that joined after the last poll is still pending.
         now = min(asyncio.get_running_loop().time(), polled_at)
         sandboxes = {key: one.path for key, one in (running or {}).items() if one.path}
@@ -472,7 +492,8 @@ class NetworkReconciler:
         standalone_upstreams = self._state.standalone_upstreams
         if not self._unsaved and standalone_upstreams == self._saved_upstreams:
             return
-        self._unsaved, self._saved_upstreams = False, standalone_upstreams
+        self._unsaved = False
+        self._saved_upstreams = standalone_upstreams
         saved = journal.SavedNetworks(
             tables=dict(self.tables),
             probe_key=self.probe_key if self._persist_probe_key else b"",

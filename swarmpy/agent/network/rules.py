@@ -19,7 +19,8 @@ class RuleManager:
     """Tracks what this process has programmed. Sandboxes are identified by their namespace path."""
 
     def __init__(self, ports: NetworkPorts, drift: DriftLog) -> None:
-        self._ports, self._drift = ports, drift
+        self._ports = ports
+        self._drift = drift
         self._programmed: dict[str, tuple[SandboxTable, str]] = {}
         self._preprogrammed = set[str]()
         """Sandboxes that were programmed while the Engine was still setting them up."""
@@ -74,7 +75,8 @@ class RuleManager:
 
     async def set_mesh(self, table: MeshTable | None, previous: MeshTable | None) -> None:
         """Program the routing mesh, or remove it if `table` is None. Raises NetworkError."""
-        self._mesh, self.mesh_known = None, False
+        self._mesh = None
+        self.mesh_known = False
         if table is None:
             await self._ports.mesh.clear()
         else:
@@ -114,6 +116,7 @@ class RuleManager:
             self._drift.record(
                 "", "the routing mesh was modified externally, or an interface's addresses changed"
             )
-            self._mesh, self.mesh_known = None, False
+            self._mesh = None
+            self.mesh_known = False
         self._throttle.record_run(started, clock())
         return True

@@ -76,9 +76,13 @@ class TaskExecutor:
         volumes: Volumes | None = None,
         disks: DiskMonitor | None = None,
     ) -> None:
-        self._devices, self._volumes = devices, volumes
-        self._mounts, self._on_progress = mounts, on_progress
-        self._engine, self._networks, self._sockets = engine, networks, sockets
+        self._devices = devices
+        self._volumes = volumes
+        self._mounts = mounts
+        self._on_progress = on_progress
+        self._engine = engine
+        self._networks = networks
+        self._sockets = sockets
         self.images = ImageSupply(engine, fetcher, disks.fetching if disks else untracked)
         self.log_rotation = LogRotation(engine) if disks else None
         self._creates = ConcurrencyLimiter(MAX_CONCURRENT_CREATES, CREATE_MAX_HOLD)

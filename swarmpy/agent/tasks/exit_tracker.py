@@ -39,7 +39,9 @@ class ExitTracker:
         self, sockets: Sockets, refresh: Callable[[], None], start_age: Callable[[str], float]
     ) -> None:
         """`refresh` requests a listing. `start_age` returns the seconds since a task's start began, or 0."""
-        self._sockets, self._refresh, self._start_age = sockets, refresh, start_age
+        self._sockets = sockets
+        self._refresh = refresh
+        self._start_age = start_age
         self._created: dict[str, float] = {}
         """Creation times of this process's containers, which a listing that began earlier omits."""
         self._start_not_before: dict[str, float] = {}
@@ -55,11 +57,10 @@ class ExitTracker:
         `started_at` is cleared on containers that this process has seen running: no reboot stopped them,
         however the clock has changed since.
         """
-        containers, self._outage_since = tuple(map(self._mark_starting, containers)), None
-        listed, cutoff = (
-            {container.id for container in containers},
-            asyncio.get_running_loop().time() - CREATED_TTL,
-        )
+        containers = tuple(map(self._mark_starting, containers))
+        self._outage_since = None
+        listed = {container.id for container in containers}
+        cutoff = asyncio.get_running_loop().time() - CREATED_TTL
         self._created = {key: at for key, at in self._created.items() if key in listed or at > cutoff}
         self._start_not_before = {key: at for key, at in self._start_not_before.items() if key in listed}
         self._seen_alive = frozenset(

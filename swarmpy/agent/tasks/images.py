@@ -40,7 +40,8 @@ class ImagePuller:
 
     def __init__(self, engine: Engine, track: TrackFetch = untracked) -> None:
         self._track = track
-        self._engine, self._limiter = engine, ConcurrencyLimiter(MAX_CONCURRENT_PULLS)
+        self._engine = engine
+        self._limiter = ConcurrencyLimiter(MAX_CONCURRENT_PULLS)
         self._queues: dict[tuple[str, str], _PullQueue] = {}
 
     async def fetch(self, image: str, auth: str) -> None:

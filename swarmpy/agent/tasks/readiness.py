@@ -38,7 +38,9 @@ class ReadinessMonitor:
     """Polls the awaited ports. `wake` requests a new plan; `refresh` requests a container listing first."""
 
     def __init__(self, sockets: Sockets, wake: Callable[[], None], refresh: Callable[[], None]) -> None:
-        self._sockets, self._wake, self._refresh = sockets, wake, refresh
+        self._sockets = sockets
+        self._wake = wake
+        self._refresh = refresh
         self._first_seen: dict[ProcessKey, float] = {}
         """When each running process was first seen."""
         self._open_ports: dict[ProcessKey, frozenset[int]] = {}
@@ -59,7 +61,8 @@ class ReadinessMonitor:
 
     def annotate(self, container: Container) -> Container:
         """Return the container with its current socket state."""
-        key, now = _process_key(container), asyncio.get_running_loop().time()
+        key = _process_key(container)
+        now = asyncio.get_running_loop().time()
         since = self._first_seen.get(key)
         if since is None:
             return container
@@ -83,7 +86,8 @@ class ReadinessMonitor:
             if not self._awaited:
                 self._has_work.clear()
                 continue
-            started, awaited = loop.time(), dict(self._awaited)
+            started = loop.time()
+            awaited = dict(self._awaited)
             listening = await self._sockets.listening_ports(
                 {pid: one.ports for (_, pid), one in awaited.items()}
             )

@@ -275,8 +275,10 @@ def _snapshots(state: ClusterState) -> Iterator[Metric]:
         return
     from swarmpy.features.snapshots.plan import status
 
-    now, complete = time.time_ns(), status.last_complete(state)
-    last, check = status.latest(state), status.latest(state, verify=True)
+    now = time.time_ns()
+    complete = status.last_complete(state)
+    last = status.latest(state)
+    check = status.latest(state, verify=True)
     taken = complete.started_at / SECOND if complete else 0
     yield _gauge("snapshot_last_complete_timestamp_seconds", "When the last complete one began, or 0.", taken)
     yield _gauge("snapshot_failed", "Whether the last one failed or is partial.", bool(last and last.errors))

@@ -219,7 +219,8 @@ class _HeadReader(asyncio.Protocol):
             upstream.abort()
             return
         client_end = _TunnelEnd(self._router, upstream, close_on_eof=False)
-        client_end.other, engine_end.other = engine_end, client_end
+        client_end.other = engine_end
+        engine_end.other = client_end
         client.set_protocol(client_end)
         client_end.connection_made(client)
         upstream.write(data)

@@ -30,7 +30,8 @@ class ReadOnlyApi:
     """Serves the allowed requests with the handlers of the full API."""
 
     def __init__(self, context: ApiContext, routes: Router) -> None:
-        self._context, self._routes = context, routes
+        self._context = context
+        self._routes = routes
 
     async def serve(self, request: Request) -> web.StreamResponse:
         """Serve an allowed request and redact the response. Raises HttpError 403 for any other."""

@@ -19,7 +19,8 @@ FAIL = "fail"
 def diff_task_events(old: ClusterState, new: ClusterState) -> Iterator[dict[str, Any]]:
     """Yield the task events between two cluster states, in ID order."""
     for key in sorted(changed_ids(old.tasks, new.tasks)):
-        before, task = old.tasks.get(key), new.tasks.get(key)
+        before = old.tasks.get(key)
+        task = new.tasks.get(key)
         if task is None:
             continue
         action = _action(task)

@@ -28,7 +28,9 @@ class VolumeMoves:
     """Serves the moves of one request. All methods raise ClusterError."""
 
     def __init__(self, control: ControlPlane, new_id: Callable[[], str], emit: Emit) -> None:
-        self._control, self._new_id, self._emit = control, new_id, emit
+        self._control = control
+        self._new_id = new_id
+        self._emit = emit
 
     async def move(self, name: str, source: Node, target: Node, *, overwrite: bool = False) -> None:
         """Move a volume and all others that its tasks use, and wait for the tasks to run."""
@@ -84,8 +86,11 @@ class _Display:
     def __init__(
         self, emit: Emit, names: tuple[str, ...], source: Node, target: Node, running: list[str]
     ) -> None:
-        self._emit, self._names, self._shown = emit, ", ".join(names), ("", 0)
-        self.target, self.running = target, running
+        self._emit = emit
+        self._names = ", ".join(names)
+        self._shown = ("", 0)
+        self.target = target
+        self.running = running
         self._messages = {
             "queued": "Waiting for an earlier move to end",
             "copying": f"Copying volume {self._names} from {source.hostname} to {target.hostname}",

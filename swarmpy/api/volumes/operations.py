@@ -46,13 +46,16 @@ class VolumeOperations:
     """Runs operations for one request. All methods raise ClusterError."""
 
     def __init__(self, control: ControlPlane, new_id: Callable[[], str], emit: Emit) -> None:
-        self._control, self._new_id, self._emit = control, new_id, emit
+        self._control = control
+        self._new_id = new_id
+        self._emit = emit
 
     async def export(
         self, name: str, node: Node, write: Write, *, stop: bool, room: int | None = None
     ) -> None:
         """Pass the volume's tar archive to `write`, unless the volume is larger than `room` bytes."""
-        volume, tail = await catalog.fetch(self._control, node, name), bytearray()
+        volume = await catalog.fetch(self._control, node, name)
+        tail = bytearray()
         vs.check_access(volume)
         if room is not None and (size := volume.size or 0) > room:
             raise FailedPrecondition(
@@ -189,7 +192,8 @@ class VolumeOperations:
 
 
 async def _decompressed(archive: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
-    decompressor, data = Decompressor(), None
+    decompressor = Decompressor()
+    data = None
     while data != b"":
         chunks = decompressor.feed(data := await anext(archive, b""))
         try:
@@ -245,7 +249,8 @@ def _check_no_data(state: ClusterState, volume: vs.LocalVolume, node: Node) -> N
     """Removing a local volume with a device, such as a bound directory or a share, deletes no data."""
     if volume.empty or (volume.driver == "local" and not volume.on_disk):
         return
-    record, why = state.volume_on(volume.name, node.id), "may exist nowhere else"
+    record = state.volume_on(volume.name, node.id)
+    why = "may exist nowhere else"
     if record is not None and record.moved_to:
         why += f", because the copy on node {node_name(state, record.moved_to)} is not available"
     elif record is not None and record.left_by and not record.users:

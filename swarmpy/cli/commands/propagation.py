@@ -26,7 +26,8 @@ def wait_for_nodes(
     CommandError if no proxy works.
     """
     request = {"Services": list(ids), "Propagation": 0}
-    deadline, interval = time.monotonic() + TIMEOUT, FIRST_INTERVAL
+    deadline = time.monotonic() + TIMEOUT
+    interval = FIRST_INTERVAL
     while status := outlast_outage(lambda: _read(client, request), report):
         if not (status["behind"] or status["ending_releases"]) or time.monotonic() > deadline:
             return _report(status, report)

@@ -212,7 +212,8 @@ def _resource_lines(resources: dict[str, Any] | None) -> Lines:
     lines = ["Resources:"]
     for heading, part in (("Reservations", "Reservations"), ("Limits", "Limits")):
         amounts = resources.get(part) or {}
-        cpus, memory = amounts.get("NanoCPUs") or 0, amounts.get("MemoryBytes") or 0
+        cpus = amounts.get("NanoCPUs") or 0
+        memory = amounts.get("MemoryBytes") or 0
         if cpus > 0 or memory > 0 or amounts.get("Pids"):
             lines.append(f" {heading}:")
             lines += [f"  CPU:\t\t{cpus / 1e9:g}"] if cpus else []
@@ -262,7 +263,8 @@ def _format_healthcheck(check: dict[str, Any] | None) -> str:
 
 def format_node(node: dict[str, Any]) -> str:
     """Format a node."""
-    spec, description = node.get("Spec") or {}, node.get("Description") or {}
+    spec = node.get("Spec") or {}
+    description = node.get("Description") or {}
     lines = [f"ID:\t\t\t{node['ID']}"]
     if spec.get("Name"):
         lines.append(f"Name:\t\t\t{spec['Name']}")
@@ -300,7 +302,8 @@ def _manager_lines(status: dict[str, Any] | None) -> Lines:
 
 
 def _description_lines(description: dict[str, Any]) -> Lines:
-    platform, resources = description.get("Platform") or {}, description.get("Resources") or {}
+    platform = description.get("Platform") or {}
+    resources = description.get("Resources") or {}
     engine = description.get("Engine") or {}
     lines = [
         "Platform:",

@@ -37,7 +37,8 @@ def last_log_lines(host: str, task_id: str) -> list[str]:
 
 
 def _read_tail(host: str, task_id: str) -> bytes:
-    client, data = Client(host, timeout=TIMEOUT), bytearray()
+    client = Client(host, timeout=TIMEOUT)
+    data = bytearray()
     query = {"stdout": "1", "stderr": "1", "tail": str(MAX_LINES)}
     for chunk in client.stream(f"/tasks/{path_segment(task_id)}/logs", query, keep_timeout=True):
         data += chunk

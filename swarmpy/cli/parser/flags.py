@@ -73,7 +73,8 @@ def _parse_short(
 ) -> None:
     letters = arg[1:]
     while letters:
-        letter, letters = letters[0], letters[1:]
+        letter = letters[0]
+        letters = letters[1:]
         flag = short.get(letter)
         if flag is None:
             if letter == "h":

@@ -88,8 +88,10 @@ def _parse_bool_option(key: str, value: str, has_value: bool) -> bool:
     if not has_value:
         return True
     if value not in ("true", "1", "false", "0"):
-        raise ValueError(f"invalid value for '{key}': invalid boolean value (\"{value}\"): must be one of "
-                         '"true", "1", "false", or "0" (default "true")')  # fmt: skip
+        raise ValueError(
+            f"invalid value for '{key}': invalid boolean value (\"{value}\"): must be one of "
+            '"true", "1", "false", or "0" (default "true")'
+        )
     return parse_bool(value)
 
 
@@ -139,8 +141,9 @@ def _set_bind_field(result: dict[str, Any], key: str, value: str, field: str, ha
         options["NonRecursive"] = _parse_bool_option(key, value, has_value)
     elif key == "bind-recursive":
         if value not in _RECURSIVE:
-            raise ValueError(f"invalid value for {key}: {value} "
-                             '(must be "enabled", "disabled", "writable", or "readonly")')  # fmt: skip
+            raise ValueError(
+                f'invalid value for {key}: {value} (must be "enabled", "disabled", "writable", or "readonly")'
+            )
         if _RECURSIVE[value]:
             result.setdefault("BindOptions", {})[_RECURSIVE[value]] = True
     else:
@@ -189,8 +192,10 @@ def _validate_mount(result: dict[str, Any]) -> dict[str, Any]:
                 "option 'bind-recursive=readonly' requires 'readonly' to be specified in conjunction"
             )
         if result["BindOptions"].get("Propagation") != "rprivate":
-            raise ValueError("option 'bind-recursive=readonly' requires 'bind-propagation=rprivate' "
-                             "to be specified in conjunction")  # fmt: skip
+            raise ValueError(
+                "option 'bind-recursive=readonly' requires 'bind-propagation=rprivate' "
+                "to be specified in conjunction"
+            )
     if not result.get("ReadOnly", True):
         del result["ReadOnly"]
     return result
@@ -303,7 +308,8 @@ def parse_ulimit(text: str) -> dict[str, Any]:
     if len(parts) > 2:
         raise ValueError(f"too many limit value arguments - {limits}, can only have up to two, `soft[:hard]`")
     numbers = [parse_decimal(part) for part in parts]
-    soft, hard = numbers[0], numbers[-1]
+    soft = numbers[0]
+    hard = numbers[-1]
     if hard != -1 and soft == -1:
         raise ValueError(
             f"ulimit soft limit must be less than or equal to hard limit: soft: -1 (unlimited), hard: {hard}"
@@ -329,8 +335,10 @@ def parse_generic_resource(text: str) -> dict[str, Any]:
     if not equals or not kind or not count:
         raise ValueError(f"invalid generic-resource format `{text}` expected `name=value`")
     if not re.fullmatch(r"[+-]?[0-9]+", count):
-        raise ValueError(f"invalid generic-resource request `{text}`, Named Generic Resources is not "
-                         "supported for service create or update")  # fmt: skip
+        raise ValueError(
+            f"invalid generic-resource request `{text}`, Named Generic Resources is not "
+            "supported for service create or update"
+        )
     return {"DiscreteResourceSpec": {"Kind": kind, "Value": parse_decimal(count)}}
 
 

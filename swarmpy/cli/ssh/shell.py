@@ -44,7 +44,8 @@ class RemoteShell:
         assert process.stdout
         self._address = address
         self._process = process
-        self._stdin, self._stdout = process.stdin, process.stdout
+        self._stdin = process.stdin
+        self._stdout = process.stdout
         self._marker = f"swarmpy-{secrets.token_hex(8)}"
         self._has_answered = False
 

@@ -27,7 +27,8 @@ class Definitions:
         """The key of the object `name`. Without a `definition` it is external."""
         identity = kind, name, repr(definition)
         if identity not in self._keys:
-            section, prefix = self.sections[kind], "" if definition is None else f"{self.namespace}_"
+            section = self.sections[kind]
+            prefix = "" if definition is None else f"{self.namespace}_"
             key = self._keys[identity] = unique_key(name.removeprefix(prefix), section)
             section[key] = {} if prefix + key == name else {"name": name}
             section[key] |= {"external": True} if definition is None else definition

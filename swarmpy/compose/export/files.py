@@ -69,7 +69,8 @@ def _group(services: list[Json], notes: list[str]) -> dict[str, list[Json]]:
     stacks: dict[str, list[Json]] = defaultdict(list)
     standalone = unique_key("standalone", {namespace_of(service["Spec"]) for service in services})
     for service in sorted(services, key=lambda service: service["Spec"]["Name"]):
-        spec, stack = service["Spec"], namespace_of(service["Spec"])
+        spec = service["Spec"]
+        stack = namespace_of(service["Spec"])
         if not dig(spec, "TaskTemplate", "ContainerSpec"):
             notes.append(f"service {spec['Name']}: TaskTemplate.Runtime: left out, as it runs no container")
             continue
@@ -115,7 +116,8 @@ def _divide_objects(
 
 def _file_definition(kind: str, spec: Json) -> Json | None:
     labels = {key: value for key, value in (spec.get("Labels") or {}).items() if key != NAMESPACE_LABEL}
-    path, driver = f"../{kind}s/{file_name(spec['Name'])}", dig(spec, "Templating", "Name")
+    path = f"../{kind}s/{file_name(spec['Name'])}"
+    driver = dig(spec, "Templating", "Name")
     return None if "<<" in labels else omit_empty(file=path, template_driver=driver, labels=labels)
 
 

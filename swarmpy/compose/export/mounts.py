@@ -16,7 +16,8 @@ def mounts(container: Fields, definitions: Definitions) -> list[Json | str]:
     result = []
     originals = container.peek("Mounts") or []
     for index, mount in enumerate(container.each("Mounts")):
-        kind, source = mount.peek("Type") or "volume", mount.peek("Source") or ""
+        kind = mount.peek("Type") or "volume"
+        source = mount.peek("Source") or ""
         if kind in ("volume", "tmpfs") or (kind == "bind" and source.startswith("/")):
             result.append(_shortened(_mount(mount, definitions)))
         else:
@@ -27,7 +28,9 @@ def mounts(container: Fields, definitions: Definitions) -> list[Json | str]:
 
 
 def _mount(mount: Fields, definitions: Definitions) -> Json:
-    kind, source, options = mount.take("Type") or "volume", mount.take("Source"), {}
+    kind = mount.take("Type") or "volume"
+    source = mount.take("Source")
+    options = {}
     if kind == "bind":
         options = omit_empty(propagation=mount.child("BindOptions").take("Propagation"))
     elif kind == "tmpfs":
@@ -74,10 +77,8 @@ def file_references(container: Fields, kind: str, definitions: Definitions) -> l
         reference.take(f"{kind}ID")
         if not reference.peek("File"):  # a credential spec, whose name stays behind and is reported
             continue
-        key, file = (
-            definitions.refer(f"{kind.lower()}s", reference.take(f"{kind}Name")),
-            reference.child("File"),
-        )
+        key = definitions.refer(f"{kind.lower()}s", reference.take(f"{kind}Name"))
+        file = reference.child("File")
         mode = file.take("Mode", 0o444)
         details = compact(
             target=file.take("Name", key),

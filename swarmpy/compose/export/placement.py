@@ -29,7 +29,8 @@ class Pin:
 def pin(service: Json, source: Source) -> Pin:
     """Tie a replicated service to the nodes on which it last ran with local volumes."""
     spec = service["Spec"]
-    volumes, mode = _local_volumes(spec), spec.get("Mode") or {}
+    volumes = _local_volumes(spec)
+    mode = spec.get("Mode") or {}
     is_global = mode.get("Global") is not None or mode.get("GlobalJob") is not None
     if not volumes or is_global or dig(spec, "Labels", "io.swarmpy.volume-affinity") == "none":
         return Pin()

@@ -24,11 +24,9 @@ def compose_service(key: str, spec: Json, definitions: Definitions, source: Sour
     task = service.child("TaskTemplate")
     task.take("ForceUpdate")
     task.skip("Runtime", "container")
-    container, endpoint, logging = (
-        task.child("ContainerSpec"),
-        service.child("EndpointSpec"),
-        task.child("LogDriver"),
-    )
+    container = task.child("ContainerSpec")
+    endpoint = service.child("EndpointSpec")
+    logging = task.child("LogDriver")
     result = compact(**{NAME_KEY: service.take("Name", f"{definitions.namespace}_{key}")})
     result |= _process(container)
     result |= compact(ports=[_port(port) for port in endpoint.each("Ports")])
@@ -88,7 +86,8 @@ def _pushed_image_note(image: str, platforms: str | None) -> str:
             f"'docker save -o image.tar {_PUSHED_REPOSITORY}:ID'. On a manager of the new cluster, load it, "
             f"tag it with that name, and run 'swarmpy image push --platform PLATFORM {shlex.quote(name)}'"
         )
-    name, tag = shlex.quote(name), shlex.quote(f"{_PUSHED_REPOSITORY}:{image_id}")
+    name = shlex.quote(name)
+    tag = shlex.quote(f"{_PUSHED_REPOSITORY}:{image_id}")
     return (
         f"{name} is a pushed image, so another cluster refuses the stack until it has that image. On a node "
         f"that runs the service: 'docker save -o image.tar {tag}'. On a manager of the new cluster: "
@@ -114,7 +113,8 @@ def _environment(container: Fields) -> dict[str, str | None]:
 
 
 def _host_settings(container: Fields) -> Json:
-    dns, privileges = container.child("DNSConfig"), container.child("Privileges")
+    dns = container.child("DNSConfig")
+    privileges = container.child("Privileges")
     for profile in ("Seccomp", "AppArmor"):
         privileges.skip(profile, {"Mode": "default"})
     hosts = []
@@ -124,7 +124,8 @@ def _host_settings(container: Fields) -> Json:
         hosts += [f"{name}:{words[0]}" for name in words[1:]]
     ulimits = {}
     for limit in container.each("Ulimits"):
-        soft, hard = limit.take("Soft") or 0, limit.take("Hard") or 0
+        soft = limit.take("Soft") or 0
+        hard = limit.take("Hard") or 0
         ulimits[limit.take("Name")] = soft if soft == hard else {"soft": soft, "hard": hard}
     return omit_empty(
         dns=dns.take("Nameservers"),
@@ -195,7 +196,8 @@ def _mode(mode: Fields, is_scheduled: bool) -> Json:
     if kind == "GlobalJob":
         return {"mode": "global-job"}
     job = mode.child("ReplicatedJob")
-    concurrent, total = job.take("MaxConcurrent"), job.take("TotalCompletions")
+    concurrent = job.take("MaxConcurrent")
+    total = job.take("TotalCompletions")
     concurrent = 1 if concurrent is None else concurrent
     total = concurrent if total is None else total
     if concurrent != total:
@@ -227,7 +229,8 @@ def _resources(resources: Fields) -> Json:
     def amounts(section: Fields) -> Json:
         return compact(cpus=cpus(section.take("NanoCPUs")), memory=size(section.take("MemoryBytes")))
 
-    limits, reservations = resources.child("Limits"), resources.child("Reservations")
+    limits = resources.child("Limits")
+    reservations = resources.child("Reservations")
     discrete = [item.child("DiscreteResourceSpec") for item in reservations.each("GenericResources")]
     generic = [
         {"discrete_resource_spec": {"kind": item.take("Kind"), "value": item.take("Value") or 0}}

@@ -46,7 +46,8 @@ def duration(nanoseconds: int | None) -> str | None:
     """Such as 1m30s or 500ms."""
     if nanoseconds is None:
         return None
-    text, rest = "", abs(nanoseconds)
+    text = ""
+    rest = abs(nanoseconds)
     for unit in ("h", "m", "s", "ms", "us", "ns"):
         count, rest = divmod(rest, NANOSECONDS[unit])
         text += f"{count}{unit}" if count else ""

@@ -78,8 +78,10 @@ def create_ca(name: str, now: int) -> tuple[str, str]:
 
 def sign(ca_cert: str, ca_key: str, request: str, not_before: int, not_after: int) -> str:
     """Sign a server certificate for the names in a CSR from `signing_request`."""
-    csr, signer = x509.load_pem_x509_csr(request.encode()), _load_key(ca_key)
-    public, names = csr.public_key(), csr.extensions.get_extension_for_class(x509.SubjectAlternativeName)
+    csr = x509.load_pem_x509_csr(request.encode())
+    signer = _load_key(ca_key)
+    public = csr.public_key()
+    names = csr.extensions.get_extension_for_class(x509.SubjectAlternativeName)
     assert isinstance(public, ec.EllipticCurvePublicKey)
     subject = x509.Name([x509.NameAttribute(NameOID.ORGANIZATION_NAME, "swarmpy route")])
     issuer = x509.load_pem_x509_certificate(ca_cert.encode()).subject

@@ -29,7 +29,8 @@ _DNS_NAME = re.compile(r"(?=.{1,253}\Z)[A-Za-z0-9_-]{1,63}(?:\.[A-Za-z0-9_-]{1,6
 
 def create_root(now: int) -> tuple[str, str]:
     """Return the certificate and key of a new root. It also signs handshakes itself."""
-    key, name = ec.generate_private_key(ec.SECP256R1()), _name("swarmpy API root")
+    key = ec.generate_private_key(ec.SECP256R1())
+    name = _name("swarmpy API root")
     builder = (
         certificate_builder(name, name, key.public_key(), now - BACKDATE, now + ROOT_LIFETIME)
         .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
@@ -74,7 +75,8 @@ def server_context(root: str, root_key: str, hosts: Iterable[str]) -> ssl.SSLCon
 
 def _context(root: str, certificate: str, key: str) -> ssl.SSLContext:
     context = base_context(ssl.PROTOCOL_TLS_SERVER)
-    context.verify_mode, context.num_tickets = ssl.CERT_OPTIONAL, 0
+    context.verify_mode = ssl.CERT_OPTIONAL
+    context.num_tickets = 0
     context.load_verify_locations(cadata=root)
     load_key(context, certificate.encode(), key.encode())
     return context
@@ -87,7 +89,8 @@ def _issue(
     signer = serialization.load_pem_private_key(root_key.encode(), None)
     assert isinstance(signer, ec.EllipticCurvePrivateKey)
     key = ec.generate_private_key(ec.SECP256R1())
-    start, end = to_instant(issuer.not_valid_before_utc), to_instant(issuer.not_valid_after_utc)
+    start = to_instant(issuer.not_valid_before_utc)
+    end = to_instant(issuer.not_valid_after_utc)
     builder = (
         certificate_builder(_name(subject), issuer.subject, key.public_key(), start, end)
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)

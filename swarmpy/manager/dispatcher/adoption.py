@@ -33,7 +33,13 @@ async def adopt_tasks(session: Session, node: Node, submit: Submit) -> None:
 
 def _as_task(task: m.AssignedTask, status: TaskStatus) -> Task:
     return Task(
-        id=task.id, service_id=task.service_id, service_name=task.service_name, slot=task.slot,
-        template=task.template, endpoint=task.endpoint, networks=task.networks, generic=task.generic,
+        id=task.id,
+        service_id=task.service_id,
+        service_name=task.service_name,
+        slot=task.slot,
+        template=task.template,
+        endpoint=task.endpoint,
+        networks=task.networks,
+        generic=task.generic,
         status=status,
-    )  # fmt: skip
+    )

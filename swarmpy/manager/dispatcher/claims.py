@@ -42,8 +42,12 @@ class ClaimArbiter:
         prober: TcpProber,
         own_instance: int,
     ) -> None:
-        self._sessions, self._state, self._clock = sessions, state, clock
-        self._heartbeats, self._prober, self._own_instance = heartbeats, prober, own_instance
+        self._sessions = sessions
+        self._state = state
+        self._clock = clock
+        self._heartbeats = heartbeats
+        self._prober = prober
+        self._own_instance = own_instance
 
     async def check_session(self, peer: Peer, claim: Claim | None) -> None:
         """Return if `peer` may replace the node's current session. Raises RemoteError otherwise."""
@@ -98,8 +102,10 @@ class ClaimArbiter:
             )
 
     async def _turn_away(self, holder: Session, peer: Peer, claim: Claim | None) -> RemoteError:
-        original, copy = self._original_address(holder), self._copy_address(holder, peer, claim)
-        notice, node = duplicates.notice(original, copy), self._state().nodes.get(peer.node_id)
+        original = self._original_address(holder)
+        copy = self._copy_address(holder, peer, claim)
+        notice = duplicates.notice(original, copy)
+        node = self._state().nodes.get(peer.node_id)
         if node is not None and node.status.message != notice:  # an older agent keeps trying
             logger.warning("copy of a node turned away: node=%s original=%s copy=%s", node.id, original, copy)
             await self._heartbeats.observe(node.id, NodeState.READY, notice)

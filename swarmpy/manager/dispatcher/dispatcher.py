@@ -66,7 +66,9 @@ class Dispatcher:
         prober: TcpProber,
         own_instance: int = 0,
     ) -> None:
-        self._submit, self._state, self._clock = submit, state, clock
+        self._submit = submit
+        self._state = state
+        self._clock = clock
         self._sessions: dict[str, Session] = {}
         self._heartbeats = HeartbeatMonitor(self._sessions, submit, state, clock, log, prober)
         self.claims = ClaimArbiter(self._sessions, state, clock, self._heartbeats, prober, own_instance)
@@ -375,7 +377,8 @@ class Dispatcher:
 
     async def _send_certificates(self, session: Session) -> None:
         if (current := self._certificates.current(self._state())) is not None:
-            sent, session.certificates = session.certificates, current
+            sent = session.certificates
+            session.certificates = current
             for message in updates(sent, current):
                 await session.send(message)
 
@@ -393,7 +396,8 @@ class Dispatcher:
         Return the seconds until the next check, or None if no task is draining.
         """
         state = self._state()
-        desired, sent = session.desired_assignments(state), session.sent_tasks
+        desired = session.desired_assignments(state)
+        sent = session.sent_tasks
         delays: list[float] = []
         stopping = [
             key

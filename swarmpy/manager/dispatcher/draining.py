@@ -30,7 +30,9 @@ class DrainTracker:
     """Delays stopping a task until other nodes have stopped sending it traffic."""
 
     def __init__(self, clock: Clock, others: ResponsiveNodes, lost: UnresponsiveNodes) -> None:
-        self._clock, self._others, self._lost = clock, others, lost
+        self._clock = clock
+        self._others = others
+        self._lost = lost
         self._draining_tasks: dict[str, draining.DrainingTask] = {}
         self._down_since: dict[str, float] = {}
         """Monotonic time at which each node went down, for nodes that were up in this term."""
@@ -98,7 +100,8 @@ class DrainTracker:
         for task_id in [key for key in self._draining_tasks if not _is_on_live_node(after, key)]:
             del self._draining_tasks[task_id]
         if before.nodes is not after.nodes:
-            down_before, down_now = _down_nodes(before), _down_nodes(after)
+            down_before = _down_nodes(before)
+            down_now = _down_nodes(after)
             self._down_since |= dict.fromkeys(down_now - down_before, self._clock.monotonic())
             self._down_since = {key: since for key, since in self._down_since.items() if key in down_now}
 

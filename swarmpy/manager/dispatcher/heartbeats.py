@@ -45,8 +45,12 @@ class HeartbeatMonitor:
         log: ReplicatedLog,
         prober: TcpProber,
     ) -> None:
-        self._sessions, self._submit, self._state = sessions, submit, state
-        self._clock, self._log, self._prober = clock, log, prober
+        self._sessions = sessions
+        self._submit = submit
+        self._state = state
+        self._clock = clock
+        self._log = log
+        self._prober = prober
 
     @property
     def period(self) -> float:
@@ -77,7 +81,9 @@ class HeartbeatMonitor:
 
     async def check_nodes(self) -> None:
         """Mark unresponsive nodes as disconnected and responsive nodes as ready."""
-        threshold, now, nodes = SUSPECT_FRACTION * self.period, self._clock.monotonic(), self._state().nodes
+        threshold = SUSPECT_FRACTION * self.period
+        now = self._clock.monotonic()
+        nodes = self._state().nodes
         # Submit concurrently, so that nodes that fail together do not wait for each other's commits.
         async with asyncio.TaskGroup() as group:
             for session in self._sessions.values():

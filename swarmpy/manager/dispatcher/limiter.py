@@ -20,7 +20,8 @@ class TickLimiter:
     """Admits at most `limit` callers per event loop iteration, in FIFO order."""
 
     def __init__(self, limit: int) -> None:
-        self._limit, self._admitted = limit, 0
+        self._limit = limit
+        self._admitted = 0
         self._queue: deque[asyncio.Future[None]] = deque()
 
     async def wait(self) -> None:

@@ -154,7 +154,8 @@ class Session:
         cache = {}
         for key, task in (state.task_map_on(self.node_id) or {}).items():
             if task.status.state >= TaskState.ASSIGNED:
-                service, entry = state.services.get(task.service_id), self.assignment_cache.get(key)
+                service = state.services.get(task.service_id)
+                entry = self.assignment_cache.get(key)
                 if entry is None or entry[0] is not task or entry[1] is not service:
                     entry = (task, service, build_assignment(task, service, state))
                 cache[key] = entry
@@ -178,7 +179,8 @@ class Session:
             if task.status.state not in TERMINAL and ADOPTED_LABEL not in task.labels
         }
         needed = {(file.kind, file.id) for text in templates for file in template_view(text).container.files}
-        sent, self.payloads = self.payloads, needed
+        sent = self.payloads
+        self.payloads = needed
         if withdrawn := sorted(key for _, key in sent - needed):
             await self.send(m.Payloads(removed=tuple(withdrawn)))
         for kind, key in sorted(needed - sent):
@@ -205,11 +207,13 @@ class Session:
 
 def split_assignments(tasks: Iterable[m.AssignedTask]) -> Iterator[tuple[m.AssignedTask, ...]]:
     """Split `tasks` at MAX_MESSAGE_BYTES. Always yields at least one part, which may be empty."""
-    part, size = list[m.AssignedTask](), 0
+    part = list[m.AssignedTask]()
+    size = 0
     for task in tasks:
         if size > MAX_MESSAGE_BYTES:
             yield tuple(part)
-            part, size = [], 0
+            part = []
+            size = 0
         part.append(task)
         size += len(codec.encode(task))
     yield tuple(part)

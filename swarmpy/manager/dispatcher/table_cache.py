@@ -37,7 +37,8 @@ class TableCache:
 
     def state(self) -> ClusterState:
         """Return the current cluster state, and mark the tables that it invalidates as stale."""
-        before, state = self._state, self._get_state()
+        before = self._state
+        state = self._get_state()
         if before is not state:
             if self._cache:
                 self._stale |= tables.affected_networks(before, state)
@@ -122,13 +123,16 @@ class NetworkSync:
         Yields between tables. The cluster state may advance meanwhile, so each table is at least as new as
         the state at the start.
         """
-        state_version, network_ids = cache.state().version, cache.networks_of(node_id)
+        state_version = cache.state().version
+        network_ids = cache.networks_of(node_id)
         self._in_progress = frozenset(network_ids)
-        awaited_before, self._awaited = self._awaited, cache.awaited()
+        awaited_before = self._awaited
+        self._awaited = cache.awaited()
         desired: dict[str, NetworkTable] = {}
         deltas: list[TableDelta] = []
         for key in network_ids:
-            builds_before, table = cache.build_count, cache.get(key)
+            builds_before = cache.build_count
+            table = cache.get(key)
             if table is None:
                 continue
             desired[key] = table
@@ -138,7 +142,8 @@ class NetworkSync:
             if old is not table or cache.build_count > builds_before:
                 yield
         removed = tuple(sorted(key for key in self.tables if key not in desired))
-        self.tables, self._in_progress = desired, frozenset()
+        self.tables = desired
+        self._in_progress = frozenset()
         if not (full or deltas or removed or awaited_before != self._awaited):
             self._mark_unchanged(state_version)
             return None

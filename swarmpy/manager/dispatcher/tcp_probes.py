@@ -35,7 +35,10 @@ class TcpProber:
         state: Callable[[], ClusterState],
         now: Callable[[], int],
     ) -> None:
-        self._transport, self._submit, self._state, self._now = transport, submit, state, now
+        self._transport = transport
+        self._submit = submit
+        self._state = state
+        self._now = now
         self._rate_limit = asyncio.Semaphore(MAX_PROBES_PER_WINDOW)
         self._in_flight: dict[asyncio.Task[None], str] = {}
         """Node ID of each probe task, kept until the result is committed."""

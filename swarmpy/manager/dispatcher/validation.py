@@ -15,9 +15,12 @@ def usable_address(text: str) -> str:
     except ValueError:
         return ""
     unusable = (
-        "%" in text or address.is_unspecified or address.is_loopback or address.is_multicast
+        "%" in text
+        or address.is_unspecified
+        or address.is_loopback
+        or address.is_multicast
         or address == ipaddress.ip_address("255.255.255.255")
-    )  # fmt: skip
+    )
     return "" if unusable else str(address)
 
 

@@ -29,7 +29,10 @@ class CertificateService:
     def __init__(
         self, submit: Submit, state: Callable[[], ClusterState], clock: Clock, refusals: TokenRefusals
     ) -> None:
-        self._submit, self._state, self._clock, self._refusals = submit, state, clock, refusals
+        self._submit = submit
+        self._state = state
+        self._clock = clock
+        self._refusals = refusals
 
     async def join(self, peer: Peer, body: Body) -> Body:
         """Serve `join`: {token, csr, address, hostname, availability, data_address, listen_port, unfit} ->

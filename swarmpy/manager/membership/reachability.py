@@ -49,8 +49,11 @@ class ReachabilityChecker:
     """Verifies the reachability of joining managers and of the leader. `member_id` is this manager's."""
 
     def __init__(self, member_id: str, log: ReplicatedLog, transport: RpcTransport) -> None:
-        self._member_id, self._log, self._transport = member_id, log, transport
-        self._next_transfer_at, self._backoff = 0.0, MIN_TRANSFER_BACKOFF
+        self._member_id = member_id
+        self._log = log
+        self._transport = transport
+        self._next_transfer_at = 0.0
+        self._backoff = MIN_TRANSFER_BACKOFF
         self._transfer_attempts: Counter[str] = Counter()
         """Number of leadership transfers attempted to each other manager."""
 
@@ -81,7 +84,8 @@ class ReachabilityChecker:
         If a firewall blocks its port, Raft keeps working over the leader's outbound connections, but no agent
         can connect to it.
         """
-        failures, reason = 0, ""
+        failures = 0
+        reason = ""
         for number in itertools.count():
             own_address = next(
                 (member.address for member in self._log.status().members if member.id == self._member_id), ""
@@ -163,10 +167,12 @@ class ReachabilityChecker:
         )
         # Update the backoff first: a successful transfer cancels this task.
         self._transfer_attempts[successor] += 1
-        previous_backoff, self._next_transfer_at = self._backoff, now + self._backoff
+        previous_backoff = self._backoff
+        self._next_transfer_at = now + self._backoff
         self._backoff = min(2 * previous_backoff, MAX_TRANSFER_BACKOFF)
         try:
             await self._log.transfer_leadership(successor)
         except RaftError:
-            self._next_transfer_at, self._backoff = now + TRANSFER_RETRY_INTERVAL, previous_backoff
+            self._next_transfer_at = now + TRANSFER_RETRY_INTERVAL
+            self._backoff = previous_backoff
             raise

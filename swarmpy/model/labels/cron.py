@@ -49,7 +49,8 @@ class Schedule(NamedTuple):
 
         It bisects, so that a long outage costs no more than a short one.
         """
-        low, high = first, now
+        low = first
+        high = now
         while 0 < (following := self.next_after(low)) <= high:
             middle = (following + high) // 2
             found = self.next_after(middle)

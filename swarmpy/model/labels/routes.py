@@ -219,7 +219,8 @@ def _hold_timeout(text: str) -> int:
     try:
         seconds, rest = divmod(parse_duration(text), NANOSECONDS["s"])
     except ValueError:
-        seconds, rest = -1, 0
+        seconds = -1
+        rest = 0
     if rest or not 0 <= seconds <= MAX_HOLD_TIMEOUT:
         raise ValueError(f"{_quoted(text)} is not valid: use whole seconds from 1s to 5m, or 0 not to wait")
     return seconds

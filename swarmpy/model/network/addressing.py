@@ -35,7 +35,8 @@ def strip_prefix(cidr: str) -> str:
 
 def overlaps(left: str, right: str) -> bool:
     """Return whether two subnets overlap."""
-    first, second = parse(left), parse(right)
+    first = parse(left)
+    second = parse(right)
     # Subnets of different IP versions cannot be compared.
     return first.version == second.version and first.overlaps(second)
 

@@ -170,10 +170,8 @@ def compute_delta(old: NetworkTable | None, new: NetworkTable) -> TableDelta:
     head = msgspec.structs.replace(new, endpoints=(), services=())
     old_endpoints = {endpoint.id: endpoint for endpoint in old.endpoints} if old else {}
     old_services = {service.id: service for service in old.services} if old else {}
-    endpoint_ids, service_ids = (
-        {endpoint.id for endpoint in new.endpoints},
-        {service.id for service in new.services},
-    )
+    endpoint_ids = {endpoint.id for endpoint in new.endpoints}
+    service_ids = {service.id for service in new.services}
     return TableDelta(
         head=head,
         endpoints=tuple(endpoint for endpoint in new.endpoints if old_endpoints.get(endpoint.id) != endpoint),
@@ -222,7 +220,8 @@ def before_full_routes(table: NetworkTable) -> NetworkTable:
 
 def before_routes(table: NetworkTable) -> NetworkTable:
     """Return what a node from before 0.3.0 keeps of `table`."""
-    replace, table = msgspec.structs.replace, before_full_routes(table)
+    replace = msgspec.structs.replace
+    table = before_full_routes(table)
     return replace(
         table,
         endpoints=tuple(replace(one, route_ports=(), canary=False) for one in table.endpoints),

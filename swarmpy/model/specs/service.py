@@ -111,7 +111,8 @@ class TaskEndpoint(EndpointSpec, frozen=True):
         """
         if (self.mode, self.ports, self.routed) != (new.mode, new.ports, new.routed):
             return True
-        before, after = set(self.route_ports), set(new.route_ports)
+        before = set(self.route_ports)
+        after = set(new.route_ports)
         return bool(before - after and after - before)
 
 

@@ -65,7 +65,8 @@ def _parse_port_range(text: str, label: str) -> range:
     match = _RANGE.fullmatch(text)
     if match is None:
         raise ValueError(f"invalid {label}: {text}")
-    low, high = int(match[1]), int(match[2] or match[1])
+    low = int(match[1])
+    high = int(match[2] or match[1])
     if low > high or high > _MAX_PORT_NUMBER:
         raise ValueError(f"invalid {label}: {text}")
     return range(low, high + 1)
@@ -102,11 +103,15 @@ def parse_short_port(text: str) -> list[dict[str, Any]]:
     else:
         pairs = list(zip(targets, published or [0] * len(targets), strict=True))
     return [
-        {"Protocol": protocol.lower(), "TargetPort": target_port,
-         **({"PublishedPort": published_port} if published_port else {}),
-         "PublishMode": "ingress", **host_ip}
+        {
+            "Protocol": protocol.lower(),
+            "TargetPort": target_port,
+            **({"PublishedPort": published_port} if published_port else {}),
+            "PublishMode": "ingress",
+            **host_ip,
+        }
         for target_port, published_port in pairs
-    ]  # fmt: skip
+    ]
 
 
 def parse_host_address(text: str) -> str:

@@ -49,10 +49,12 @@ def _record_pusher(state: ClusterState, name: str, changes: list[Change], user: 
 
 
 def _check_images(state: ClusterState, service: Service) -> None:
-    old, stack = state.services.get(service.id), stack_of(service)
+    old = state.services.get(service.id)
+    stack = stack_of(service)
     before = {spec.task_template.container.image for spec in (specs_of(old) if old else ())}
     for container in (spec.task_template.container for spec in specs_of(service)):
-        image, name = state.images.get(pushed_id(container)), repository_of(container.image)
+        image = state.images.get(pushed_id(container))
+        name = repository_of(container.image)
         pusher = image.pushed_for.get(name, stack) if image and container.image not in before else stack
         if pusher != stack and not Owner(state, stack).has_grant(Grant("image", name)):
             remedy = (

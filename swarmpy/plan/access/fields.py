@@ -190,7 +190,8 @@ VOLUME_LABELS = (ANONYMOUS_LABEL, snapshots.VOLUME_LABEL)
 
 
 def _labels(subject: Subject, struct: Any) -> Iterator[Need]:
-    labels, on_service = struct.labels, isinstance(struct, service.ServiceSpec | container.ContainerSpec)
+    labels = struct.labels
+    on_service = isinstance(struct, service.ServiceSpec | container.ContainerSpec)
     for key, value in labels.items():
         found: Iterable[Grant | Need] = ()
         if key in VOLUME_LABELS and isinstance(struct, container.VolumeOptions):
@@ -209,7 +210,8 @@ def _labels(subject: Subject, struct: Any) -> Iterator[Need]:
 
 
 def _image(subject: Subject, spec: container.ContainerSpec) -> Iterator[Grant]:
-    owner, name = subject.owner, repository_of(spec.image)
+    owner = subject.owner
+    name = repository_of(spec.image)
     if (image := find(owner.state, spec.image) or find_by_id(owner.state, spec.image)) is not None:
         names = [repository_of(one) for one in (image.name, *image.tags)]  # the spec's is only its word
         if not owner.owns_image(image) and not any(owner.has_grant(Grant("image", one)) for one in names):
@@ -244,7 +246,8 @@ def bind_grant(spec: container.ContainerSpec, mount: container.Mount) -> Grant:
 
 
 def _volume(owner: Owner, name: str, mount: container.Mount) -> Iterator[Grant]:
-    wanted, known = requested_volume(mount), owner.definitions(name)
+    wanted = requested_volume(mount)
+    known = owner.definitions(name)
     is_defined = any((one.driver, one.options) == (wanted.driver, wanted.options) for one in known)
     if not is_plain(wanted) and not is_defined:
         yield Grant("volume-driver", wanted.driver)
@@ -313,7 +316,8 @@ def _runtime(_subject: Subject, template: task.TaskTemplate) -> Iterable[Grant]:
 
 
 def _networks(subject: Subject, struct: service.ServiceSpec | task.TaskTemplate) -> Iterator[Grant]:
-    owner, state = subject.owner, subject.owner.state
+    owner = subject.owner
+    state = subject.owner.state
     for attachment in struct.networks:
         found = state.networks.get(attachment.target) or state.network_named(attachment.target)
         if not (stack_of(found) == owner.stack if found else owner.owns_name(attachment.target)):

@@ -55,7 +55,8 @@ def is_taken(state: ClusterState, stack: str, network: Network, name: str) -> bo
 
 def _networks_of_neighbours(owner: Owner, network: Network) -> set[str]:
     """Return the IDs of all networks of the other stacks' services and of the containers on `network`."""
-    state, own = owner.state, {service.id for service in owner.own_services}
+    state = owner.state
+    own = {service.id for service in owner.own_services}
     specs = (spec for service in owner.other_services for spec in specs_of(service))
     groups = [{item.target for item in spec.task_template.networks} for spec in specs]
     tasks = (state.task_map_in(network.id) or {}).values()
@@ -71,7 +72,8 @@ def _networks_of_neighbours(owner: Owner, network: Network) -> set[str]:
 
 def _names_of_others(owner: Owner, network_ids: set[str]) -> Iterator[str]:
     """Yield the names that others have on these networks, or will have once their tasks run."""
-    state, own = owner.state, {service.id for service in owner.own_services}
+    state = owner.state
+    own = {service.id for service in owner.own_services}
     for spec in (spec for service in owner.other_services for spec in specs_of(service)):
         yield spec.name
         for attachment in spec.task_template.networks:

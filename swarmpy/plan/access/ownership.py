@@ -71,7 +71,8 @@ class Owner:
     """Answers what belongs to `stack` in one cluster state."""
 
     def __init__(self, state: ClusterState, stack: str) -> None:
-        self.state, self.stack = state, stack
+        self.state = state
+        self.stack = stack
         self.grants = granted_to(state, stack)
 
     def has_grant(self, needed: Grant) -> bool:

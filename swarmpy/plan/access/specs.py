@@ -168,7 +168,8 @@ def keeps_net_raw_dropped(state: ClusterState, old: Service, desired: ServiceSpe
     """Return whether an admin's deployment keeps the drop of NET_RAW that a deployer's has added to `old`.
     Otherwise the same file would replace every task, the database's too.
     """
-    stack, new = stack_of(old), desired.task_template.container
+    stack = stack_of(old)
+    new = desired.task_template.container
     named = {name.upper().removeprefix("CAP_") for name in (*new.capability_add, *new.capability_drop)}
     return (
         NET_RAW in old.view.task_template.container.capability_drop

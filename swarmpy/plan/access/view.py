@@ -42,7 +42,9 @@ class Visibility:
     """Decides which objects a user who is limited to some stacks may see."""
 
     def __init__(self, state: ClusterState, user: User) -> None:
-        self.state, self.stacks, self._owners = state, user.stacks, owners(state, user)
+        self.state = state
+        self.stacks = user.stacks
+        self._owners = owners(state, user)
 
     @cached_property
     def services(self) -> list[Service]:
@@ -146,7 +148,8 @@ def _redacted(item: Any) -> Any:
             held, canary = (
                 part and replace(part, spec=redact_spec(part.spec)) for part in (item.held, item.canary)
             )
-            spec, previous = redact_spec(item.spec), redact_spec(item.previous_spec)
+            spec = redact_spec(item.spec)
+            previous = redact_spec(item.previous_spec)
             return replace(item, spec=spec, previous_spec=previous, held=held, canary=canary)
         case Task():
             return replace(item, template=redact_spec(item.template))
@@ -162,10 +165,16 @@ def _redacted(item: Any) -> Any:
 def _anonymous(task: Task, number: int) -> Task:
     resources = compact_json({"Resources": msgspec.to_builtins(task.view.resources)})
     return Task(
-        id=f"(hidden {number})", service_id="", service_name="(another stack)", node_id=task.node_id,
-        template=resources, endpoint=task.endpoint, desired=task.desired, generic=task.generic,
+        id=f"(hidden {number})",
+        service_id="",
+        service_name="(another stack)",
+        node_id=task.node_id,
+        template=resources,
+        endpoint=task.endpoint,
+        desired=task.desired,
+        generic=task.generic,
         status=TaskStatus(state=task.status.state),
-    )  # fmt: skip
+    )
 
 
 class View:
@@ -194,10 +203,13 @@ class View:
         return view.with_changes(Put(_anonymous(task, number)) for number, task in enumerate(hidden))
 
     def _build(self, state: ClusterState) -> ClusterState:
-        seen, earlier, self._redacted = Visibility(state, self._user), self._redacted, {}
+        seen = Visibility(state, self._user)
+        earlier = self._redacted
+        self._redacted = {}
         tables: dict[str, Any] = {}
         for name, kind in REGISTRY.items():
-            select, rows = SELECTORS.get(name), {}
+            select = SELECTORS.get(name)
+            rows = {}
             for item in (
                 () if select is None else select(seen) if seen.stacks else state.table(kind).rows.values()
             ):

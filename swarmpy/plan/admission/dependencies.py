@@ -46,7 +46,8 @@ def _added(old: Service | None, spec: ServiceSpec) -> dict[str, str]:
 
 def _path_back(state: ClusterState, start: str, first: list[str]) -> list[str]:
     """Return the shortest chain of dependencies from `start`, through one of `first`, to `start`, or []."""
-    paths, seen = [[start, name] for name in first], set(first)
+    paths = [[start, name] for name in first]
+    seen = set(first)
     for path in paths:
         if path[-1] == start:
             return path

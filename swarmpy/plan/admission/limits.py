@@ -84,7 +84,8 @@ def limit_warnings(state: ClusterState, _old: Service | None, new: Service) -> I
 
 def _on_all_nodes(state: ClusterState, spec: ServiceSpec) -> list[str]:
     """Return the problems of the spec as written, and those on the first node unless some node has none."""
-    task, first = spec.task_template, list[str]()
+    task = spec.task_template
+    first = list[str]()
     for context in _contexts(state, spec, 1) if template.has_templates(task.container) else ():
         if not (problems := _expanded_problems(task, context)):
             return list(_problems(task))
@@ -103,7 +104,8 @@ def _contexts(state: ClusterState, spec: ServiceSpec, slot: int) -> Iterator[tem
     nodes.sort(key=lambda node: (len(node.hostname), node.hostname))
     del nodes[MAX_SAMPLED_NODES - 1 : -1]
     for node in nodes:
-        key, task_id = node.id if MODES[spec.mode.api_name].per_node else str(slot), "t" * 25
+        key = node.id if MODES[spec.mode.api_name].per_node else str(slot)
+        task_id = "t" * 25
         name = f"{spec.name}.{key}.{task_id}"
         yield template.TemplateContext("s" * 25, spec.name, task_id, name, key, node, spec.labels)
 
@@ -195,10 +197,8 @@ def _path_problems(container: ContainerSpec) -> Iterator[str]:
     for path, kind in places:
         if "{{" in path:
             continue
-        subject, is_directory = (
-            f"invalid {kind} path {path[:200]!r}",
-            kind not in ("bind", "secret", "config"),
-        )
+        subject = f"invalid {kind} path {path[:200]!r}"
+        is_directory = kind not in ("bind", "secret", "config")
         if len(path.encode()) > MAX_PATH_BYTES or max(map(len, path.encode().split(b"/"))) > MAX_NAME_BYTES:
             yield f"{subject}: a path has at most {MAX_PATH_BYTES} bytes, and {MAX_NAME_BYTES} in each name"
         elif file := min(files & {*map(str, PurePosixPath(path).parents), is_directory and path}, default=""):
@@ -216,7 +216,9 @@ def _clean(path: str) -> str:
 
 
 def _mount_problems(mount: Mount) -> Iterator[str]:
-    kind, bind, volume = mount.type or "volume", mount.bind_options, mount.volume_options
+    kind = mount.type or "volume"
+    bind = mount.bind_options
+    volume = mount.volume_options
     if kind != "bind" and bind is not None and bind != type(bind)():
         yield f"a {kind} takes no bind options; remove them"
     if kind == "bind" and volume is not None and volume != type(volume)():

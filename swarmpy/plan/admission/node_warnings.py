@@ -24,12 +24,14 @@ def displaced_tasks(state: ClusterState, node: Node) -> list[Task]:
     mode = availability(node)
     drained = mode == Availability.DRAIN
     return [
-        task for task in state.tasks_on(node.id)
-        if task.desired <= TaskState.RUNNING and holds_resources(task.status.state)
+        task
+        for task in state.tasks_on(node.id)
+        if task.desired <= TaskState.RUNNING
+        and holds_resources(task.status.state)
         and task.service_id in state.services
         and mode != Availability.PAUSE
         and (drained or not constraints.node_matches(task.view.placement.constraints, node))
-    ]  # fmt: skip
+    ]
 
 
 def _nowhere_to_go(state: ClusterState, _old: Node, new: Node) -> Iterator[str]:

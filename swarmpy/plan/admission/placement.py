@@ -82,7 +82,8 @@ def placement_warnings(state: ClusterState, old: Service | None, new: Service) -
     nodes = list(state.nodes)
     if mode.per_node:
         eligible = [node for node in nodes if is_eligible(new, node) and node.view.availability == "active"]
-        nodes, wanted = eligible or nodes, len(eligible) or 1
+        nodes = eligible or nodes
+        wanted = len(eligible) or 1
     else:
         wanted = new.view.replicas if mode.rolling else min(1, *new.view.mode.job_counts)
     if not wanted:

@@ -120,7 +120,8 @@ def _check_runtime(task: TaskTemplate) -> None:
 
 
 def _check_resources(resources: Resources) -> None:
-    limits, reserved = resources.limits, resources.reservations
+    limits = resources.limits
+    reserved = resources.reservations
     for cpus, memory in (
         (limits.nano_cpus, limits.memory_bytes),
         (reserved.nano_cpus, reserved.memory_bytes),
@@ -132,7 +133,8 @@ def _check_resources(resources: Resources) -> None:
     if limits.pids < 0:
         raise InvalidArgument(f"invalid pids limit {limits.pids}: cannot be negative (0 means unlimited)")
     for resource in reserved.generic_resources:
-        discrete, named = resource.discrete_resource_spec, resource.named_resource_spec
+        discrete = resource.discrete_resource_spec
+        named = resource.named_resource_spec
         if named is not None and discrete is None and named.kind and named.value:
             continue
         if discrete is None or named is not None:
@@ -145,7 +147,8 @@ def _check_resources(resources: Resources) -> None:
                 f"invalid generic resource {discrete.kind!r}={discrete.value}: "
                 "it needs a kind and a value of at least 1"
             )
-    swap, swappiness = resources.swap_bytes, resources.memory_swappiness
+    swap = resources.swap_bytes
+    swappiness = resources.memory_swappiness
     if swap is not None and swap < -1:
         raise InvalidArgument(f"invalid memory swap {swap}: must be a number of bytes, or -1 for unlimited")
     if swap is not None and swap >= 0 and not limits.memory_bytes:
@@ -209,7 +212,8 @@ def _check_files(container: ContainerSpec) -> None:
         raise Unimplemented("runtime configs are Windows credential specs, which swarmpy does not support")
     paths = {posixpath.normpath(mount.target): "a mount" for mount in container.mounts}
     for file in container.files:
-        subject, target = f"{file.kind} {file.name}", file.target
+        subject = f"{file.kind} {file.name}"
+        target = file.target
         if not file.id or not file.name:
             raise InvalidArgument(f"malformed {file.kind} reference: it needs an ID and a name")
         if not target.name or file.path in ("/", file.directory):
@@ -247,7 +251,8 @@ def _check_api_socket(spec: ServiceSpec) -> None:
 
 
 def _check_privileges(privileges: Privileges) -> None:
-    seccomp, apparmor = privileges.seccomp, privileges.app_armor
+    seccomp = privileges.seccomp
+    apparmor = privileges.app_armor
     if seccomp.mode not in {"", "default", "unconfined", "custom"}:
         raise InvalidArgument(f"invalid seccomp mode {seccomp.mode!r}: use default, unconfined or custom")
     if (seccomp.mode == "custom") != bool(seccomp.profile):

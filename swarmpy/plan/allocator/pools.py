@@ -172,10 +172,12 @@ def _offset_range(subnet: Subnet) -> tuple[int, int]:
     """Return the first and last allocatable offsets, excluding the network and broadcast addresses."""
     net = parse(subnet.subnet)
     low, high = _bounds(net)
-    first, last = 1, high - low - (1 if net.version == 4 else 0)
+    first = 1
+    last = high - low - (1 if net.version == 4 else 0)
     if subnet.ip_range:
         start, end = _bounds(parse(subnet.ip_range))
-        first, last = max(first, start - low), min(last, end - low)
+        first = max(first, start - low)
+        last = min(last, end - low)
     return first, min(last, first + MAX_ADDRESSES - 1)
 
 

@@ -29,11 +29,15 @@ def resolve(
         return ()
     taken = {
         (port.protocol, port.published_port): (port.publish_mode, other)
-        for other in state.services.rows.values() if other.id != service_id
-        for port in other.ports if port.published_port
-    }  # fmt: skip
-    normalized = [replace(port, protocol=port.protocol or "tcp", publish_mode=port.publish_mode or "ingress")
-             for port in requested]  # fmt: skip
+        for other in state.services.rows.values()
+        if other.id != service_id
+        for port in other.ports
+        if port.published_port
+    }
+    normalized = [
+        replace(port, protocol=port.protocol or "tcp", publish_mode=port.publish_mode or "ingress")
+        for port in requested
+    ]
     for port in normalized:
         if port.published_port:
             _check_conflict(port, taken)
@@ -65,8 +69,9 @@ def ingress_ports(state: ClusterState) -> dict[tuple[str, int], Service]:
     return {
         (port.protocol, port.published_port): service
         for service in state.services
-        for port in service.ports if port.publish_mode != "host" and port.published_port
-    }  # fmt: skip
+        for port in service.ports
+        if port.publish_mode != "host" and port.published_port
+    }
 
 
 def has_routes(state: ClusterState) -> bool:
@@ -153,8 +158,10 @@ def _check_conflict(port: Port, taken: dict[tuple[str, int], tuple[str, Service]
 def _previous_port(port: Port, previous: tuple[AllocatedPort, ...], assigned: set[tuple[str, int]]) -> int:
     for old in previous:
         same = (old.protocol, old.target_port, old.publish_mode) == (
-            port.protocol, port.target_port, port.publish_mode,
-        )  # fmt: skip
+            port.protocol,
+            port.target_port,
+            port.publish_mode,
+        )
         if same and (old.protocol, old.published_port) not in assigned:
             return old.published_port
     return 0
@@ -166,7 +173,8 @@ def _next_free_port(state: ClusterState, protocol: str, taken: set[tuple[str, in
     """
     on_hosts = bytearray(DYNAMIC_PORT_END + 1)
     for used in {used for node in state.nodes for used in node.host_usage.ports}:
-        first, end = max(used.first, DYNAMIC_PORT_START), min(used.last, DYNAMIC_PORT_END) + 1
+        first = max(used.first, DYNAMIC_PORT_START)
+        end = min(used.last, DYNAMIC_PORT_END) + 1
         if used.protocol == protocol and first < end:
             on_hosts[first:end] = b"\1" * (end - first)
     fallback = 0

@@ -32,7 +32,8 @@ def autoscale_notes(_now: int, _state: ClusterState, service: Service) -> Iterat
 def autoscale_events(old: ClusterState, new: ClusterState) -> Iterator[tuple[Service, dict[str, str]]]:
     """Yield each service that the autoscaler scaled or whose status it changed, with event attributes."""
     for key in sorted(changed_ids(old.services, new.services)):
-        previous, service = old.services.get(key), new.services.get(key)
+        previous = old.services.get(key)
+        service = new.services.get(key)
         if previous is None or service is None or (status := service.autoscale) is None:
             continue
         before = previous.autoscale or AutoscaleStatus()

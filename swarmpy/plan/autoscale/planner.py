@@ -64,7 +64,8 @@ def decide(
     now: int, state: ClusterState, service: Service, policy: Policy, usage: Usage, history: History
 ) -> tuple[AutoscaleService | None, History]:
     """Return the command to submit if the count or the status changes, and the history for the next call."""
-    replicas, tasks = service.view.replicas, running_tasks(state, service)
+    replicas = service.view.replicas
+    tasks = running_tasks(state, service)
     if service.active_canary:
         return _command(service, replicas, PAUSED, "a canary is running"), History()
     if service.update is not None and service.update.state in PAUSED_STATES:
@@ -86,7 +87,8 @@ def decide(
 
 def _choose(service: Service, policy: Policy, observations: tuple[Observation, ...]) -> tuple[int, str, str]:
     """Return the count, state and reason. Up follows the lowest recent demand, and down the window's peak."""
-    replicas, status = service.view.replicas, service.autoscale or AutoscaleStatus()
+    replicas = service.view.replicas
+    status = service.autoscale or AutoscaleStatus()
     if policy.clamp(replicas) != replicas:
         return policy.clamp(replicas), ACTIVE, "the count was outside min and max"
     since_scaling = tuple(item for item in observations if item.at > status.scaled_at)

@@ -44,7 +44,8 @@ def policy_of(spec: ServiceSpec) -> Policy | None:
 
 def targets(spec: ServiceSpec, policy: Policy) -> list[Target]:
     """Return the policy's targets for the spec's resources."""
-    reserved, limits = spec.task_template.resources.reservations, spec.task_template.resources.limits
+    reserved = spec.task_template.resources.reservations
+    limits = spec.task_template.resources.limits
     both = (
         Target("cpu", policy.cpu, reserved.nano_cpus, limits.nano_cpus),
         Target("memory", policy.memory, reserved.memory_bytes, limits.memory_bytes),

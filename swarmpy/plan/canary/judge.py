@@ -60,7 +60,8 @@ def after_warm_up(sample: Versions, age: float) -> Versions:
 
 def judge(window: Versions, age: float, sent: Sent = NOTHING_SENT) -> Verdict:
     """Judge what both versions have served, with the same shares throughout, `age` seconds into a step."""
-    stable, canary = window.stable, window.canary
+    stable = window.stable
+    canary = window.canary
     findings = [*_errors(stable, canary), *_unanswered(sent), *_latency(stable, canary, age)]
     if certain := [finding for finding in findings if finding.certain]:
         return Verdict(FAIL, certain[0].text)
@@ -74,7 +75,8 @@ def judge(window: Versions, age: float, sent: Sent = NOTHING_SENT) -> Verdict:
 
 
 def _errors(stable: Counts, canary: Counts) -> Iterator[_Finding]:
-    old, new = Proportion(stable.errors, stable.requests), Proportion(canary.errors, canary.requests)
+    old = Proportion(stable.errors, stable.requests)
+    new = Proportion(canary.errors, canary.requests)
     return _compare(old, new, f"the canary answered {new} with 5xx, the stable version {old}")
 
 
@@ -84,7 +86,8 @@ def _unanswered(sent: Sent) -> Iterator[_Finding]:
 
 
 def _compare(old: Proportion, new: Proportion, text: str) -> Iterator[_Finding]:
-    observed, worst = old.observed, old.limit(1)
+    observed = old.observed
+    worst = old.limit(1)
     if old.total < MIN_REQUESTS <= new.total and new.total > 10 * old.total:
         observed = worst = max(observed, ASSUMED_ERRORS)
     if new.observed > tolerated_errors(observed):
@@ -106,7 +109,8 @@ def _latency(stable: Counts, canary: Counts, age: float) -> Iterator[_Finding]:
     for bound in reversed(LATENCY_BOUNDS_MS):
         least = max(bound * SLOWER_FACTOR, bound + SLOWER_MS)
         if higher := next((one for one in LATENCY_BOUNDS_MS if one >= least), 0):
-            old, new = _slower_than(stable, bound), _slower_than(canary, higher)
+            old = _slower_than(stable, bound)
+            new = _slower_than(canary, higher)
             if new.observed > old.observed + SLOWER_MARGIN:
                 yield _Finding(
                     age >= WARM_UP + LATENCY_PERIOD and new.limit(0) > old.limit(1) + SLOWER_MARGIN,

@@ -55,7 +55,8 @@ def canary_notes(now: int, _state: ClusterState, service: Service) -> Iterator[s
             yield "the service has no route, so only a failing task aborts the canary"
         yield f"`swarmpy service promote {service.name}` rolls it out, and `service abort` removes it"
     for decision in canary.decisions:
-        age, phrase = (now - decision.at) // SECOND, PHRASES[decision.action]
+        age = (now - decision.at) // SECOND
+        phrase = PHRASES[decision.action]
         yield f"{age} s ago, at {decision.percent}%, {phrase}: {decision.reason}"
 
 

@@ -26,13 +26,19 @@ def decide(
     sent: judge.Sent = judge.NOTHING_SENT,
 ) -> DecideCanary | None:
     """Return the command to submit, if any. `window` and `sent` are what this leader saw of the step."""
-    step, age = status.current_step(canary), now - canary.step_started_at
+    step = status.current_step(canary)
+    age = now - canary.step_started_at
     verdict = judge.judge(window, step_age(now, canary), sent) if service.view.routes else None
     figures = _figures(window.stable), _figures(window.canary)
     command = partial(
-        DecideCanary, service=service.id, spec_version=canary.spec_version, step=canary.step,
-        step_started_at=canary.step_started_at, stable=figures[0], candidate=figures[1],
-    )  # fmt: skip
+        DecideCanary,
+        service=service.id,
+        spec_version=canary.spec_version,
+        step=canary.step,
+        step_started_at=canary.step_started_at,
+        stable=figures[0],
+        candidate=figures[1],
+    )
     if verdict is not None and verdict.outcome == judge.FAIL:
         return command(action="abort", reason=verdict.reason)
     if not canary.step_started_at:

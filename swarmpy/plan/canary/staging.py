@@ -64,9 +64,13 @@ def stage(now: int, state: ClusterState, old: Service, new: Service) -> Service:
     obstacles.check(state, None, new)
     just_replaced = new.canary.decisions[-1:] if new.canary and new.canary.state == "replaced" else ()
     canary = Canary(
-        spec_version=new.spec_version, steps=new.view.labels[label.LABEL], spec=new.spec, auth=new.auth,
-        started_at=now, decisions=just_replaced,
-    )  # fmt: skip
+        spec_version=new.spec_version,
+        steps=new.view.labels[label.LABEL],
+        spec=new.spec,
+        auth=new.auth,
+        started_at=now,
+        decisions=just_replaced,
+    )
     canary = status.noted(now, canary, "start", f"the service was updated, with the steps {canary.steps}")
     return _beside(replace(old, held=None, rolled_back_at=0), canary, new)
 

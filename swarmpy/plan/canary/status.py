@@ -88,9 +88,15 @@ def at_step(canary: Canary, step: int) -> Canary:
     """Return the canary about to begin a step. Its share does not grow until the step's tasks run."""
     percent = min(canary.percent, label.parse(canary.steps)[step].percent)
     return replace(
-        canary, step=step, step_started_at=0, percent=percent, reason="", advanced_because="",
-        stable=VersionFigures(), candidate=VersionFigures(),
-    )  # fmt: skip
+        canary,
+        step=step,
+        step_started_at=0,
+        percent=percent,
+        reason="",
+        advanced_because="",
+        stable=VersionFigures(),
+        candidate=VersionFigures(),
+    )
 
 
 def with_progress(service: Service, canary: Canary) -> Service:

@@ -76,7 +76,8 @@ def _failure(now: int, state: ClusterState, service: Service, tasks: list[Task])
 def _run_step(
     now: int, state: ClusterState, service: Service, canary: Canary, tasks: list[Task]
 ) -> Iterator[Change]:
-    candidate, wanted = service.requested, status.wanted_tasks(service, canary)
+    candidate = service.requested
+    wanted = status.wanted_tasks(service, canary)
     kept: list[Task] = []
     for task in tasks:
         reason = _unfit(state, candidate, task) or (
@@ -115,10 +116,12 @@ def _bridging(
     even with one replica. They give way to a replica that finds no room.
     """
     serving = [
-        task for task in tasks
+        task
+        for task in tasks
         if task.spec_version == service.spec_version
-        and task.desired is task.status.state is TaskState.RUNNING and not replacement_reason(state, task)
-    ]  # fmt: skip
+        and task.desired is task.status.state is TaskState.RUNNING
+        and not replacement_reason(state, task)
+    ]
     if not serving or compute_progress(state, service).converged:
         return []
     unplaced = _unplaced([task for slot in slot_index.slots.values() for task in slot.live])

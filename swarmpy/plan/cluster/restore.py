@@ -108,9 +108,12 @@ def _unconfirmed_volumes(now: int, state: ClusterState) -> Iterator[Change]:
     for volume in state.volumes:
         pending = volume.restore if volume.restore and not volume.restore.requested else None
         restored = replace(
-            volume, hold=None, move=None, restored_from=volume.restored_from or at,
+            volume,
+            hold=None,
+            move=None,
+            restored_from=volume.restored_from or at,
             restore=pending and replace(pending, target="", phase="queued", written=False),
-        )  # fmt: skip
+        )
         yield Delete("volume", volume.id) if volume.provisional and not pending else Put(restored)
     for task in state.tasks:
         if (

@@ -15,7 +15,8 @@ from swarmpy.state.table import changed_ids
 
 def next_run(service: Service) -> str:
     """Say when the job runs next."""
-    schedule, due = runs.schedule_of(service.view), runs.runs_of(service).due
+    schedule = runs.schedule_of(service.view)
+    due = runs.runs_of(service).due
     if schedule is not None and schedule.suspended:
         return "schedule suspended"
     return f"next run {schedule.format_time(due)}" if schedule and due else "no run scheduled"

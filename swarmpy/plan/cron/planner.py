@@ -32,7 +32,8 @@ _WHY_MISSED = "either the cluster had no leader, or its clock was set forward"
 
 def plan(now: int, state: ClusterState, service: Service, slots: Mapping[SlotKey, Slot]) -> Plan:
     """Advance a job that has `runs`. The other planners create the tasks of the run in progress."""
-    updated, wall = service, runs.wall_time(now, service)
+    updated = service
+    wall = runs.wall_time(now, service)
     if (active := runs.find(service, runs.RUNNING)) and (ended := _ended(now, state, service, active, slots)):
         updated = runs.record(updated, ended)
     if runs.is_idle(updated) and (queued := runs.find(updated, runs.QUEUED)):
@@ -46,7 +47,8 @@ def plan(now: int, state: ClusterState, service: Service, slots: Mapping[SlotKey
 
 def _handle_due_time(now: int, state: ClusterState, service: Service, schedule: Schedule) -> Service:
     """Start, queue or skip the run for the latest scheduled time. Earlier ones share one skipped entry."""
-    first, wall = runs.runs_of(service).due, runs.wall_time(now, service)
+    first = runs.runs_of(service).due
+    wall = runs.wall_time(now, service)
     latest = schedule.latest(first, wall)
     service = replace(service, runs=replace(runs.runs_of(service), due=schedule.next_after(wall)))
     if any(run.scheduled_at == latest for run in runs.runs_of(service).history):
@@ -54,17 +56,22 @@ def _handle_due_time(now: int, state: ClusterState, service: Service, schedule: 
     if latest != first:
         reason = f"missed, like any other time before {schedule.format_time(latest)}: {_WHY_MISSED}"
         service = runs.record(service, runs.new_run(service, runs.SKIPPED, first, reason))
-    active, queued = runs.find(service, runs.RUNNING), runs.find(service, runs.QUEUED)
+    active = runs.find(service, runs.RUNNING)
+    queued = runs.find(service, runs.QUEUED)
     if wall - latest > schedule.catch_up:
-        outcome, reason = runs.SKIPPED, f"missed by more than the catch-up window: {_WHY_MISSED}"
+        outcome = runs.SKIPPED
+        reason = f"missed by more than the catch-up window: {_WHY_MISSED}"
     elif active is None or schedule.overlap == REPLACE:
         return runs.start(now, state, service, runs.new_run(service, runs.RUNNING, latest))
     elif queued is not None:
-        outcome, reason = runs.SKIPPED, f"run {queued.number} was already queued"
+        outcome = runs.SKIPPED
+        reason = f"run {queued.number} was already queued"
     elif schedule.overlap == QUEUE:
-        outcome, reason = runs.QUEUED, f"waiting for run {active.number}"
+        outcome = runs.QUEUED
+        reason = f"waiting for run {active.number}"
     else:
-        outcome, reason = runs.SKIPPED, f"run {active.number} was still in progress"
+        outcome = runs.SKIPPED
+        reason = f"run {active.number} was still in progress"
     return runs.record(service, runs.new_run(service, outcome, latest, reason))
 
 

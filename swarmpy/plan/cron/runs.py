@@ -80,7 +80,8 @@ def record(service: Service, run: JobRun) -> Service:
 
 def trim(service: Service, history: Iterable[JobRun]) -> tuple[JobRun, ...]:
     """Apply the history limit. Skipped runs are counted separately, so that they displace no logs."""
-    schedule, runs = schedule_of(service.view), tuple(history)
+    schedule = schedule_of(service.view)
+    runs = tuple(history)
     limit = schedule.history if schedule else cron.DEFAULT_HISTORY
     dropped = {
         number

@@ -71,7 +71,8 @@ def unmet(state: ClusterState, service: Service) -> Iterator[tuple[str, str]]:
 def waits(now: int, state: ClusterState, service: Service) -> list[Wait]:
     """Explain each unmet condition of a held service, and then those of its held dependencies."""
     found: list[Wait] = []
-    queue, graph = [service], {service.name.lower(): list[str]()}
+    queue = [service]
+    graph = {service.name.lower(): list[str]()}
     for current in queue:
         for name, condition in unmet(state, current):
             other = state.service_named(name)

@@ -27,7 +27,8 @@ def deadlines(now: int, state: ClusterState, service: Service) -> dict[str, int]
     """Return, by name, the services that hold back this one's first start, and until when at the latest."""
     if service.held is None or not service.awaits_start:
         return {}
-    since, found = service.held.since, {}
+    since = service.held.since
+    found = {}
     for name in dependencies.predecessors(service.view.labels):
         other = state.service_named(name)
         until = since + STALLED_WAIT if other is None else _deadline(now, state, service, other, since)
@@ -44,7 +45,8 @@ def _deadline(now: int, state: ClusterState, service: Service, other: Service, s
         if worst == "blocked" or _waits_for(state, other, service):
             return 0
         return since + (STALLED_WAIT if worst == "stalled" else MAX_WAIT)
-    slots, total = service_slots(state, other), mode_of(other).target_slots(state, other)
+    slots = service_slots(state, other)
+    total = mode_of(other).target_slots(state, other)
     if total and not slots:  # it has just been created or released
         return since + MAX_WAIT
     ready_wait = int((readiness.parse_wait(other.view.labels.get(readiness.LABEL, "")) or 0) * SECOND)

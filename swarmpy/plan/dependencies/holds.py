@@ -43,14 +43,16 @@ def hold_update(now: int, old: Service, new: Service) -> Service:
     new_tasks = new.spec_version != old.spec_version or spec_parts(new.spec)[0] != spec_parts(old.spec)[0]
     new_tasks |= changes_endpoint(old.spec, new.spec)
     if new_tasks:
-        old, new = replace(old, rolled_back_at=0), replace(new, rolled_back_at=0)
+        old = replace(old, rolled_back_at=0)
+        new = replace(new, rolled_back_at=0)
     if old.awaits_start:
         return replace(new, held=DependencyHold(since=now))
     if not new_tasks or not dependencies.from_labels(new.view.labels):
         return replace(new, held=None)
     since = now
     if new.view.mode.api_name == "replicated":
-        latest, count = old.requested, new.view.replicas
+        latest = old.requested
+        count = new.view.replicas
         if old.held and latest.view.replicas != count and with_replicas(latest, count).view == new.view:
             since = old.held.since  # scaling does not accept a dependency's rollback
         old = adopt_spec(with_replicas(old, count), count)
@@ -70,7 +72,9 @@ def relabelled_spec(old: Service, new: Service) -> str:
         or (old.view.is_job and not old.runs)
     ):
         return ""
-    before, after, raw = latest.view.labels, new.view.labels, parse_spec(old.spec)
+    before = latest.view.labels
+    after = new.view.labels
+    raw = parse_spec(old.spec)
     kept = {key: value for key, value in old.view.labels.items() if before.get(key) == after.get(key)}
     raw["Labels"] = kept | {key: value for key, value in after.items() if before.get(key) != value}
     return compact_json(raw) if before != after else ""

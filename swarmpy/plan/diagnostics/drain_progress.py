@@ -50,9 +50,10 @@ def departures(state: ClusterState, node: Node, now: int = 0) -> list[Departure]
     The node's volumes that are being moved follow them. `now` is cluster time in ns.
     """
     leaving = [
-        task for task in state.tasks_on(node.id)
+        task
+        for task in state.tasks_on(node.id)
         if task.desired > TaskState.RUNNING or is_evicted(task) or not is_usable(node)
-    ]  # fmt: skip
+    ]
     slots: dict[tuple[str, SlotKey], Slot] = {
         (service_id, slot.slot_key): slot
         for service_id in {task.service_id for task in leaving}
@@ -91,7 +92,8 @@ def unserved_slots(state: ClusterState, names: Iterable[str]) -> list[Departure]
 
 def _why_it_stays(now: int, state: ClusterState, slot: Slot, task: Task) -> str:
     """Return why the displaced task is not expected to leave without a person's help, or ""."""
-    service, new = state.services[task.service_id], slot.newest
+    service = state.services[task.service_id]
+    new = slot.newest
     if drainer.is_held_by_volume(state, service, task):
         return "no other node can take its volume, and nothing else serves its routes"
     if moves.is_bounded(service) or not (
@@ -131,7 +133,8 @@ def _departure(state: ClusterState, slot: Slot | None, task: Task, replacement: 
             "running while its volume is copied" if moving_volume(state, task) else "waiting for its turn"
         )
         return departure("", waiting if detail == "running" else detail)
-    status, target = replacement.status, state.nodes.get(replacement.node_id)
+    status = replacement.status
+    target = state.nodes.get(replacement.node_id)
     if target is None:
         problem = f"has nowhere to go: {status.err or 'not scheduled yet'}"
         detail += f"; its replacement {'waits for its volume' if moving_volume(state, task) else problem}"

@@ -142,7 +142,8 @@ def _with_outage(state: ClusterState, service: Service, explanation: Explanation
 
 def explain_service(now: int, state: ClusterState, service: Service) -> Explanation:
     """Explain what each of the service's tasks is waiting for, and what blocks the service as a whole."""
-    slots, mode = service_slots(state, service), mode_of(service)
+    slots = service_slots(state, service)
+    mode = mode_of(service)
     shown = [*slots, *(Slot(task.slot, (task,)) for task in canaries.live_tasks(state, service))]
     reports = tuple(task_report(state, slot, task) for slot in shown for task in _visible_tasks(state, slot))
     pending_task = next(
@@ -152,7 +153,8 @@ def explain_service(now: int, state: ClusterState, service: Service) -> Explanat
         sample = pending_task or new_task(state.at, state, service, len(slots) + 1, origin="explain")
         nodes, volume_remedy = with_volume_waits(state, sample, evaluate_nodes(state, sample))
     else:
-        nodes, volume_remedy = [], ""
+        nodes = []
+        volume_remedy = ""
     remedy = (volume_remedy or cheapest_remedy(nodes)) if pending_task is not None else ""
     counts = compute_progress(state, service)
     summary = f"{counts.running} of {counts.desired} tasks running"
@@ -203,7 +205,8 @@ def _explain_route(now: int, state: ClusterState, reference: str) -> Explanation
             raise NotFound(f"no route serves {reference}: see 'swarmpy route ls'")
         return None
     service, route = found
-    url, of_service = catalog.cluster_settings(state).url(route), explain_service(now, state, service)
+    url = catalog.cluster_settings(state).url(route)
+    of_service = explain_service(now, state, service)
     others = (note for note in of_service.notes if not note.startswith(f"route {url} "))
     of_route = replace(
         of_service,
@@ -229,9 +232,8 @@ def _failure_suffix(failing: Failing | None) -> str:
 
 def _visible_tasks(state: ClusterState, slot: Slot) -> list[Task]:
     stopping = [
-        task for task in slot.tasks
-        if task.desired > TaskState.RUNNING and holds_resources(task.status.state)
-    ]  # fmt: skip
+        task for task in slot.tasks if task.desired > TaskState.RUNNING and holds_resources(task.status.state)
+    ]
     return slot.live + stopping
 
 
@@ -265,8 +267,10 @@ def _slot_notes(state: ClusterState, service: Service, slots: list[Slot]) -> lis
                 continue
             policy = last.view.restart_policy
             limit = f" with at most {policy.max_attempts} attempts" if policy.max_attempts else ""
-            notes.append(f"{last.name} is {last.status.state.api_name} and will not be replaced: its restart "
-            f"policy is {policy.condition}{limit}")  # fmt: skip
+            notes.append(
+                f"{last.name} is {last.status.state.api_name} and will not be replaced: its restart "
+                f"policy is {policy.condition}{limit}"
+            )
     if mode_of(service).per_node:
         for node in state.nodes:
             ineligible = global_.ineligible_reason(service, node)
@@ -279,8 +283,9 @@ def _port_notes(state: ClusterState, service: Service) -> list[str]:
     return [
         f"port {port.published_port}/{port.protocol} is not published on nodes that use it for "
         f"{owner}: publish a different port"
-        for one, port, owner in published.shadowed_ports(state) if one.id == service.id
-    ]  # fmt: skip
+        for one, port, owner in published.shadowed_ports(state)
+        if one.id == service.id
+    ]
 
 
 # ---- tasks
@@ -337,13 +342,20 @@ def task_report(state: ClusterState, slot: Slot, task: Task) -> TaskReport:
         )
         until = until or deadline
     return TaskReport(
-        task.id, task.name, task.status.state.api_name, task.desired.api_name,
-        node.hostname if node else task.node_id, tuple(waits), until, task.status.err,
-    )  # fmt: skip
+        task.id,
+        task.name,
+        task.status.state.api_name,
+        task.desired.api_name,
+        node.hostname if node else task.node_id,
+        tuple(waits),
+        until,
+        task.status.err,
+    )
 
 
 def _shutdown_waits(cluster_state: ClusterState, task: Task) -> tuple[list[str], int]:
-    state, node = task.status.state, cluster_state.nodes.get(task.node_id)
+    state = task.status.state
+    node = cluster_state.nodes.get(task.node_id)
     if not holds_resources(state):
         err = f" ({task.status.err})" if task.status.err else ""
         return [f"terminated: {state.api_name}{err}"], 0
@@ -355,7 +367,8 @@ def _shutdown_waits(cluster_state: ClusterState, task: Task) -> tuple[list[str],
 
 
 def _startup_waits(cluster_state: ClusterState, slot: Slot, task: Task) -> tuple[list[str], int]:
-    state, node = task.status.state, cluster_state.nodes.get(task.node_id)
+    state = task.status.state
+    node = cluster_state.nodes.get(task.node_id)
     waits: list[str] = []
     until = 0
     broken = replacement_reason(cluster_state, task)
@@ -418,7 +431,8 @@ def _agent_waits(task: Task, hostname: str, labels: Mapping[str, str]) -> list[s
         test = container.healthcheck.test if container.healthcheck else ()
         if test and test[0] != "NONE":
             return [f"started on node {hostname}, but not healthy yet"]
-        ports, routed = readiness.awaited_ports(task.endpoint), endpoint_view(task.endpoint).routed
+        ports = readiness.awaited_ports(task.endpoint)
+        routed = endpoint_view(task.endpoint).routed
         if (ports or routed) and (timeout := readiness.wait_timeout(labels, routed=routed)):
             awaited = "the ports of its routes" if routed else readiness.format_ports(ports)
             listens = f"waiting up to {timeout:g} s for it to listen on {awaited}"
@@ -445,11 +459,17 @@ def explain_node(cluster_state: ClusterState, node: Node) -> Explanation:
         f"{'task' if info.active_tasks == 1 else 'tasks'}"
     )
     tasks = tuple(
-        TaskReport(task.id, task.name, task.status.state.api_name, task.desired.api_name, node.hostname,
-                   err=task.status.err)
+        TaskReport(
+            task.id,
+            task.name,
+            task.status.state.api_name,
+            task.desired.api_name,
+            node.hostname,
+            err=task.status.err,
+        )
         for task in cluster_state.tasks_on(node.id)
         if holds_resources(task.status.state)
-    )  # fmt: skip
+    )
     if note := last_resort_note(node):
         summary += f"; {note}"
     return Explanation("node", node.id, node.hostname, summary, cluster_state.at, tasks)

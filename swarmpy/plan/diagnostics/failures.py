@@ -59,7 +59,8 @@ def update_failures(state: ClusterState, service: Service) -> list[Task]:
     """Return the failed tasks of the service's last update. After a rollback, they have another spec than the
     service, as do those of all earlier updates.
     """
-    update, tasks = service.update, state.tasks_of(service.id)
+    update = service.update
+    tasks = state.tasks_of(service.id)
     if update is None or update.state not in ("rollback_started", "rollback_completed"):
         return [task for task in tasks if is_current_failure(service, task)]
     others = [task for task in tasks if task.spec_version != service.spec_version]
@@ -87,18 +88,21 @@ def log_task(task: Task | None) -> str:
 def find_failing(now: int, state: ClusterState, service: Service, slots: Iterable[Slot]) -> Failing | None:
     """Summarize the failures of the current spec in `slots`. Returns None if all slots have recovered."""
     failed: list[Task] = []
-    exact, looping = True, False
+    exact = True
+    looping = False
     for slot in slots:
         history = _current_history(state, service, slot)
         if not history:
             continue
-        streak, newest = _failure_streak(history), history[-1]
+        streak = _failure_streak(history)
+        newest = history[-1]
         trimmed = any(task.replaces and task.replaces not in state.tasks for task in streak)
         if not streak:  # only a restart has a delay, so it shows even if no history is kept
             trimmed = bool(newest.not_before) and not newest.job and newest.replaces not in state.tasks
         if (streak or trimmed) and not _has_recovered(now, newest, streak):
             failed += streak
-            exact, looping = exact and not trimmed, looping or (len(streak) > 1 and bool(slot.live))
+            exact = exact and not trimmed
+            looping = looping or (len(streak) > 1 and bool(slot.live))
     if not failed:
         cause = "the task history is too short to show why"
         return None if exact else Failing(f"restarted recently; {cause}", cause, 0, False, False, "")

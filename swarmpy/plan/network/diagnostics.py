@@ -157,11 +157,13 @@ def _check_nat(data: DiagnosticInput) -> Iterable[Finding]:
     for node in data.stranded:
         if node.id in data.reports:
             yield Finding(
-                PROBLEM if len(data.after.nodes) > 1 else NOTE, node.hostname, "",
+                PROBLEM if len(data.after.nodes) > 1 else NOTE,
+                node.hostname,
+                "",
                 f"the node is behind NAT: its address {node.vtep} is on none of its interfaces, so it cannot "
                 "exchange overlay traffic with other nodes",
                 f"{NAT_HINT}; if all nodes share a private network, rejoin with --data-path-addr instead",
-            )  # fmt: skip
+            )
 
 
 def _check_unresponsive(data: DiagnosticInput) -> Iterable[Finding]:
@@ -177,16 +179,22 @@ def _check_unresponsive(data: DiagnosticInput) -> Iterable[Finding]:
         detail = f"; also unreachable from {', '.join(also_lost_by)}" if also_lost_by else ""
         down = node.status.state is NodeState.DOWN
         if node.status.message == MESSAGE_LEFT:
-            yield Finding(NOTE, names.node(node_id), "", "the node left the cluster",
-                          f"remove it: swarmpy node rm {names.node(node_id)}")  # fmt: skip
+            yield Finding(
+                NOTE,
+                names.node(node_id),
+                "",
+                "the node left the cluster",
+                f"remove it: swarmpy node rm {names.node(node_id)}",
+            )
             continue
         yield Finding(
-            NOTE if down else PROBLEM, names.node(node_id), "",
-            "the node did not respond (its state on the leader is "
-            f"{node.status.state.api_name}){detail}",
+            NOTE if down else PROBLEM,
+            names.node(node_id),
+            "",
+            f"the node did not respond (its state on the leader is {node.status.state.api_name}){detail}",
             "check that the host and its swarmpy daemon are running, and that it can reach the "
             "managers on TCP port 2377",
-        )  # fmt: skip
+        )
 
 
 def _check_unprobed(data: DiagnosticInput) -> Iterable[Finding]:
@@ -198,16 +206,19 @@ def _check_unprobed(data: DiagnosticInput) -> Iterable[Finding]:
             for node_id in members - _probe_targets(table).keys():
                 missing = "address" if table.ingress else "serving task"
                 yield Finding(
-                    NOTE, names.node(node_id), table.name,
+                    NOTE,
+                    names.node(node_id),
+                    table.name,
                     f"overlay paths to and from this node were not probed: it has no {missing} on the "
                     "network",
                     "run the check again when it has one",
-                )  # fmt: skip
+                )
 
 
 def _check_stale_tables(data: DiagnosticInput) -> Iterable[Finding]:
     """Report nodes whose network tables differ from the leader's."""
-    names, states = _DisplayNames(data.after), (data.before, data.after)
+    names = _DisplayNames(data.after)
+    states = (data.before, data.after)
     node_networks = {
         node_id: [tables.node_networks(state, node_id) for state in states] for node_id in data.reports
     }
@@ -235,10 +246,12 @@ def _check_stale_tables(data: DiagnosticInput) -> Iterable[Finding]:
             if not digests:
                 detail = "it still has a table for the removed network"
             yield Finding(
-                NOTE if changing else PROBLEM, names.node(node_id), names.network(network_id),
+                NOTE if changing else PROBLEM,
+                names.node(node_id),
+                names.network(network_id),
                 f"{detail}; the network changed during the check" if changing else detail,
                 "run the check again" if changing else RESTART_HINT,
-            )  # fmt: skip
+            )
 
 
 def _check_reported(data: DiagnosticInput) -> Iterable[Finding]:
@@ -256,18 +269,24 @@ def _check_reported(data: DiagnosticInput) -> Iterable[Finding]:
                 seen.add(key)  # keep only the newest; earlier repairs are in the node's log
                 network = names.network(repair.network_id) if repair.network_id else ""
                 yield Finding(
-                    REPAIRED, node, network, f"{repair.what}; repaired {repair.ago:.0f} s ago",
+                    REPAIRED,
+                    node,
+                    network,
+                    f"{repair.what}; repaired {repair.ago:.0f} s ago",
                     "check whether another program modifies nftables rules or links",
-                )  # fmt: skip
+                )
         for address in set(report.unreachable) - _down_vteps(data):
             yield Finding(
-                PROBLEM, node, "",
+                PROBLEM,
+                node,
+                "",
                 f"{names.peer(address)} is unreachable: its tasks receive no traffic from this node",
                 data.path_hint(
                     f"check that both hosts are running and that UDP port {PORT} is open between them",
-                    address, data.vtep(node_id),
+                    address,
+                    data.vtep(node_id),
                 ),
-            )  # fmt: skip
+            )
 
 
 def _down_vteps(data: DiagnosticInput) -> set[str]:
@@ -282,27 +301,33 @@ def _check_shadowed_ports(data: DiagnosticInput) -> Iterable[Finding]:
         return
     for service, port, owner in published.shadowed_ports(data.after):
         yield Finding(
-            PROBLEM, "all nodes", ingress.name,
+            PROBLEM,
+            "all nodes",
+            ingress.name,
             f"port {port.published_port}/{port.protocol} of service {service.name} is not published on "
             f"nodes that use it for {owner}",
             "publish the service on another port",
-        )  # fmt: skip
+        )
 
 
 def _check_host_conflicts(data: DiagnosticInput) -> Iterable[Finding]:
     """Report subnets and published ports that conflict with what the hosts use."""
-    state, ingress, hosts = data.after, data.after.ingress_network(), data.hosts
+    state = data.after
+    ingress = data.after.ingress_network()
+    hosts = data.hosts
     conflicts = [
         (network.name, conflict)
-        for network in state.networks if network.id in data.network_ids
+        for network in state.networks
+        if network.id in data.network_ids
         for conflict in host_conflicts.subnet_conflicts(hosts, network)
-    ]  # fmt: skip
+    ]
     if ingress is None or ingress.id in data.network_ids:
         conflicts += [
             ("", conflict)
-            for service in state.services if service.ports
+            for service in state.services
+            if service.ports
             for conflict in host_conflicts.port_conflicts(state, hosts, service, service.ports)
-        ]  # fmt: skip
+        ]
         conflicts += [
             ("", one) for one in host_conflicts.route_conflicts(hosts, published.route_ports(state))
         ]
@@ -317,12 +342,14 @@ def _check_link_mtu(data: DiagnosticInput) -> Iterable[Finding]:
         node = data.after.nodes.get(node_id)
         if node is not None and not node.tunnel_address and 0 < node.description.mtu < tables.MIN_IPV6_MTU:
             yield Finding(
-                PROBLEM, node.hostname, "",
+                PROBLEM,
+                node.hostname,
+                "",
                 f"the node reports a link MTU of {node.description.mtu} bytes, which is too small and "
                 "is ignored for overlay networks",
                 f"raise the link MTU to {tables.MIN_IPV6_MTU} or more, or create networks with a "
                 "smaller com.docker.network.driver.mtu",
-            )  # fmt: skip
+            )
 
 
 def _check_reachability(data: DiagnosticInput) -> Iterable[Finding]:
@@ -347,13 +374,21 @@ def _check_reachability(data: DiagnosticInput) -> Iterable[Finding]:
 
 def _underlay_finding(node: str, peer: str, path: UnderlayPath) -> Finding:
     if path.small:
-        return Finding(PROBLEM, node, "", f"to {peer}: {mtu_error_message(path.peer, path.size)}",
-                       "raise the MTU of the path between the nodes")  # fmt: skip
+        return Finding(
+            PROBLEM,
+            node,
+            "",
+            f"to {peer}: {mtu_error_message(path.peer, path.size)}",
+            "raise the MTU of the path between the nodes",
+        )
     return Finding(
-        PROBLEM, node, "", f"{peer} ({path.peer}) does not answer probes",
+        PROBLEM,
+        node,
+        "",
+        f"{peer} ({path.peer}) does not answer probes",
         f"allow UDP port {PORT} between the nodes in both directions: otherwise a failed node keeps "
         "receiving traffic until the leader detects the failure",
-    )  # fmt: skip
+    )
 
 
 def _overlay_findings(
@@ -374,8 +409,13 @@ def _overlay_findings(
         if len(others) > 1 and others >= set(data.reports) - {node_id}:
             isolated.add(node_id)
     if len(isolated) > 1 and len(isolated) == len(data.reports):
-        yield Finding(PROBLEM, "all nodes", _join_names(*failed_paths.values()),
-                      "no node can reach any other node over the network", hint(*isolated))  # fmt: skip
+        yield Finding(
+            PROBLEM,
+            "all nodes",
+            _join_names(*failed_paths.values()),
+            "no node can reach any other node over the network",
+            hint(*isolated),
+        )
         return
     for node_id in sorted(isolated):
         affected = [
@@ -384,17 +424,22 @@ def _overlay_findings(
             if node_id in (one, other) and not small
         ]
         yield Finding(
-            PROBLEM, names.node(node_id), _join_names(*affected),
-            "no traffic passes between this node and any other node over the network", hint(node_id),
-        )  # fmt: skip
+            PROBLEM,
+            names.node(node_id),
+            _join_names(*affected),
+            "no traffic passes between this node and any other node over the network",
+            hint(node_id),
+        )
     for (node_id, other, small), networks in sorted(failed_paths.items(), key=lambda item: item[0]):
         if small:
             yield Finding(
-                PROBLEM, names.node(node_id), _join_names(networks),
+                PROBLEM,
+                names.node(node_id),
+                _join_names(networks),
                 f"large packets do not reach {names.node(other)}, but small ones do",
                 "raise the MTU of the path between the nodes, or create the network with a smaller "
                 "com.docker.network.driver.mtu",
-            )  # fmt: skip
+            )
         elif not isolated & {node_id, other}:
             what = f"cannot reach {names.node(other)} over the network"
             yield Finding(PROBLEM, names.node(node_id), _join_names(networks), what, hint(node_id, other))

@@ -63,7 +63,8 @@ def reseed(ring: KeyRing, seed: str) -> KeyRing:
 
 def rotate(ring: KeyRing, now: int) -> KeyRing:
     """Advance the ring by exactly one key, however overdue it is, so that nodes stay compatible."""
-    seed, keys = bytes.fromhex(ring.seed), list(ring.keys[1:])
+    seed = bytes.fromhex(ring.seed)
+    keys = list(ring.keys[1:])
     number = ring.keys[-1].number if ring.keys else 0
     while len(keys) < KEY_RING_SIZE:
         number += 1

@@ -98,7 +98,8 @@ def affected_networks(old: ClusterState, new: ClusterState) -> set[str]:
     ingress_affected = old.nodes is not new.nodes  # every node is on the ingress network
     ingress_affected |= bool(old.cluster and new.cluster and old.cluster.spec != new.cluster.spec)
     for key in changed_ids(old.services, new.services):
-        before, after = old.services.get(key), new.services.get(key)
+        before = old.services.get(key)
+        after = new.services.get(key)
         for service in (before, after) if before is not after else ():
             if service is not None:
                 network_ids.update(vip.network_id for vip in service.vips)
@@ -233,12 +234,17 @@ def _task_hostname(state: ClusterState, task: Task, node: Node) -> str:
         return task.status.container_id[:SHORT_ID_LENGTH] if task.status.state == TaskState.RUNNING else ""
     if "{{" not in hostname:
         return hostname
-    service, description = state.services.get(task.service_id), node.description
+    service = state.services.get(task.service_id)
+    description = node.description
     context = TemplateContext(
-        task.service_id, task.service_name, task.id, task.name, str(task.slot or task.node_id),
+        task.service_id,
+        task.service_name,
+        task.id,
+        task.name,
+        str(task.slot or task.node_id),
         NodeContext(node.id, description.hostname, description.os or "linux", description.architecture),
         service.view.labels if service else {},
-    )  # fmt: skip
+    )
     try:
         return expand_hostname(hostname, context)
     except TemplateError:
@@ -380,14 +386,17 @@ def _default_source(protocol: str) -> str:
 def _published_ports(state: ClusterState) -> tuple[PublishedPort, ...]:
     return tuple(
         PublishedPort(
-            service_id=service.id, protocol=port.protocol, published=port.published_port,
-            target=port.target_port, source=port.source or _default_source(port.protocol),
+            service_id=service.id,
+            protocol=port.protocol,
+            published=port.published_port,
+            target=port.target_port,
+            source=port.source or _default_source(port.protocol),
             host=pools.canonical(port.host_ip) or port.host_ip,
         )
         for service in state.services
         for port in service.ports
         if port.publish_mode != "host"
-    )  # fmt: skip
+    )
 
 
 def _ingress_nodes(network: Network, nodes: list[Node], *, ipv6: bool) -> tuple[IngressNode, ...]:

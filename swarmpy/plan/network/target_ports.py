@@ -26,16 +26,23 @@ def target_overrides(endpoint: str, ports: Iterable[AllocatedPort]) -> tuple[tup
     """
     task_ports = endpoint_view(endpoint).ports
     ingress_ports = [port for port in ports if port.publish_mode != "host"]
-    explicit = {(port.protocol or "tcp", port.published_port): port.target_port
-                for port in task_ports if port.published_port}  # fmt: skip
+    explicit = {
+        (port.protocol or "tcp", port.published_port): port.target_port
+        for port in task_ports
+        if port.published_port
+    }
     task_targets = {(port.protocol or "tcp", port.target_port) for port in task_ports}
     dynamic = {
         (port.protocol, port.target_port)
         for port in ingress_ports
         if DYNAMIC_PORT_START <= port.published_port <= DYNAMIC_PORT_END
     }
-    unmatched = [key for port in task_ports if port.publish_mode != "host" and not port.published_port
-            if (key := (port.protocol or "tcp", port.target_port)) not in dynamic]  # fmt: skip
+    unmatched = [
+        key
+        for port in task_ports
+        if port.publish_mode != "host" and not port.published_port
+        if (key := (port.protocol or "tcp", port.target_port)) not in dynamic
+    ]
     overrides: list[tuple[str, int, int]] = []
     for port in ingress_ports:
         target = explicit.get((port.protocol, port.published_port), NO_TARGET)

@@ -57,7 +57,8 @@ def down_deadline(state: ClusterState, node: Node) -> int | None:
     """Return when the node will be marked down (ns since the epoch), or None unless it is suspect or
     unknown.
     """
-    timeout, status = down_timeout(state, node.status.state), node.status
+    timeout = down_timeout(state, node.status.state)
+    status = node.status
     return (
         None
         if timeout is None
@@ -139,10 +140,13 @@ def check_node(now: int, state: ClusterState, node: Node) -> Plan:
 
 def orphan_removed_node_tasks(now: int, state: ClusterState, node_id: str) -> Plan:
     """Orphan the tasks of a removed node."""
-    return Plan(tuple(
-        _orphan(now, task, "its node was removed from the cluster") for task in state.tasks_on(node_id)
-        if task.status.state <= TaskState.RUNNING
-    ))  # fmt: skip
+    return Plan(
+        tuple(
+            _orphan(now, task, "its node was removed from the cluster")
+            for task in state.tasks_on(node_id)
+            if task.status.state <= TaskState.RUNNING
+        )
+    )
 
 
 def _mark_down(now: int, node: Node, timeout: int) -> Put:

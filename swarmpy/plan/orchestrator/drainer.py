@@ -85,7 +85,8 @@ def start_moves(now: int, state: ClusterState, service: Service, slot_index: Slo
     queued = [
         slot for slot in leaving if len(slot.live) == 1 and _may_begin(waits.tick, state, service, slot)
     ]
-    config, paced = service.view.update, moves.move_timeout(service.view.labels) > 0
+    config = service.view.update
+    paced = moves.move_timeout(service.view.labels) > 0
     if queued and paced and config.parallelism:
         limit = min(limit, max(0, config.parallelism - sum(map(waits.is_busy, slot_index.slots.values()))))
     changes = [change for slot in queued[:limit] for change in _move(now, state, service, slot)]
@@ -155,7 +156,8 @@ class _Waits:
     """What the moves of one service are still waiting for, as of the last whole second."""
 
     def __init__(self, now: int, state: ClusterState, service: Service, slot_index: SlotIndex) -> None:
-        self._state, self._service = state, service
+        self._state = state
+        self._service = service
         self.tick = now - now % SECOND
         changing = (slot_index.slots[slot_key] for slot_key in slot_index.changing)
         self.moving = [slot for slot in changing if moves.is_unfinished_move(slot.live[-1])]

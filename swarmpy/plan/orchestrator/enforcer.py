@@ -46,16 +46,19 @@ def enforce_resources(_now: int, state: ClusterState, node: Node) -> Plan:
     ):
         return Plan()  # common case, cheap to check because tasks share few templates
     # Resources that the node does not report are treated as unlimited.
-    cpus, memory = node.description.nano_cpus or _UNLIMITED, node.description.memory_bytes or _UNLIMITED
+    cpus = node.description.nano_cpus or _UNLIMITED
+    memory = node.description.memory_bytes or _UNLIMITED
     changes: list[Change] = []
     reserving = [
-        task for task in state.tasks_on(node.id)
+        task
+        for task in state.tasks_on(node.id)
         if has_reservations(task.template) and holds_resources(task.status.state) and not is_evicted(task)
-    ]  # fmt: skip
+    ]
     for task in sorted(reserving, key=lambda item: (item.created_at, item.id)):
         reserved = task.view.resources.reservations
         if reserved.nano_cpus <= cpus and reserved.memory_bytes <= memory:
-            cpus, memory = cpus - reserved.nano_cpus, memory - reserved.memory_bytes
+            cpus = cpus - reserved.nano_cpus
+            memory = memory - reserved.memory_bytes
         elif _is_evictable(task):
             changes.append(evict(task, f"node {node.hostname} no longer has the reserved resources"))
     return Plan(tuple(changes))

@@ -126,9 +126,12 @@ def with_working_spec(service: Service, task: Task, displaced: Task | None) -> T
     if displaced is None or not has_outlived_update(service, displaced):
         return task
     return replace(
-        task, template=displaced.template, endpoint=displaced.endpoint, spec_version=displaced.spec_version,
+        task,
+        template=displaced.template,
+        endpoint=displaced.endpoint,
+        spec_version=displaced.spec_version,
         auth=displaced.auth,
-    )  # fmt: skip
+    )
 
 
 def has_outlived_update(service: Service, task: Task) -> bool:

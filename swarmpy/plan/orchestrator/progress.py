@@ -41,9 +41,10 @@ def compute_progress(state: ClusterState, service: Service) -> ServiceProgress:
     live = [task for task in tasks if task.desired <= TaskState.RUNNING]
     running = [task for task in live if task.status.state == TaskState.RUNNING]
     current = [
-        task for task in running
+        task
+        for task in running
         if task.desired == TaskState.RUNNING and not is_dirty(service, task, state.nodes.get(task.node_id))
-    ]  # fmt: skip
+    ]
     mode = mode_of(service)
     total = mode.target_slots(state, service)
     completed = sum(is_job_completion(service, task) for task in tasks)

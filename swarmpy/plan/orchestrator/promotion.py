@@ -83,6 +83,7 @@ def _drain_time(state: ClusterState, task: Task) -> int:
 def stopping_tasks(state: ClusterState, slot: Slot, task: Task) -> list[Task]:
     """Return the slot's other tasks that are being shut down and may still be running."""
     return [
-        other for other in (*slot.tasks, *slot.removing)
+        other
+        for other in (*slot.tasks, *slot.removing)
         if other.id != task.id and other.desired > TaskState.RUNNING and not is_stopped(state, other)
-    ]  # fmt: skip
+    ]

@@ -28,14 +28,16 @@ def reap_slot(now: int, state: ClusterState, service: Service | None, slot: Slot
         return Plan(tuple(changes))
     if isinstance(slot.slot_key, str) and slot.slot_key not in state.nodes:
         changes += [
-            Delete("task", task.id, "the slot's node was removed") for task in slot.tasks
+            Delete("task", task.id, "the slot's node was removed")
+            for task in slot.tasks
             if task.desired > TaskState.RUNNING and _has_ended(task)
-        ]  # fmt: skip
+        ]
         return Plan(tuple(changes))
     changes += [
-        Put(retire(task, now), f"task {task.name} is no longer needed") for task in slot.tasks
+        Put(retire(task, now), f"task {task.name} is no longer needed")
+        for task in slot.tasks
         if task.desired == TaskState.SHUTDOWN and task.status.state < TaskState.ASSIGNED
-    ]  # fmt: skip
+    ]
     if service.runs is not None:  # the tasks of earlier runs are kept for as long as their run is
         slot = Slot(slot.slot_key, tuple(task for task in slot.tasks if task.run_state != RUN_ENDED))
     limit = state.cluster.view.history_limit if state.cluster else 5
@@ -59,7 +61,8 @@ def _deletable(service: Service, slot: Slot, surplus: list[Task]) -> list[Task]:
     """
     if not surplus:
         return surplus
-    run, needed = slot.version_run(slot.newest), reference_tasks(service, slot.tasks)
+    run = slot.version_run(slot.newest)
+    needed = reference_tasks(service, slot.tasks)
     start = slot.tasks.index(run[0])
     if any(item.spec_version == run[0].spec_version and item not in surplus for item in slot.tasks[:start]):
         # A rollback reused an old version: keep a task that separates its older tasks from this run.
@@ -69,7 +72,8 @@ def _deletable(service: Service, slot: Slot, surplus: list[Task]) -> list[Task]:
         # task's predecessor identifies it as first; the newest task's predecessor shows whether the slot is
         # stranded by a lost node.
         attempts = update_attempts(service, slot)
-        first, deciding = attempts[0], deciding_task(attempts)
+        first = attempts[0]
+        deciding = deciding_task(attempts)
         needed.update((first.id, slot.newest.replaces, deciding.id if deciding is not None else ""))
         if any(item not in surplus for item in run[: run.index(first)]):
             needed.add(first.replaces)

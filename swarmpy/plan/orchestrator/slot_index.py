@@ -30,7 +30,8 @@ class SlotLocations:
 
     def update(self, slot_key: SlotKey, old: Slot | None, new: Slot | None) -> None:
         """Apply a change to one slot."""
-        before, after = _sole_node(old), _sole_node(new)
+        before = _sole_node(old)
+        after = _sole_node(new)
         if before and before != after:
             self.by_node[before].discard(slot_key)
             if not self.by_node[before]:
@@ -193,7 +194,8 @@ class SlotIndex:
                 self.failed.pop(task.id, None)
 
     def _set_slot(self, slot_key: SlotKey, tasks: list[Task]) -> None:
-        filled, filled_up_to = self.filled, self._filled_up_to
+        filled = self.filled
+        filled_up_to = self._filled_up_to
         old = self.slots.get(slot_key)
         new: Slot | None = None
         if len(tasks) == 1 and tasks[0].desired == TaskState.RUNNING and not tasks[0].labels:  # common case

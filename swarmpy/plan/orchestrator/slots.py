@@ -136,9 +136,16 @@ def _stored_parts(spec: str) -> tuple[str, str]:
 
 
 def new_task(
-    now: int, state: ClusterState, service: Service, target: SlotKey | Slot, *, origin: str,
-    desired: TaskState = TaskState.RUNNING, replaces: str = "", not_before: int = 0,
-) -> Task:  # fmt: skip
+    now: int,
+    state: ClusterState,
+    service: Service,
+    target: SlotKey | Slot,
+    *,
+    origin: str,
+    desired: TaskState = TaskState.RUNNING,
+    replaces: str = "",
+    not_before: int = 0,
+) -> Task:
     """Create a task from the service's current spec, for a slot key or an existing slot.
 
     Its unique ID derives from the slot, the time and the calling planner (`origin`). Its creation time is
@@ -153,18 +160,30 @@ def new_task(
         template = anonymous.with_names(template, service.name)
     if isinstance(slot_key, int):
         template = kept.with_kept_volumes(state, service, slot_key, template)
-    task_id, count = "", 0
+    task_id = ""
+    count = 0
     while not task_id or task_id in state.tasks:
         task_id = ids.derive_id(service.id, slot_key, state.version, now, origin, count)
         count += 1
     return Task(
-        id=task_id, service_id=service.id, service_name=service.name,
-        slot=_slot_number(job, slot_key), job=job, node_id=slot_key if isinstance(slot_key, str) else "",
-        template=template, endpoint=endpoint, spec_version=service.spec_version, auth=service.auth,
-        desired=desired, status=TaskStatus(state=TaskState.NEW, at=now, message=MESSAGE_CREATED),
-        state_since=now, not_before=not_before, replaces=replaces,
-        created_at=max(now, newest_at + 1), run_state="" if service.runs is None else RUN_ACTIVE,
-    )  # fmt: skip
+        id=task_id,
+        service_id=service.id,
+        service_name=service.name,
+        slot=_slot_number(job, slot_key),
+        job=job,
+        node_id=slot_key if isinstance(slot_key, str) else "",
+        template=template,
+        endpoint=endpoint,
+        spec_version=service.spec_version,
+        auth=service.auth,
+        desired=desired,
+        status=TaskStatus(state=TaskState.NEW, at=now, message=MESSAGE_CREATED),
+        state_since=now,
+        not_before=not_before,
+        replaces=replaces,
+        created_at=max(now, newest_at + 1),
+        run_state="" if service.runs is None else RUN_ACTIVE,
+    )
 
 
 def _slot_number(job: str, slot_key: SlotKey) -> int:

@@ -32,10 +32,13 @@ def unplaced_slots(service: Service | None, slot_index: SlotIndex) -> list[Slot]
         return []
     slots = (slot_index.slots[slot_key] for slot_key in sorted(slot_index.changing))
     return [
-        slot for slot in slots
-        if len(live := slot.live) > 1 and live[-1].status.state < TaskState.ASSIGNED
-        and live[-1].desired == TaskState.RUNNING and live[-1].spec_version == service.spec_version
-    ]  # fmt: skip
+        slot
+        for slot in slots
+        if len(live := slot.live) > 1
+        and live[-1].status.state < TaskState.ASSIGNED
+        and live[-1].desired == TaskState.RUNNING
+        and live[-1].spec_version == service.spec_version
+    ]
 
 
 def fall_back(now: int, state: ClusterState, service: Service, slot_index: SlotIndex) -> Plan:
@@ -43,7 +46,8 @@ def fall_back(now: int, state: ClusterState, service: Service, slot_index: SlotI
     waits for the old one to stop.
     """
     changes: list[Change] = []
-    tick, wake_at = now - now % SECOND, None
+    tick = now - now % SECOND
+    wake_at = None
     for slot in unplaced_slots(service, slot_index):
         *older, blocked = slot.live
         tied_to = blocked.node_id or home_node_id(state, service, blocked)

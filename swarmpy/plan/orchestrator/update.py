@@ -130,18 +130,26 @@ def _update_slot(
     primary = max(old, key=lambda task: (task.status.state not in TERMINAL, task.status.state, task.id))
     overlap = order == "start-first"
     task = new_task(
-        now, state, service, slot, origin="rollout", replaces=primary.id,
+        now,
+        state,
+        service,
+        slot,
+        origin="rollout",
+        replaces=primary.id,
         desired=TaskState.RUNNING if overlap else TaskState.READY,
-    )  # fmt: skip
+    )
     if overlap and needs_stop_first(state, service, primary, task):
-        overlap, task = False, msgspec.structs.replace(task, desired=TaskState.READY)
+        overlap = False
+        task = msgspec.structs.replace(task, desired=TaskState.READY)
     if not overlap and (pull := pulls.instead_of(task, primary, slot)):
-        overlap, task = True, pull
+        overlap = True
+        task = pull
     # A task that is not running serves no traffic, so even start-first retires it immediately.
     changes: list[Change] = [
-        Put(retire(item, now), reason) for item in old
+        Put(retire(item, now), reason)
+        for item in old
         if item.desired <= TaskState.RUNNING and not (overlap and item.status.state == TaskState.RUNNING)
-    ]  # fmt: skip
+    ]
     return [*changes, Put(task, reason)]
 
 

@@ -48,9 +48,10 @@ def apply_failure_action(
         return EMPTY_PLAN
     # An update resumed after a pause starts over, so earlier failures do not count.
     failed = sorted(
-        item.id for item in index.failed.values()
+        item.id
+        for item in index.failed.values()
         if item.ran_for < config.monitor and item.created_at >= status.started_at
-    )  # fmt: skip
+    )
     if not failed or len(failed) / index.count_affected() <= config.max_failure_ratio:
         return EMPTY_PLAN
     return fail_update(now, state, service, f"due to failure or early termination of task {failed[0]}")
@@ -150,9 +151,14 @@ def _roll_back(now: int, state: ClusterState, service: Service, message: str) ->
         if item is None or REGISTRY[name].removed(item):
             raise FailedPrecondition(f"its {name} {key} was removed")
     restored = replace(
-        service, spec=service.previous_spec, spec_version=service.previous_spec_version,
-        auth=service.previous_auth, previous_spec="", previous_spec_version=0, previous_auth="",
+        service,
+        spec=service.previous_spec,
+        spec_version=service.previous_spec_version,
+        auth=service.previous_auth,
+        previous_spec="",
+        previous_spec_version=0,
+        previous_auth="",
         ports=ports.resolve(state, service.id, spec.ports, service.ports),
         update=UpdateStatus(state=ROLLBACK_STARTED, started_at=now, message=message),
-    )  # fmt: skip
+    )
     return note_rollback(now, state, adopt_spec(restored, service.view.replicas))

@@ -190,7 +190,8 @@ def update_attempts(service: Service, slot: Slot) -> list[Task]:
     there is none, at the last task that replaced an older version. The run can have earlier tasks, because an
     update repeated after a pause starts over while old tasks are still running.
     """
-    run, started = slot.version_run(slot.newest), _update_started_at(service)
+    run = slot.version_run(slot.newest)
+    started = _update_started_at(service)
     versions = {task.id: task.spec_version for task in slot.tasks}
     first = 0
     for index, task in enumerate(run):

@@ -39,7 +39,8 @@ class PullTasks:
     """Creates a service's pull tasks during one plan."""
 
     def __init__(self, state: ClusterState, service: Service) -> None:
-        self._state, self._service = state, service
+        self._state = state
+        self._service = service
 
     def instead_of(self, new: Task, old: Task, slot: Slot) -> Task | None:
         """Return the pull task to create instead of `new`, or None if there is no reason to keep `old`.
@@ -60,9 +61,13 @@ class PullTasks:
         if not node_id and _fits(self._state, new, old.node_id, slot) and not self._would_move(new, old):
             node_id = old.node_id
         return replace(
-            new, template=_pull_template(new.template), endpoint="{}", desired=TaskState.READY,
-            node_id=node_id, labels={**new.labels, PULL_LABEL: ""},
-        )  # fmt: skip
+            new,
+            template=_pull_template(new.template),
+            endpoint="{}",
+            desired=TaskState.READY,
+            node_id=node_id,
+            labels={**new.labels, PULL_LABEL: ""},
+        )
 
     def _must_leave(self, new: Task, old: Task) -> bool:
         """Return whether `new` has to run on another node than `old`, and one can take it."""

@@ -86,7 +86,8 @@ class PlannerCache:
         """Changed services. Every step processes them and their dirty slots."""
         self.queues: defaultdict[int, WorkQueue] = defaultdict(WorkQueue)
         """Unfinished work, by step number."""
-        self.timers, self.node_timers = Timers(), Timers()
+        self.timers = Timers()
+        self.node_timers = Timers()
         self._new_tasks: dict[str, Task] = {}
         self._requeued_slots: dict[str, set[SlotKey]] | None = None
         self._requeued_nodes: set[str] = set()
@@ -104,7 +105,8 @@ class PlannerCache:
         for service_id, slot_key in self.timers.pop_due(now):
             self._mark_dirty(service_id, self.services[service_id], (slot_key,) if slot_key else ())
         self.dirty_nodes.update(node_id for node_id, _ in self.node_timers.pop_due(now))
-        self._requeued_slots, self._requeued_nodes = {}, set()
+        self._requeued_slots = {}
+        self._requeued_nodes = set()
 
     def stage_new_tasks(self, changes: Iterable[Change]) -> list[Change]:
         """Stage new tasks for previously empty slots, and return the other changes. Until they are committed,
@@ -129,7 +131,8 @@ class PlannerCache:
         """Drop the staged tasks and requeue their slots. The next cluster state shows which were
         committed.
         """
-        tasks, self._new_tasks = self._new_tasks.values(), {}
+        tasks = self._new_tasks.values()
+        self._new_tasks = {}
         self.node_set.pending.remove(tasks)
         for service_id, siblings in groupby(tasks, attrgetter("service_id")):
             self._requeue_slots(service_id, (task.slot_key for task in siblings))
@@ -141,11 +144,14 @@ class PlannerCache:
         self._unstage_new_tasks()
         for cached in self.dirty_services.values():
             cached.slot_index.dirty.clear()
-        requeued, self._requeued_slots, self.dirty_services = self._requeued_slots or {}, None, {}
+        requeued = self._requeued_slots or {}
+        self._requeued_slots = None
+        self.dirty_services = {}
         for service_id, slot_keys in requeued.items():
             if service_id in self.services:
                 self._mark_dirty(service_id, self.services[service_id], slot_keys)
-        self.dirty_nodes, self._requeued_nodes = self._requeued_nodes, set()
+        self.dirty_nodes = self._requeued_nodes
+        self._requeued_nodes = set()
         return earliest((self.timers.next_deadline(), self.node_timers.next_deadline()))
 
     def requeue_nodes(self, nodes: Iterable[str]) -> None:
@@ -160,7 +166,8 @@ class PlannerCache:
 
     def sync(self, state: ClusterState) -> Iterator[None]:
         """Apply the differences in `state`, a committed state or a draft, yielding periodically."""
-        old, self._state = self._state, state
+        old = self._state
+        self._state = state
         if old is state:
             return
         networks_changed = old.networks is not state.networks and self._sync_networks(old, state)
@@ -217,7 +224,8 @@ class PlannerCache:
         for count, key in enumerate(changed_ids(old.services, state.services)):
             if count % YIELD_EVERY == YIELD_EVERY - 1:
                 yield
-            before, after = old.services.get(key), state.services.get(key)
+            before = old.services.get(key)
+            after = state.services.get(key)
             cached = self.services.get(key)
             if before is after:
                 continue
@@ -274,10 +282,12 @@ class PlannerCache:
             self._drop_service(service_id)
 
     def _sync_tasks(self, old: ClusterState, state: ClusterState, rebuilt: set[str]) -> Iterator[None]:
-        old_rows, new_rows = old.tasks.rows, state.tasks.rows
+        old_rows = old.tasks.rows
+        new_rows = state.tasks.rows
         groups: dict[str, list[TaskChange]] = {}
         for key in changed_ids(old.tasks, state.tasks):
-            before, after = old_rows.get(key), new_rows.get(key)
+            before = old_rows.get(key)
+            after = new_rows.get(key)
             task = after or before
             if task is None or before is after:
                 continue

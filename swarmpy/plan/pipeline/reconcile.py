@@ -325,7 +325,8 @@ class Planner:
     """
 
     def __init__(self, limit: int = MAX_CHANGES_PER_STEP) -> None:
-        self._cache, self._limit = PlannerCache(), limit
+        self._cache = PlannerCache()
+        self._limit = limit
 
     def prepare(self, state: ClusterState) -> Generator[None, None, None]:
         """Warm the cache before the first plan, yielding periodically so that indexing 100,000 tasks does not
@@ -380,7 +381,10 @@ class _StepRunner:
     limit: int
 
     def run(self) -> PlanSteps:
-        step, now, state, cache = self.step, self.now, self.state, self.cache
+        step = self.step
+        now = self.now
+        state = self.state
+        cache = self.cache
         if step.cluster is not None:
             return step.cluster(now, state)
         if step.node_set is not None:
@@ -434,12 +438,10 @@ class _StepRunner:
 
     def _enqueue_dirty(self) -> Iterator[None]:
         """Queue the dirty services and slots that this step applies to."""
-        applies_to, candidates, cache, queue = (
-            self.step.applies_to,
-            self.step.candidates,
-            self.cache,
-            self.cache.queues[self.number],
-        )
+        applies_to = self.step.applies_to
+        candidates = self.step.candidates
+        cache = self.cache
+        queue = self.cache.queues[self.number]
         yield
         for count, (service_id, cached) in enumerate(cache.dirty_services.items(), 1):
             if count % FILTER_YIELD_EVERY == 0:

@@ -34,16 +34,29 @@ _UNSAVED = {"pending": "none was taken yet", "failed": "the last attempt failed"
 
 def _of_cluster(kind: str, severity: Severity, label: str, detail: str, fix: str) -> Problem:
     return Problem(
-        kind=kind, subject="cluster", name="Cluster", severity=severity, label=label, detail=detail, fix=fix,
+        kind=kind,
+        subject="cluster",
+        name="Cluster",
+        severity=severity,
+        label=label,
+        detail=detail,
+        fix=fix,
         link="nodes",
-    )  # fmt: skip
+    )
 
 
 def _of_service(kind: str, service: Service, label: str, detail: str, fix: str) -> Problem:
     return Problem(
-        kind=kind, subject=service.id, name=service.name, severity="warning", label=label, detail=detail,
-        fix=fix, link=f"services/{service.id}", stack=stack_of(service),
-    )  # fmt: skip
+        kind=kind,
+        subject=service.id,
+        name=service.name,
+        severity="warning",
+        label=label,
+        detail=detail,
+        fix=fix,
+        link=f"services/{service.id}",
+        stack=stack_of(service),
+    )
 
 
 def even_managers(facts: Facts) -> Iterator[Problem]:
@@ -88,11 +101,13 @@ def unsafe_affinity(facts: Facts) -> Iterator[Problem]:
         names = [
             mount.source
             for mount in service.view.task_template.container.mounts
-            if mount.type in ("", "volume") and mount.source and not mount.read_only
+            if mount.type in ("", "volume")
+            and mount.source
+            and not mount.read_only
             and is_local(requested_volume(mount))
             and all(map(is_local, facts.state.volumes_named(mount.source)))
             and (has_one_replica(service) or "{{" in mount.source)
-        ]  # fmt: skip
+        ]
         if names:
             affinity = affinity_of(facts.state, service)
             detail = f"with the affinity {affinity}, it can start on an empty or old copy of {listed(names)}"
@@ -162,7 +177,8 @@ def _ways_to_choose(state: ClusterState, item: Divergence) -> str:
 
 def unsaved_volumes(facts: Facts) -> Iterator[Problem]:
     """Yield the local volumes that have no recent snapshot, grouped by the reason."""
-    state, reasons = facts.state, dict[str, list[str]]()
+    state = facts.state
+    reasons = dict[str, list[str]]()
     if (settings := settings_of(state)) is None:
         used = {
             item.name
@@ -209,7 +225,8 @@ def open_ingress(facts: Facts) -> Iterator[Problem]:
 def no_cleanup(facts: Facts) -> Iterator[Problem]:
     """Yield a note if the nodes keep every image."""
     if not threshold(facts.state):
-        detail, fix = "unused images stay on the nodes", "run 'swarmpy swarm update --disk-threshold 85'"
+        detail = "unused images stay on the nodes"
+        fix = "run 'swarmpy swarm update --disk-threshold 85'"
         yield _of_cluster("disk-cleanup", "note", "Disk cleanup is off", detail, fix)
 
 

@@ -107,7 +107,8 @@ class ServiceHealth:
         )
 
     def _progress(self) -> Status:
-        update, total = self.service.update, self.counts.total
+        update = self.service.update
+        total = self.counts.total
         if (canary := self.service.active_canary) is not None:
             return Status("busy", f"Canary {canary.percent}%", canary_notes.summary(self.service, canary))
         if update and update.by_user:
@@ -236,7 +237,8 @@ def job_problems(facts: Facts) -> Iterator[Problem]:
 def canary_problems(facts: Facts) -> Iterator[Problem]:
     """Yield the canaries that were aborted recently without a command. In a stack, the release fails too."""
     for service in facts.state.indexes["service", "canary"].get("aborted", {}).values():
-        canary, stack = service.canary, history.stack_of(service)
+        canary = service.canary
+        stack = history.stack_of(service)
         if canary is None or canary.reason in BY_USER or facts.now - canary.ended_at > EVENT_LIFETIME:
             continue
         release = history.latest(facts.state, stack)

@@ -98,11 +98,13 @@ class _Simulation:
     """Plans one loss after another. They share a planner, which then looks only at what differs."""
 
     def __init__(self, facts: Facts) -> None:
-        self._facts, self._planner = facts, Planner()
+        self._facts = facts
+        self._planner = Planner()
 
     def lose(self, nodes: Sequence[Node]) -> Generator[None, None, list[_Damage]]:
         """Return the damage that remains once the planners have done what they can."""
-        now, before = self._facts.now, self._facts.state
+        now = self._facts.now
+        before = self._facts.state
         down = (replace(node, status=replace(node.status, state=NodeState.DOWN, since=now)) for node in nodes)
         after = before.with_changes(map(Put, down), before.version + 1, now)
         quorum = self._lost_quorum(nodes)
@@ -119,7 +121,8 @@ class _Simulation:
         return damages
 
     def _lost_quorum(self, nodes: Sequence[Node]) -> _Damage | None:
-        facts, lost = self._facts, {node.id for node in nodes}
+        facts = self._facts
+        lost = {node.id for node in nodes}
         managers = managers_of(facts.state)
         left = sum(
             node.id not in lost

@@ -49,7 +49,8 @@ class Layout:
         """Take a task off a node, if it is there."""
         if (task := self._tasks.get(node_id, {}).pop(task_id, None)) is None:
             return
-        info, required = self.infos[node_id], task_requirements(task)
+        info = self.infos[node_id]
+        required = task_requirements(task)
         if required.ports or required.generic:  # `remove_task` does not release these
             self.infos[node_id] = build_node_info(info.node, info.rank, list(self._tasks[node_id].values()))
         else:
@@ -58,7 +59,8 @@ class Layout:
     def move(self, task: Task, source: str, target: str) -> None:
         """Move a running task from one node to another."""
         self.remove(task.id, source)
-        info, required = self.infos[target], task_requirements(task)
+        info = self.infos[target]
+        required = task_requirements(task)
         self._tasks[target][task.id] = moved = replace(task, generic=info.claim_generic(required))
         info.add_task(moved, required)
 
@@ -67,7 +69,9 @@ class Replicas:
     """One service's tasks in a layout. `movable` are those that the search may move."""
 
     def __init__(self, layout: Layout, required: Requirements, movable: Sequence[Task]) -> None:
-        self._layout, self.required, self.service_id = layout, required, movable[0].service_id
+        self._layout = layout
+        self.required = required
+        self.service_id = movable[0].service_id
         self.movable: dict[str, list[Task]] = {}
         """By present node. The last one moves first, so a task that has moved is the next to move on."""
         for task in movable:

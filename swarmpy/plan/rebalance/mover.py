@@ -53,7 +53,10 @@ class _Mover:
     """One service's running rebalance, in one cluster state."""
 
     def __init__(self, now: int, state: ClusterState, service: Service, status: RebalanceStatus) -> None:
-        self._now, self._state, self._service, self._status = now, state, service, status
+        self._now = now
+        self._state = state
+        self._service = service
+        self._status = status
         self.tick = now - now % SECOND
         self._items = track(state, service)
         self._required = requirements(state, service)
@@ -107,8 +110,11 @@ class _Mover:
         return obstacles.opted_out(service) or obstacles.busy(self._state, service)
 
     def _problem(self, item: MoveProgress) -> Outcome | None:
-        move, new = item.move, item.new
-        name, where, node = self._name(move), self._target(move), self._state.nodes.get(move.target)
+        move = item.move
+        new = item.new
+        name = self._name(move)
+        where = self._target(move)
+        node = self._state.nodes.get(move.target)
         if new is not None and new.status.state in TERMINAL:
             return FAILED, f"the replacement of {name} failed on node {where}: {failure_message(new)}"
         if node is None or not is_reachable(node):

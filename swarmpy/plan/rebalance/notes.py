@@ -32,5 +32,6 @@ def rebalance_notes(_now: int, state: ClusterState, service: Service) -> Iterato
     pace = f"{config.parallelism} at a time" if config.parallelism else "all at once"
     yield f"rebalance in progress: {count} ({pace}, {config.delay / SECOND:g} s delay, start-first)"
     for move, word in [pair for pair in states if pair[1] != "moved"][:MAX_LISTED]:
-        source, target = node_name(state, move.source), node_name(state, move.target)
+        source = node_name(state, move.source)
+        target = node_name(state, move.target)
         yield f"rebalance moves {service.name}.{move.slot} from node {source} to node {target}: {word}"

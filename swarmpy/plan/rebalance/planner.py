@@ -98,7 +98,8 @@ def _plan(
     ]
     even_out(layout, searched, totals=totals)
     waiting = [(task, target, item.required) for item in searched for task, target in _net_moves(item)]
-    layout, order = _settled_layout(state), 0
+    layout = _settled_layout(state)
+    order = 0
     while waiting:  # order the moves so that each one fits once those before it are done
         blocked = []
         for task, target, required in waiting:

@@ -35,7 +35,8 @@ def estimate(
     required = placement_requirements(summarize_networks(state), task.template, task.endpoint, task.job)
     competes = required.cpus or required.memory or required.generic or required.ports or required.max_replicas
     per_node = isinstance(task.slot_key, str)
-    count, rejections = 0, [0] * len(FILTERS)
+    count = 0
+    rejections = [0] * len(FILTERS)
     for node in nodes:
         others = [other for other in state.tasks_on(node.id) if not ignore(other)] if competes else []
         info = build_node_info(node, 0, others)

@@ -124,7 +124,8 @@ def parse(text: str) -> Constraint:
         key, separator, value = text.partition(operator)
         if not separator:
             continue
-        key, value = key.strip(), value.strip()
+        key = key.strip()
+        value = value.strip()
         if not _KEY_PATTERN.match(key):
             raise ValueError(f"key '{key}' is invalid")
         if not _VALUE_PATTERN.match(value):

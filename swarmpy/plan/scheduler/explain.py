@@ -98,24 +98,34 @@ def evaluate_node(
 ) -> NodeVerdict:
     """Evaluate one node against a task's requirements."""
     obstacles = [
-        *_check_state(info.node), *_check_resources(required, info), *_check_plugins(required, info),
-        *_check_encryption(required, info.node), *_check_version(required, info.node),
-        *_check_constraints(required, info), *_check_platform(required, info),
+        *_check_state(info.node),
+        *_check_resources(required, info),
+        *_check_plugins(required, info),
+        *_check_encryption(required, info.node),
+        *_check_version(required, info.node),
+        *_check_constraints(required, info),
+        *_check_platform(required, info),
         *_check_devices(required, info.node),
-        *_check_ports(state, required, info), *_check_max_replicas(required, info, service_id),
-    ]  # fmt: skip
+        *_check_ports(state, required, info),
+        *_check_max_replicas(required, info, service_id),
+    ]
     node = info.node
     remedies = {
         obstacle.remedy: obstacle.cost for obstacle in obstacles
     }  # one remedy can clear several obstacles
     return NodeVerdict(
-        node.id, node.hostname, not obstacles, tuple(obstacle.text for obstacle in obstacles),
-        " and ".join(remedies), sum(remedies.values()),
-    )  # fmt: skip
+        node.id,
+        node.hostname,
+        not obstacles,
+        tuple(obstacle.text for obstacle in obstacles),
+        " and ".join(remedies),
+        sum(remedies.values()),
+    )
 
 
 def _check_state(node: Node) -> list[Obstacle]:
-    name, state = node.hostname, node.status.state
+    name = node.hostname
+    state = node.status.state
     obstacles: list[Obstacle] = []
     if state == NodeState.DOWN:
         note = f" ({node.status.message})" if node.status.message else ""
@@ -133,7 +143,8 @@ def _check_state(node: Node) -> list[Obstacle]:
 
 
 def _check_resources(required: Requirements, info: NodeInfo) -> list[Obstacle]:
-    description, obstacles = info.node.description, []
+    description = info.node.description
+    obstacles = []
     if required.cpus > max(info.cpus, 0):
         obstacles.append(
             _shortage(
@@ -198,10 +209,13 @@ def _check_version(required: Requirements, node: Node) -> list[Obstacle]:
 
 def _check_plugins(required: Requirements, info: NodeInfo) -> list[Obstacle]:
     return [
-        Obstacle(f"lacks the {kind.lower()} plugin {name}",
-               f"install the {kind.lower()} plugin {name} on node {info.node.hostname}", 4)
+        Obstacle(
+            f"lacks the {kind.lower()} plugin {name}",
+            f"install the {kind.lower()} plugin {name} on node {info.node.hostname}",
+            4,
+        )
         for kind, name in missing_plugins(required, info.node.description)
-    ]  # fmt: skip
+    ]
 
 
 def _check_encryption(required: Requirements, node: Node) -> list[Obstacle]:
@@ -284,8 +298,13 @@ def _check_ports(state: ClusterState, required: Requirements, info: NodeInfo) ->
     for protocol, number in required.ports:
         if (protocol, number) in info.ports:
             holder = _port_holder(state, info.node, (protocol, number))
-            obstacles.append(Obstacle(f"host port {number}/{protocol} is in use by task {holder}",
-                                f"publish a port other than {number}/{protocol}", 3))  # fmt: skip
+            obstacles.append(
+                Obstacle(
+                    f"host port {number}/{protocol} is in use by task {holder}",
+                    f"publish a port other than {number}/{protocol}",
+                    3,
+                )
+            )
     return obstacles
 
 
@@ -301,8 +320,13 @@ def _check_max_replicas(required: Requirements, info: NodeInfo, service_id: str)
     if not required.max_replicas or count < required.max_replicas:
         return []
     tasks = "1 task" if count == 1 else f"{count} tasks"
-    return [Obstacle(f"already has {tasks} of the service, and the limit is {required.max_replicas}",
-                   f"raise replicas-max-per-node to {count + 1}", 1)]  # fmt: skip
+    return [
+        Obstacle(
+            f"already has {tasks} of the service, and the limit is {required.max_replicas}",
+            f"raise replicas-max-per-node to {count + 1}",
+            1,
+        )
+    ]
 
 
 def format_bytes(number: int) -> str:

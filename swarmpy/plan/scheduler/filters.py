@@ -125,9 +125,11 @@ def _sum_generic(reserved: tuple[GenericResource, ...]) -> tuple[tuple[str, int]
     totals: dict[str, int] = {}
     for item in reserved:
         if item.discrete_resource_spec:
-            kind, value = item.discrete_resource_spec.kind, item.discrete_resource_spec.value
+            kind = item.discrete_resource_spec.kind
+            value = item.discrete_resource_spec.value
         elif item.named_resource_spec:
-            kind, value = item.named_resource_spec.kind, 1
+            kind = item.named_resource_spec.kind
+            value = 1
         else:
             continue
         totals[kind] = totals.get(kind, 0) + value
@@ -199,7 +201,8 @@ class NodeInfo:
 
     def claim_generic(self, required: Requirements) -> tuple[Resource, ...]:
         """Choose generic resources for a task that fits: the first free names, or a number of units."""
-        counts, claimed = dict(required.generic), list[Resource]()
+        counts = dict(required.generic)
+        claimed = list[Resource]()
         for item in self.node.description.generic:
             if count := counts.get(item.kind, 0):
                 free = [name for name in item.names if (item.kind, name) not in self.used_names]
@@ -423,15 +426,20 @@ def passes_static_filters(required: Requirements, info: NodeInfo) -> bool:
 def is_filter_equivalent(old: Node, new: Node) -> bool:
     """Return whether two versions of a node differ only in ways that affect the `ready` filter."""
     return (
-        old.description == new.description and old.spec == new.spec and old.role is new.role
+        old.description == new.description
+        and old.spec == new.spec
+        and old.role is new.role
         and old.status.address == new.status.address
-    )  # fmt: skip
+    )
 
 
 def has_capacity(required: Requirements, info: NodeInfo, service_id: str) -> bool:
     """Return whether the node currently has capacity for one more such task."""
-    return (_resource_filter(required, info, service_id) and _host_port_filter(required, info, service_id)
-            and _max_replicas_filter(required, info, service_id))  # fmt: skip
+    return (
+        _resource_filter(required, info, service_id)
+        and _host_port_filter(required, info, service_id)
+        and _max_replicas_filter(required, info, service_id)
+    )
 
 
 def first_failing_filter(required: Requirements, info: NodeInfo, service_id: str) -> Filter | None:

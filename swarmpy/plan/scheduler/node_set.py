@@ -134,7 +134,9 @@ class NodeSet:
         """Build all NodeInfos incrementally. All of `state`'s task changes must already have been
         recorded.
         """
-        self._table, self._changed, self.infos = state.nodes, [], []
+        self._table = state.nodes
+        self._changed = []
+        self.infos = []
         yield from self._rebuild(state, set())
 
     # ---- per-plan accounting
@@ -147,7 +149,9 @@ class NodeSet:
         """Reconcile the last plan's assumptions with `state`. Return the ranks of the nodes that may have
         changed since before that plan.
         """
-        assumed, changed, stale = self.assumed, self.assumed_ranks, set[str]()
+        assumed = self.assumed
+        changed = self.assumed_ranks
+        stale = set[str]()
         for before, after in self._changed:
             accounted = assumed.pop(after.id, before) if assumed and after is not None else before
             if _has_same_footprint(accounted, after):  # includes tasks committed as assumed
@@ -159,7 +163,10 @@ class NodeSet:
             )
         for task in assumed.values():
             self._remove_task(task, stale)
-        self._changed, self.assumed, self.assumed_ranks, self._full = [], {}, set(), {}
+        self._changed = []
+        self.assumed = {}
+        self.assumed_ranks = set()
+        self._full = {}
         for node_id in stale:
             rank = self.ranks[node_id]
             self._replace_info(build_node_info(self.infos[rank].node, rank, state.tasks_on(node_id)))
@@ -177,7 +184,8 @@ class NodeSet:
         `stale`.
         """
         if task is not None and task.node_id in self.ranks and holds_resources(task.status.state):
-            required, info = task_requirements(task), self.infos[self.ranks[task.node_id]]
+            required = task_requirements(task)
+            info = self.infos[self.ranks[task.node_id]]
             load = info.active_tasks
             info.remove_task(task, required)
             self._update_load(info, load)
@@ -280,7 +288,8 @@ class NodeSet:
     # ---- syncing with the cluster state
 
     def _sync_nodes(self, state: ClusterState, ranks: set[int]) -> set[int]:
-        table, before = state.nodes, self._table
+        table = state.nodes
+        before = self._table
         self._table = table
         changed = changed_ids(before, table) if before is not None else set(table.rows)
         if before is None or any((key in table) != (key in self.ranks) for key in changed):
@@ -311,14 +320,21 @@ class NodeSet:
 
     def _replace_info(self, info: NodeInfo) -> None:
         """Install a rebuilt NodeInfo."""
-        load, self.infos[info.rank] = self.infos[info.rank].active_tasks, info
+        load = self.infos[info.rank].active_tasks
+        self.infos[info.rank] = info
         self._update_load(info, load)
 
     def _rebuild(self, state: ClusterState, changed: Collection[str]) -> Iterator[None]:
         """Recompute all ranks and masks after nodes were added or removed."""
         reusable = {info.node.id: info for info in self.infos if info.node.id not in changed}
-        self.infos, self.ranks, self._ready, self._nodes_by_load = [], {}, 0, {}
-        self._feasible, self._full, self._nodes_by_label, self._filter_results = {}, {}, {}, {}
+        self.infos = []
+        self.ranks = {}
+        self._ready = 0
+        self._nodes_by_load = {}
+        self._feasible = {}
+        self._full = {}
+        self._nodes_by_label = {}
+        self._filter_results = {}
         self.last_resort = 0
         nodes = sorted(state.nodes.rows.values(), key=lambda node: tiebreak_key(node.id), reverse=True)
         for rank, node in enumerate(nodes):
@@ -337,10 +353,13 @@ class NodeSet:
 def _has_same_footprint(old: Task | None, new: Task | None) -> bool:
     """Return whether two versions of a task are accounted identically in a NodeInfo."""
     if (
-        old is not None and new is not None and old.node_id == new.node_id
-        and old.desired is new.desired and old.status.state is new.status.state
+        old is not None
+        and new is not None
+        and old.node_id == new.node_id
+        and old.desired is new.desired
+        and old.status.state is new.status.state
         and old.generic is new.generic
-    ):  # fmt: skip
+    ):
         return True
     return _footprint(old) == _footprint(new)
 

@@ -68,16 +68,15 @@ def plan_steps(now: int, state: ClusterState, node_set: NodeSet, limit: int) -> 
     """Compute the first `limit` changes of `plan` incrementally. Only tasks affected by a change since their
     last attempt are considered, so `node_set` must have received all task changes.
     """
-    pending, changed = node_set.pending, node_set.sync(state)
+    pending = node_set.pending
+    changed = node_set.sync(state)
     node_set.prune_results()
     if not pending:
         return EMPTY_PLAN
     yield
-    scheduler, groups, preassigned = (
-        SchedulingPass(now, state, node_set, limit),
-        pending.group_queues,
-        pending.preassigned_queues,
-    )
+    scheduler = SchedulingPass(now, state, node_set, limit)
+    groups = pending.group_queues
+    preassigned = pending.preassigned_queues
     for fit_key in node_set.refresh_results(changed):
         (groups.untried if node_set.fits(fit_key) else groups.unexplained).add_all(
             pending.by_fit_key[fit_key]
@@ -104,9 +103,12 @@ class SchedulingPass:
     """One scheduling pass over a NodeSet, producing at most `limit` changes."""
 
     def __init__(self, now: int, state: ClusterState, node_set: NodeSet, limit: int) -> None:
-        self.now, self.state = now, state
+        self.now = now
+        self.state = state
         self.changes: list[Put] = []
-        self._node_set, self._pending_tasks, self._budget = node_set, node_set.pending, limit
+        self._node_set = node_set
+        self._pending_tasks = node_set.pending
+        self._budget = limit
         self._status = {
             message: TaskStatus(state=TaskState.ASSIGNED, at=now, message=message)
             for message in (MESSAGE_ASSIGNED, MESSAGE_CONFIRMED)
@@ -144,7 +146,8 @@ class SchedulingPass:
         pending.with_volumes.watch(task_id, self._volumes.dependencies(task, decision))
         cause = "which has its volumes"
         if isinstance(decision, Choice):
-            decision, cause = self._choose(task, decision), "which suits its volumes"
+            decision = self._choose(task, decision)
+            cause = "which suits its volumes"
         if task.node_id:
             pending.preassigned_queues.requeue(task_id)
         else:
@@ -165,7 +168,8 @@ class SchedulingPass:
 
     def _choose(self, task: Task, choice: Choice) -> NodeInfo | Wait | None:
         """Return the best node that the choice allows. Without one, the task's group finds none either."""
-        group, ranks = group_key(task), self._node_set.ranks
+        group = group_key(task)
+        ranks = self._node_set.ranks
         for node_ids in (choice.favoured, choice.allowed):
             mask = sum(1 << ranks[node_id] for node_id in node_ids)
             if info := next(self._ranked_nodes(group, self._pending_tasks.task_groups[group], mask), None):
@@ -308,7 +312,8 @@ class SchedulingPass:
 
     def explain_group(self, group: GroupKey) -> list[Put]:
         """Record why no node fits on those of the group's remaining tasks that are due for an update."""
-        task_group, explain_at = self._pending_tasks.task_groups[group], self._pending_tasks.explain_at
+        task_group = self._pending_tasks.task_groups[group]
+        explain_at = self._pending_tasks.explain_at
         placed: Set[str] = self._node_set.assumed.keys()
         if self._waiting and not self._waiting.isdisjoint(
             task_group.tasks
@@ -324,7 +329,8 @@ class SchedulingPass:
             max([task.status.at for task in stale], default=-REASON_UPDATE_INTERVAL) + REASON_UPDATE_INTERVAL
         )
         if due > self.now:  # tasks without a reason get one immediately
-            explain_at[group], stale = due, []
+            explain_at[group] = due
+            stale = []
         to_update = nsmallest(self._budget, unexplained + stale, key=attrgetter("slot", "id"))
         return [self._mark_pending(task, err) for task in to_update]
 
@@ -332,9 +338,12 @@ class SchedulingPass:
 
     def _assign(self, task: Task, info: NodeInfo, required: Requirements, message: str) -> Put:
         placed = msgspec.structs.replace(
-            task, node_id=info.node.id, state_since=self.now, status=self._status[message],
+            task,
+            node_id=info.node.id,
+            state_since=self.now,
+            status=self._status[message],
             generic=info.claim_generic(required) if required.generic else (),
-        )  # fmt: skip
+        )
         cause = f"placed on node {info.node.hostname}"
         if message == MESSAGE_ASSIGNED:
             service_tasks = info.active_by_service.get(task.service_id, 0)
@@ -345,7 +354,8 @@ class SchedulingPass:
     def _mark_pending(self, task: Task, err: str) -> Put:
         is_new = task.status.state != TaskState.PENDING
         updated = msgspec.structs.replace(
-            task, state_since=self.now if is_new else task.state_since,
+            task,
+            state_since=self.now if is_new else task.state_since,
             status=TaskStatus(state=TaskState.PENDING, at=self.now, message=MESSAGE_PENDING, err=err),
-        )  # fmt: skip
+        )
         return Put(updated, err)

@@ -47,7 +47,8 @@ class PriorityQueue(Generic[K]):
 
     def sort(self) -> Iterator[None]:
         """Push all unsorted members onto the heap, yielding periodically."""
-        unsorted, self._unsorted = self._unsorted, set()
+        unsorted = self._unsorted
+        self._unsorted = set()
         for count, key in enumerate(unsorted, 1):
             heappush(self._heap, (self._priority(key), key))
             if count % YIELD_EVERY == 0:

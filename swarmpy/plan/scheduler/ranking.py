@@ -34,12 +34,10 @@ class NodeRanker:
     def __init__(
         self, node_set: NodeSet, fit_key: FitKey, service_id: str, failures: Mapping[str, int]
     ) -> None:
-        self._node_set, self._fit_key, self._service_id, self._failures = (
-            node_set,
-            fit_key,
-            service_id,
-            failures,
-        )
+        self._node_set = node_set
+        self._fit_key = fit_key
+        self._service_id = service_id
+        self._failures = failures
 
     def best_nodes(self, mask: NodeMask) -> Iterator[NodeInfo]:
         """Yield the nodes in `mask`, best first, each repeatedly while it has capacity.

@@ -73,7 +73,8 @@ class VolumePlacement:
     """Decides on pending tasks for one cluster state. `info_of` returns None for a removed node."""
 
     def __init__(self, state: ClusterState, info_of: Callable[[str], NodeInfo | None]) -> None:
-        self._state, self._info_of = state, info_of
+        self._state = state
+        self._info_of = info_of
         self._occupants: dict[str, _Occupants] = {}
         self._placed: dict[str, list[Task]] = {}
         """The tasks that have a node, including those of this pass, by service ID."""
@@ -84,7 +85,8 @@ class VolumePlacement:
         """Return the node for the task, the nodes to choose from, or what it must wait for. None means that
         its volumes leave it free.
         """
-        state, service = self._state, self._state.services.get(task.service_id)
+        state = self._state
+        service = self._state.services.get(task.service_id)
         holds = {
             volume.node_id: Wait(
                 f"{waits.located(state, [volume.name], volume.node_id)}, which is held for "
@@ -118,7 +120,8 @@ class VolumePlacement:
         """Return everything that `decide` reads for the task, except for the cluster object and the services
         with volumes.
         """
-        state, user = self._state, user_of(task)
+        state = self._state
+        user = user_of(task)
         names = task_volumes(state, task, task.node_id)
         volumes = [item for item in state.volumes_of(user) if user in item.users] if user.slot else []
         volumes += [*state.held_volumes(), *(item for name in names for item in state.volumes_named(name))]
@@ -147,12 +150,14 @@ class VolumePlacement:
         self, task: Task, required: Requirements, service: Service | None, holds: dict[str, Wait]
     ) -> NodeInfo | Wait | None:
         """Decide on a task whose volumes have data on a node, or are about to get it there."""
-        state, home = self._state, find_home(self._state, task)
+        state = self._state
+        home = find_home(self._state, task)
         places = {item.name: item.node_id for item in (*home.volumes, *home.elsewhere)} if home else {}
         places |= {name: key for name, key in self._claimed(task, service).items() if name not in places}
         if not places:
             return None
-        node_id, pinned = next(iter(places.values())), is_pinned(state, service, task)
+        node_id = next(iter(places.values()))
+        pinned = is_pinned(state, service, task)
         names = sorted(name for name, key in places.items() if key == node_id)
         if node_id in holds:
             return holds[node_id]
@@ -187,7 +192,8 @@ class VolumePlacement:
     def _at_home(
         self, task: Task, required: Requirements, node_id: str, names: list[str], *, pinned: bool
     ) -> NodeInfo | Wait | None:
-        state, info = self._state, self._info_of(node_id)
+        state = self._state
+        info = self._info_of(node_id)
         where = waits.located(state, names, node_id)
         move = f"move the volume with 'swarmpy volume move {names[0]} --to NODE'"
         if info is None or not is_reachable(info.node):
@@ -222,7 +228,8 @@ class VolumePlacement:
             return Wait(f"{where}, which is not connected")
         if info.node.description.problem:  # as with running tasks, a slow or restarting Engine moves nothing
             return Wait(f"{where}, which reports a problem", "repair the node, or drain it")
-        user, occupants = user_of(task), self._occupants_of(info.node.id)
+        user = user_of(task)
+        occupants = self._occupants_of(info.node.id)
         may_overlap = shared.may_overlap(self._state, self._state.services.get(task.service_id), task)
         for old in () if may_overlap else occupants.stopping.get(user, ()):
             # Promotion keeps a READY task from starting, but only until its own service's tasks have stopped.
@@ -265,7 +272,8 @@ class VolumePlacement:
     # ---- tasks that have no data yet
 
     def _choice(self, task: Task, service: Service | None) -> Choice | None:
-        state, unusable = self._state, self._unusable(task)
+        state = self._state
+        unusable = self._unusable(task)
         group = sharing.sharing_group(state, service)[1:] if service is not None else []
         from_image = (name for name, item in task_volumes(state, task, "").items() if item.image_path)
         outdated = {item.node_id for name in from_image for item in state.volumes_named(name)}
@@ -285,7 +293,8 @@ class VolumePlacement:
 
     def _unusable(self, task: Task) -> dict[str, Wait]:
         """Return the nodes on which the task would get an outdated or a wrong volume, each with its wait."""
-        state, service = self._state, self._state.services.get(task.service_id)
+        state = self._state
+        service = self._state.services.get(task.service_id)
         unusable: dict[str, Wait] = {}
         for name, requested in task_volumes(state, task, task.node_id).items():
             copies = [item for item in state.volumes_named(name) if item.node_id in state.nodes]
@@ -382,7 +391,8 @@ def needs_stop_first(state: ClusterState, service: Service, old: Task, new: Task
     node = state.nodes.get(old.node_id)
     if node is None or new.node_id or home_node_id(state, service, new) != node.id or not is_active(node):
         return False
-    required, tasks = _requirements(state, new), state.tasks_on(node.id)
+    required = _requirements(state, new)
+    tasks = state.tasks_on(node.id)
     beside = build_node_info(node, 0, tasks)
     instead = build_node_info(node, 0, [task for task in tasks if task.id != old.id])
     return (
@@ -397,7 +407,8 @@ def obstacle_at_home(state: ClusterState, task: Task, node_id: str) -> str:
     node = state.nodes.get(node_id)
     if node is None or not is_reachable(node):
         return "is down" if node else "was removed"
-    user, required = user_of(task), _requirements(state, task)
+    user = user_of(task)
+    required = _requirements(state, task)
     staying = (item for item in state.tasks_on(node_id) if item.desired <= TaskState.RUNNING)
     info = build_node_info(node, 0, [item for item in staying if user_of(item) != user])
     if not passes_static_filters(required, info):
@@ -424,7 +435,8 @@ def with_volume_waits(
         wait = wait.wait
     if not isinstance(wait, Wait):
         return verdicts, ""
-    reason, change = f"the task waits for {wait.text}", wait.remedy or f"wait for {wait.text}"
+    reason = f"the task waits for {wait.text}"
+    change = wait.remedy or f"wait for {wait.text}"
     blocked = [
         NodeVerdict(item.node_id, item.node, fits=False, reasons=(*item.reasons, reason)) for item in verdicts
     ]

@@ -59,7 +59,8 @@ class Proportion(NamedTuple):
 
     def _bisect(self, end: float, least: float) -> float:
         """Return the share towards `end` at which the log-likelihood falls below `least`."""
-        inside, outside = self.observed, end
+        inside = self.observed
+        outside = end
         for _ in range(40 if inside != end else 0):
             middle = (inside + outside) / 2
             if not 0 < middle < 1:

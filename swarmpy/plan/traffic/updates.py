@@ -47,7 +47,8 @@ def due(now: int, state: ClusterState) -> Iterator[tuple[Service, TrafficCheck]]
 
 
 def _current_check(now: int, state: ClusterState, service: Service) -> TrafficCheck | None:
-    update, check = service.update, service.traffic_check
+    update = service.update
+    check = service.traffic_check
     if update is not None and update.state not in (UPDATING, COMPLETED):
         return None
     # Scaling clears the update's status.
@@ -243,7 +244,8 @@ def _is_disturbed(now: int, state: ClusterState, service: Service) -> bool:
 
     Restarts after a crash do not count, or one service that keeps failing would excuse every update.
     """
-    stack, needed = history.stack_of(service), dependencies.from_labels(service.view.labels)
+    stack = history.stack_of(service)
+    needed = dependencies.from_labels(service.view.labels)
     for other in state.services if stack or needed else ():
         is_related = other.name.lower() in needed or (stack and history.stack_of(other) == stack)
         if not is_related or other.id == service.id or other.runs is not None:

@@ -123,9 +123,12 @@ def owners(state: ClusterState, service: Service | None, volume: NamedVolume) ->
     return [
         other
         for other, mounted in sharers(state.services).get(volume.name, ())
-        if other.id != service.id and mounted.writable and has_one_replica(other)
-        and protects_data(state, other) and not (other.view.is_job and volume.writable)
-    ]  # fmt: skip
+        if other.id != service.id
+        and mounted.writable
+        and has_one_replica(other)
+        and protects_data(state, other)
+        and not (other.view.is_job and volume.writable)
+    ]
 
 
 def sharers(services: Table[Service]) -> Mapping[str, list[Sharer]]:

@@ -47,7 +47,8 @@ def start_elsewhere(state: ClusterState, user: VolumeUser, names: Collection[str
 
 def occupied_message(state: ClusterState, names: Sequence[str], node_id: str, *, draining: bool) -> str:
     """Explain a refusal to replace a node's volumes."""
-    node, records = node_name(state, node_id), [state.volume_on(name, node_id) for name in names]
+    node = node_name(state, node_id)
+    records = [state.volume_on(name, node_id) for name in names]
     found = " and ".join(_describe(state, name, item) for name, item in zip(names, records, strict=True))
     advice = "export it first, then remove it" + (", and drain again" if draining else " or use --overwrite")
     return f"node {node} has {found}: {advice}"

@@ -72,7 +72,8 @@ def _wants_separate_copies(state: ClusterState, service: Service, name: str) -> 
 
 def _expect_one_copy(state: ClusterState, name: str, one_id: str, other_id: str) -> bool:
     """Outside a stack, two services may use one name for unrelated data."""
-    one, other = state.services[one_id], state.services[other_id]
+    one = state.services[one_id]
+    other = state.services[other_id]
     stack = one.view.labels.get(STACK_LABEL)
     in_one_stack = stack is not None and stack == other.view.labels.get(STACK_LABEL)
     return name in shared_by(state.services) or (in_one_stack and can_meet(state, one, other))

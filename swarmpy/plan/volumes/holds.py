@@ -55,7 +55,13 @@ def plan(now: int, state: ClusterState) -> Plan:
 def _replacement(now: int, state: ClusterState, service: Service, slot: Slot, old: Task) -> Task:
     """Like an update, a hold replaces a task whatever its restart policy, and uses up no attempt."""
     task = new_task(
-        now, state, service, slot, origin="hold", desired=TaskState.READY, replaces=old.id,
+        now,
+        state,
+        service,
+        slot,
+        origin="hold",
+        desired=TaskState.READY,
+        replaces=old.id,
         not_before=old.not_before if old.not_before > now else 0,
-    )  # fmt: skip
+    )
     return replace(with_working_spec(service, task, slot.live[0]), after_hold=True)

@@ -40,7 +40,8 @@ def find_home(state: ClusterState, task: Task, service: Service | None = None) -
     Volumes that are spread over nodes, as after an import, count for the node with most, then the newest. A
     restored one outranks them, since the others may be lost. `service` is for a spec that is not stored yet.
     """
-    service, user = service or state.services.get(task.service_id), user_of(task)
+    service = service or state.services.get(task.service_id)
+    user = user_of(task)
     sources: dict[str, list[Volume]] = {}
     for volume in state.volumes_of(user):
         if user in volume.users and keeps_data_of(state, task, volume):
@@ -55,7 +56,8 @@ def find_home(state: ClusterState, task: Task, service: Service | None = None) -
             sources[name] = copies
     optional = _take_image_volumes(state, task, service, sources)
     if not sources:
-        sources, optional = optional, {}
+        sources = optional
+        optional = {}
     by_node: dict[str, list[Volume]] = {}
     for volume in (item for copies in sources.values() for item in copies):
         by_node.setdefault(volume.node_id, []).append(volume)
@@ -133,9 +135,10 @@ def _owners_copies(
     """
     names = {owner.name for owner in owners(state, service, requested)}
     copies = [
-        item for item in state.volumes_named(requested.name)
+        item
+        for item in state.volumes_named(requested.name)
         if any(user.service in names for user in item.users) and allows(state, task, item.node_id)
-    ]  # fmt: skip
+    ]
     return _first_slots(copies)
 
 

@@ -44,7 +44,9 @@ def deployment_warnings(state: ClusterState, service: Service) -> list[str]:
     has taken them over did not, so for kept ones this is said on the first deployment.
     """
     running = (task for task in running_tasks(state, service) if task.status.image_volumes)
-    lost, kept, warnings = set[str](), set[str](), []
+    lost = set[str]()
+    kept = set[str]()
+    warnings = []
     for task in (task for task in running if task.spec_version == service.spec_version):
         from_image = kept_paths(task) if applies_to(state, service) else set()
         kept |= from_image.intersection(task.status.image_volumes)

@@ -100,7 +100,8 @@ def written_volumes(state: ClusterState, service: Service) -> set[str]:
 
 def separate_volumes(state: ClusterState, service: Service) -> set[str]:
     """Return the volumes of which each node gets its own copy, although no setting asks for that."""
-    spec, strength = service.view, affinity_of(state, service)
+    spec = service.view
+    strength = affinity_of(state, service)
     is_default = strength == AUTO or (strength == PREFERRED and spec.routes and LABEL not in spec.labels)
     if not is_default or spec.mode.api_name != "replicated" or stays_at_one(service):
         return set()
@@ -183,7 +184,8 @@ def _is_split(state: ClusterState, service: Service, name: str) -> bool:
     nodes = {item.node_id for item in copies}
     for slot in range(1, min(service.view.replicas, MAX_SLOTS) + 1) if len(nodes) <= 1 else ():
         task = _sample(state, service, slot)
-        user, others = user_of(task), task_volumes(state, task, "", service).keys() - {name}
+        user = user_of(task)
+        others = task_volumes(state, task, "", service).keys() - {name}
         nodes.update(
             item.node_id for item in state.volumes_of(user) if item.name in others and user in item.users
         )

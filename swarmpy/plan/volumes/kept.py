@@ -92,7 +92,8 @@ def plan(_now: int, state: ClusterState, unrecorded: Mapping[str, Task], _limit:
 
 def _is_due(state: ClusterState, task: Task) -> bool:
     """A node is not believed about a volume of others, and a successor that exists has its own volumes."""
-    service, names = state.services.get(task.service_id), unmounted_volumes(task).values()
+    service = state.services.get(task.service_id)
+    names = unmounted_volumes(task).values()
     if service is None or not names or task.is_canary or not applies_to(state, service):
         return False
     copies = (item for name in names for item in state.volumes_named(name))
@@ -103,7 +104,8 @@ def _is_due(state: ClusterState, task: Task) -> bool:
 
 
 def _keep(state: ClusterState, task: Task) -> Iterator[Change]:
-    names, cause = unmounted_volumes(task), f"task {task.name} keeps the volumes of its image"
+    names = unmounted_volumes(task)
+    cause = f"task {task.name} keeps the volumes of its image"
     for old in kept_by_service(state).get(task.service_name, ()):
         if old.kept_for and names.get(old.kept_for.path, old.name) != old.name:  # as after scaling back
             yield Put(as_old_copy(state, replace(old, users=(), left_by=old.users)), cause)

@@ -34,7 +34,8 @@ def predecessors(state: ClusterState, volume: Volume) -> set[str]:
 
     The old copies' records tell that too, for as long as they exist.
     """
-    copies, found = state.volumes_named(volume.name), {volume.node_id, *volume.earlier_nodes}
+    copies = state.volumes_named(volume.name)
+    found = {volume.node_id, *volume.earlier_nodes}
     for _ in copies:  # bounds the chain
         found.update(item.node_id for item in copies if item.moved_to in found)
         if any(item.restored_by for item in copies if item.node_id in found):

@@ -117,10 +117,14 @@ def _expand(
     about = node.description if node else NodeDescription(hostname=node_name(state, node_id))
     slot = str(task.slot or node_id)
     context = TemplateContext(
-        task.service_id, task.service_name, task_id, f"{task.service_name}.{slot}.{task_id}", slot,
+        task.service_id,
+        task.service_name,
+        task_id,
+        f"{task.service_name}.{slot}.{task_id}",
+        slot,
         NodeContext(node_id, about.hostname, about.os or "linux", about.architecture),
         service.view.labels if service else {},
-    )  # fmt: skip
+    )
     try:
         return expand_container(ContainerSpec(mounts=volume_mounts(task.template)), context).mounts
     except TemplateError:

@@ -24,7 +24,8 @@ from swarmpy.state.cluster_state import ClusterState
 
 def volumes_moving_with(state: ClusterState, name: str, node_id: str) -> tuple[str, ...]:
     """Return `name` and every local volume on the node that is tied to it by a common user, sorted."""
-    found, queue = {name}, [name]
+    found = {name}
+    queue = [name]
     while queue:
         for other in _companions(state, queue.pop(), node_id):
             if other not in found:
@@ -108,7 +109,8 @@ def startable_moves(
     def needs(volumes: list[Volume]) -> set[str]:
         return {key for item in volumes for key in (item.node_id, *(user.service for user in item.users))}
 
-    busy, startable = set[str]().union(*map(needs, running.values())), []
+    busy = set[str]().union(*map(needs, running.values()))
+    startable = []
     for move, volumes in sorted(groups.values(), key=lambda item: (item[0].phase == "queued", item[0].since)):
         if busy.isdisjoint(needs(volumes)):
             busy |= needs(volumes)

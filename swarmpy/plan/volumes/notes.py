@@ -78,7 +78,8 @@ def _no_longer_shared(state: ClusterState, user: VolumeUser, volume: Volume) -> 
 def newly_left_behind(old: ClusterState, new: ClusterState) -> Iterator[tuple[Volume, VolumeUser]]:
     """Yield the volumes that a slot has left behind between two states, each with that slot."""
     for key in sorted(changed_ids(old.volumes, new.volumes)):
-        before, after = old.volumes.get(key), new.volumes.get(key)
+        before = old.volumes.get(key)
+        after = new.volumes.get(key)
         if before is not None and after is not None:
             for user in sorted(set(after.left_by) & set(before.users)):
                 if affinity_of(new, new.service_named(user.service)) != NONE:
@@ -95,7 +96,8 @@ def departure_warnings(state: ClusterState, node: Node, tasks: Iterable[Task]) -
     warnings: dict[str, None] = {}
     moving: dict[str, set[str]] = {}
     for task in sorted(tasks, key=user_of):
-        user, service = user_of(task), state.services.get(task.service_id)
+        user = user_of(task)
+        service = state.services.get(task.service_id)
         for name, requested in task_volumes(state, task, node.id).items():
             is_tied = user.slot and affinity_of(state, service) != NONE
             if not is_tied or not is_local(state.volume_on(name, node.id) or requested):
@@ -138,7 +140,8 @@ def obstacle_to_moving(state: ClusterState, name: str, node: Node) -> str | None
 def describe_move(state: ClusterState, volume: Volume) -> str:
     """Describe the progress of a volume's move in a few words."""
     assert volume.move is not None
-    move, target = volume.move, node_name(state, volume.move.target)
+    move = volume.move
+    target = node_name(state, volume.move.target)
     if move.phase == "failed":
         return f"move to {target} failed: {move.error}"
     percent = f" {min(99, 100 * move.copied // move.total)}%" if move.copied and move.total else ""

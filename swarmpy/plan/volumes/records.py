@@ -92,7 +92,8 @@ class _Recorder:
 
     def add(self, task: Task) -> None:
         """Make the task's slot a user of its volumes, and no longer of their copies on other nodes."""
-        state, user = self._state, user_of(task)
+        state = self._state
+        user = user_of(task)
         for name, requested in task_volumes(state, task, task.node_id).items():
             blank = new_volume(state, name, task.node_id)
             volume = self.changed.get(blank.id) or state.volumes.get(blank.id) or blank
@@ -121,7 +122,8 @@ class _Recorder:
         """Return whether the slot runs, or has since run, with this volume on another node. A live task
         outranks a newer one that was cancelled, because that may still have started for a moment.
         """
-        state, user = self._state, user_of(task)
+        state = self._state
+        user = user_of(task)
         if (
             user.slot and task.service_id not in state.services
         ):  # a late report, after the service was removed
@@ -181,7 +183,8 @@ class _Recorder:
 
 
 def _note_single_writer(state: ClusterState, task: Task, volume: Volume) -> Volume:
-    service, user = state.services.get(task.service_id), user_of(task)
+    service = state.services.get(task.service_id)
+    user = user_of(task)
     writers = tuple(item for item in volume.single_writers if item in volume.users)
     if service is None or not levels.is_in_use(state, levels.AUTO_AFFINITY):
         return volume
@@ -215,12 +218,15 @@ def _without(users: tuple[VolumeUser, ...], user: VolumeUser) -> tuple[VolumeUse
 
 def drop_lost(_now: int, state: ClusterState) -> Plan:
     """Delete the volumes of removed nodes, except those that a slot or a restore would wait for."""
-    return Plan(tuple(
-        Delete("volume", volume.id, "its node was removed")
-        for node_id in state.removed_nodes_with_volumes()
-        for volume in state.volumes_on(node_id)
-        if volume.restore is None and not any(_is_required_by(state, volume, user) for user in volume.users)
-    ))  # fmt: skip
+    return Plan(
+        tuple(
+            Delete("volume", volume.id, "its node was removed")
+            for node_id in state.removed_nodes_with_volumes()
+            for volume in state.volumes_on(node_id)
+            if volume.restore is None
+            and not any(_is_required_by(state, volume, user) for user in volume.users)
+        )
+    )
 
 
 def _is_required_by(state: ClusterState, volume: Volume, user: VolumeUser) -> bool:

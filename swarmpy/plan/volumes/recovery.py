@@ -30,7 +30,8 @@ class Source:
 
 def sources(state: ClusterState, lost: Volume) -> list[Source]:
     """Return what is left of a lost volume, newest first."""
-    snapshots, copies = list(_snapshot(state, lost)), list(_copies(state, lost))
+    snapshots = list(_snapshot(state, lost))
+    copies = list(_copies(state, lost))
 
     def rank(item: Source) -> tuple[int, bool]:
         is_older = not item.is_exact and snapshots and snapshots[0].is_of_lost_node

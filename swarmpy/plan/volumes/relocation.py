@@ -111,7 +111,8 @@ def _new_move(
     except FailedPrecondition:
         return None
     arriving[target] += next_tasks(state, names, volume.node_id)
-    key, error = ids.derive_id(volume.id, state.version, now), last.error if last else ""
+    key = ids.derive_id(volume.id, state.version, now)
+    error = last.error if last else ""
     return VolumeMove(id=key, target=target, since=now, error=error, failed_on=failed_on)
 
 
@@ -126,7 +127,8 @@ def _gather_readers(state: ClusterState) -> Iterator[Change]:
         if not any(item.users for item in state.volumes_named(volume.name) if item is not volume):
             continue
         for task in tasks_using(state, volume.name, volume.node_id):
-            service, mounted = state.services.get(task.service_id), task_volumes(state, task, task.node_id)
+            service = state.services.get(task.service_id)
+            mounted = task_volumes(state, task, task.node_id)
             is_live = task.desired <= TaskState.RUNNING and not is_evicted(task) and task.id not in evicted
             if not (is_live and task.slot) or task.job or mounted[volume.name].writable:
                 continue

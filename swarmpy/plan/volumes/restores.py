@@ -23,14 +23,16 @@ def is_restoring(volume: Volume) -> bool:
 
 def awaited_volume(state: ClusterState, task: Task) -> Volume | None:
     """Return a volume whose restore must end before the pending task may start."""
-    user, names = user_of(task), task_volumes(state, task, task.node_id)
+    user = user_of(task)
+    names = task_volumes(state, task, task.node_id)
     related = [*state.volumes_of(user), *(item for name in names for item in state.volumes_named(name))]
     awaited = [item for item in related if is_restoring(item) and _waits_for(state, task, item)]
     return max(awaited, key=lambda item: bool(restore_of(item).error), default=None)
 
 
 def _waits_for(state: ClusterState, task: Task, volume: Volume) -> bool:
-    restore, user = restore_of(volume), user_of(task)
+    restore = restore_of(volume)
+    user = user_of(task)
     if task.node_id and restore.target:
         return restore.target == task.node_id and restore.name in task_volumes(state, task, task.node_id)
     if volume.name not in task_volumes(state, task, volume.node_id):

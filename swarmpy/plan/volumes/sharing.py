@@ -27,7 +27,8 @@ def partners(state: ClusterState, service: Service) -> Iterator[tuple[str, Servi
 
 def sharing_group(state: ClusterState, service: Service) -> list[Service]:
     """Return the service, then its partners, then theirs, and so on."""
-    group, seen = [service], {service.id}
+    group = [service]
+    seen = {service.id}
     for member in group:
         for _, other in partners(state, member):
             if other.id not in seen:

@@ -130,8 +130,10 @@ def request(
     From a lost node, the other volumes of the same tasks come along. Raises ClusterError.
     """
     restore = replace(restore_from(entry, restore_id), overwrite=overwrite)
-    node_id, name = _holder_id(state, entry), new_name or entry.name
-    holder, is_up = state.volume_on(entry.name, node_id), is_reachable(state.nodes.get(node_id))
+    node_id = _holder_id(state, entry)
+    name = new_name or entry.name
+    holder = state.volume_on(entry.name, node_id)
+    is_up = is_reachable(state.nodes.get(node_id))
     if name != entry.name or holder is None or (is_up and not holder.users):  # it takes no copy's place
         node_id = target or (node_id if is_up else _any_node(state, name))
         restore = replace(restore, labels={} if name != entry.name else entry.labels)

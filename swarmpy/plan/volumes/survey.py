@@ -71,7 +71,8 @@ def surveyed_names(state: ClusterState, task: Task) -> list[str]:
 
 def awaited_names(state: ClusterState, task: Task) -> list[str]:
     """Return the volumes that a survey must find or confirm before the task can be placed."""
-    user, awaited = user_of(task), []
+    user = user_of(task)
+    awaited = []
     for name in surveyed_names(state, task):
         copies = state.volumes_named(name)
         if task.node_id:  # a global task: other nodes may have made the volume with options
@@ -135,7 +136,9 @@ class _Copies:
     def __init__(
         self, state: ClusterState, name: str, answers: Mapping[str, tuple[LocalVolume, ...]]
     ) -> None:
-        self._state, self._name, self._answered = state, name, answers.keys()
+        self._state = state
+        self._name = name
+        self._answered = answers.keys()
         self._found = {
             node_id: volume
             for node_id in sorted(answers)
@@ -176,11 +179,9 @@ class _Copies:
 
     def _is_same_disk(self, old: Volume, node_id: str) -> bool:
         """A clone has the same mark, and perhaps the same hostname, but it cannot have had the address."""
-        lost, node, copy = (
-            self._state.nodes.get(old.node_id),
-            self._state.nodes[node_id],
-            self._found[node_id],
-        )
+        lost = self._state.nodes.get(old.node_id)
+        node = self._state.nodes[node_id]
+        copy = self._found[node_id]
         if is_reachable(lost) or copy.empty or node.hostname != old.node_name:
             return False
         if lost is not None:
@@ -192,30 +193,39 @@ class _Copies:
         marks = [
             (node_id, copy.mark)
             for node_id, copy in self._found.items()
-            if copy.mark is not None and copy.mark.at > known_until
+            if copy.mark is not None
+            and copy.mark.at > known_until
             and (known_until or node_id not in self.records or self.records[node_id].unwritten)
-        ]  # fmt: skip
+        ]
         for node_id, mark in sorted(marks, key=lambda item: (item[1].at, not item[1].moved_to)):
             self._replay(node_id, mark)
 
     def _replay(self, node_id: str, mark: Mark) -> None:
-        marked, target = self._record(node_id), self._record(mark.moved_to or node_id)
+        marked = self._record(node_id)
+        target = self._record(mark.moved_to or node_id)
         users = {*mark.users, *marked.users, *target.users}
         for key, item in self.records.items():
             if taken := users.intersection(item.users):
                 taken.update(user for user in item.users if not self._state.service_named(user.service))
                 users |= taken  # with the names that the service had before
-                rest, left_by = sorted(set(item.users) - taken), sorted(taken.union(item.left_by))
+                rest = sorted(set(item.users) - taken)
+                left_by = sorted(taken.union(item.left_by))
                 self.records[key] = replace(item, users=tuple(rest), left_by=tuple(left_by))
         self.records[node_id] = replace(
             marked, users=(), left_by=(), moved_to=mark.moved_to, unclaimed=False, found=False
         )
         name = target.node_name if target.node_id in self._state.nodes else mark.moved_to_name
         self.records[target.node_id] = replace(
-            target, users=tuple(sorted(users)), left_by=(), moved_to="", unclaimed=not users, found=False,
+            target,
+            users=tuple(sorted(users)),
+            left_by=(),
+            moved_to="",
+            unclaimed=not users,
+            found=False,
             unwritten=False,
-            node_name=name or target.node_name, restored_from=mark.at - 1,  # its own mark may say more
-        )  # fmt: skip
+            node_name=name or target.node_name,
+            restored_from=mark.at - 1,  # its own mark may say more
+        )
 
     def _update_old_copies(self) -> None:
         """After a restore, the current copy may be known before the others' nodes answer: from an adopted
@@ -223,7 +233,8 @@ class _Copies:
         """
         backup = max(item.restored_from for item in self.records.values())
         for node_id, copy in self._found.items():
-            record, mark = self._record(node_id), copy.mark
+            record = self._record(node_id)
+            mark = copy.mark
             is_confirmed = node_id in self.records and not record.restored_from
             if backup and mark is not None and mark.at > backup and not (is_confirmed or record.users):
                 left_by = () if mark.moved_to else tuple(sorted({*record.left_by, *mark.users}))

@@ -53,7 +53,8 @@ def located(state: ClusterState, names: Iterable[str], node_id: str) -> str:
 
 def for_lost_node(state: ClusterState, names: Sequence[str], node_id: str) -> Wait:
     """Return the wait for volumes on a node that is down or was removed."""
-    exists, node = node_id in state.nodes, node_name(state, node_id)
+    exists = node_id in state.nodes
+    node = node_name(state, node_id)
     text = f"{located(state, names, node_id)}, which {'is down' if exists else 'was removed'}"
     lost = state.volume_on(names[0], node_id)
     if lost is not None and (advice := recovery.advice(state, lost)):
@@ -68,7 +69,8 @@ def for_lost_node(state: ClusterState, names: Sequence[str], node_id: str) -> Wa
 
 def for_missing(state: ClusterState, volume: Volume) -> Wait:
     """Return the wait for a volume that has disappeared from its node."""
-    name, node = volume.name, node_name(state, volume.node_id)
+    name = volume.name
+    node = node_name(state, volume.node_id)
     if volume.driver != "local" or "device" in volume.options:
         remedies = ["create it there again with its driver and options"]
     else:
@@ -109,7 +111,8 @@ def for_survey(state: ClusterState, name: str, *, all_nodes: bool) -> Wait:
 
 def for_choice(state: ClusterState, copies: Sequence[Volume]) -> Wait:
     """Return the wait for the user to say which of several copies is the current one."""
-    nodes, name = listed(node_name(state, item.node_id) for item in copies), copies[0].name
+    nodes = listed(node_name(state, item.node_id) for item in copies)
+    name = copies[0].name
     return Wait(
         f"volume {name}, which exists on several nodes ({nodes})",
         f"choose the current copy with 'swarmpy volume use --node NODE {name}'",
@@ -118,7 +121,8 @@ def for_choice(state: ClusterState, copies: Sequence[Volume]) -> Wait:
 
 def for_reunion(state: ClusterState, where: str, node_id: str, name: str, other_node_id: str) -> Wait:
     """Return the wait for a task's volume `name` to join those at `where`, on the node `node_id`."""
-    source, target = node_name(state, other_node_id), node_name(state, node_id)
+    source = node_name(state, other_node_id)
+    target = node_name(state, node_id)
     return Wait(
         f"{where} and {located(state, [name], other_node_id)} to be on one node",
         f"run 'swarmpy volume move --node {source} {name} --to {target}', or {GIVE_UP}",

@@ -204,9 +204,14 @@ class ConnectivityChecker(Checker):
         return since is not None and self.sim.loop.now - since >= PROPAGATION_DELAY
 
     def _check_backend_picked(
-        self, machine: SimMachine, client: str, network: Network, service: Service, backend: str | None,
+        self,
+        machine: SimMachine,
+        client: str,
+        network: Network,
+        service: Service,
+        backend: str | None,
         targets: dict[str, tuple[SimMachine, Container]],
-    ) -> Iterator[CheckFailure]:  # fmt: skip
+    ) -> Iterator[CheckFailure]:
         if not backend:
             failure = "was refused" if backend == "" else "was dropped"
             where = f"{service.name} in {network.name} on {machine.name}"
@@ -246,9 +251,14 @@ class ConnectivityChecker(Checker):
                     yield "request-astray", f"request from {client} to {where} used another version's port"
 
     def _check_dns(
-        self, machine: SimMachine, network: Network, client: Container, service: Service, vip: str,
+        self,
+        machine: SimMachine,
+        network: Network,
+        client: Container,
+        service: Service,
+        vip: str,
         targets: dict[str, tuple[SimMachine, Container]],
-    ) -> Iterator[CheckFailure]:  # fmt: skip
+    ) -> Iterator[CheckFailure]:
         """Check the DNS records of the service and its tasks, as resolved from the client's network."""
         if machine.kernel.resolve is None:
             return

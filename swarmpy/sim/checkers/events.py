@@ -36,7 +36,8 @@ class Subscriber:
     """A subscription to one manager's events, with the events still expected."""
 
     def __init__(self, store: Store, process: Process | None) -> None:
-        self.store, self.process = store, process
+        self.store = store
+        self.process = process
         self.started = False
         """Whether the stream has started, after which it must be complete."""
         self.state = store.state
@@ -76,7 +77,8 @@ class EventChecker(Checker):
 
     def on_state_change(self, machine: SimMachine, store: Store) -> None:
         """Record the events expected from a state change on `machine`."""
-        subscriber, new = self.subscribers.get(machine.name), store.state
+        subscriber = self.subscribers.get(machine.name)
+        new = store.state
         if subscriber is None or subscriber.store is not store or new.version <= subscriber.state.version:
             return  # no subscriber, or the log is being replayed
         key = subscriber.state.version, new.version
@@ -132,7 +134,8 @@ class EventChecker(Checker):
     def check_converged(self, state: ClusterState, exempt: frozenset[str]) -> Iterator[CheckFailure]:
         """Check that every stream has started and delivered all expected events."""
         for machine in self._sim.running:
-            control, subscriber = self._cluster.control(machine), self.subscribers.get(machine.name)
+            control = self._cluster.control(machine)
+            subscriber = self.subscribers.get(machine.name)
             if control is None:
                 continue
             if subscriber is None or subscriber.process is not machine.process or not subscriber.started:

@@ -62,8 +62,10 @@ def check_indexed(ops: Sequence[Op], states: StatesByIndex) -> str | None:
             return f"{op} took effect at an index that no manager applied"
         if op.kind == "read" and seen.get(op.key) != op.value:
             return f"{op} should have read {seen.get(op.key)!r}"
-    events = sorted([(op.started_at, 1, op) for op in done] + [(op.ended_at, 0, op) for op in done],
-                    key=lambda event: event[:2])  # fmt: skip
+    events = sorted(
+        [(op.started_at, 1, op) for op in done] + [(op.ended_at, 0, op) for op in done],
+        key=lambda event: event[:2],
+    )
     latest: Op | None = None
     for _, is_start, op in events:
         if is_start:
@@ -84,16 +86,20 @@ def check_effects(ops: Iterable[Op], states: StatesByIndex, *, allow_rollback: b
     restore a key's earlier value.
     """
     acked_writes: dict[tuple[str, int], list[Op]] = {}
-    ambiguous, past_values = set[tuple[str, Any]](), set[tuple[str, Any]]()
+    ambiguous = set[tuple[str, Any]]()
+    past_values = set[tuple[str, Any]]()
     for op in ops:
         if op.kind != "read" and op.ok:
             acked_writes.setdefault((op.key, op.index), []).append(op)
         elif op.kind != "read" and op.ok is None:
             ambiguous.add((op.key, op.value))
     for before, index in pairwise(sorted(states)):
-        old, new = states[before], states[index]
+        old = states[before]
+        new = states[index]
         for key in sorted(old.keys() | new.keys()):
-            old_value, value, writes = old.get(key), new.get(key), acked_writes.pop((key, index), [])
+            old_value = old.get(key)
+            value = new.get(key)
+            writes = acked_writes.pop((key, index), [])
             past_values.add((key, old_value))
             reason = _explain_mismatch(writes, old_value, value)
             restored = allow_rollback and not writes and value is not None and (key, value) in past_values

@@ -41,7 +41,8 @@ class MembershipChecker(Checker):
 
     def check_transition(self, transition: Transition) -> Iterator[CheckFailure]:
         """Check that removed and demoted nodes have left Raft, and that removed nodes do not return."""
-        old, new = transition.old, transition.new
+        old = transition.old
+        new = transition.new
         if old.nodes is new.nodes:
             return
         for key, before in old.nodes.rows.items():
@@ -111,8 +112,13 @@ class MembershipChecker(Checker):
                 continue
             certified_role = member._identity.certificate.role
             if not certified_role == node.role.api_name == node.view.role:
-                yield "role-follows", (f"roles of node {node.hostname} differ: desired={node.view.role} "
-                f"actual={node.role.api_name} certificate={certified_role}")  # fmt: skip
+                yield (
+                    "role-follows",
+                    (
+                        f"roles of node {node.hostname} differ: desired={node.view.role} "
+                        f"actual={node.role.api_name} certificate={certified_role}"
+                    ),
+                )
             if (member.control is not None) != (node.role is Role.MANAGER) or member.problem:
                 yield "role-follows", f"node {node.hostname} is not running in its role: {member.problem}"
         unknown = [machine.name for key, machine in machines_by_node.items() if key not in state.nodes]

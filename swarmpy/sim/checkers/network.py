@@ -104,7 +104,8 @@ class NetworkChecker(Checker):
 
     def check_transition(self, transition: Transition) -> Iterator[CheckFailure]:
         """Update the expected backends and check tasks that have just become backends."""
-        old, new = transition.old, transition.new
+        old = transition.old
+        new = transition.new
         self.state = new
         now = self.sim.loop.now
         if old.services is not new.services:
@@ -167,10 +168,8 @@ class NetworkChecker(Checker):
 
         Empty for a container with a health check, which takes precedence.
         """
-        now, timeout = (
-            self.sim.loop.now,
-            self._readiness_timeouts.get(task.service_id, readiness.DEFAULT_WAIT),
-        )
+        now = self.sim.loop.now
+        timeout = self._readiness_timeouts.get(task.service_id, readiness.DEFAULT_WAIT)
         if container.state != "running" or container.health or now - container.start_time >= timeout:
             return []
         return [
@@ -251,7 +250,8 @@ class NetworkChecker(Checker):
 
     def is_stable(self, machine: SimMachine, seconds: float = STABLE_PERIOD) -> bool:
         """Whether the machine and its path to the leader have been healthy for `seconds`."""
-        now, agent = self.sim.loop.now, agent_of(machine)
+        now = self.sim.loop.now
+        agent = agent_of(machine)
         if now - machine.kernel.disturbed_at < REPAIR_PERIOD or not _is_member(machine):
             return False
         if agent is not None and agent._node_id not in self.state.nodes:
@@ -288,18 +288,22 @@ class NetworkChecker(Checker):
         )
 
     def _reaches_leader(self, machine: SimMachine, leader: SimMachine) -> bool:
-        agent, node = agent_of(machine), leader.program_state["node"]
+        agent = agent_of(machine)
+        node = leader.program_state["node"]
         if agent is None or not agent.connected:
             return False
         # Check the leader's side too: agents take a while to notice that it restarted after a power loss.
         session = node._member._manager._dispatcher.sessions.get(agent._node_id)
         if session is None or session.suspect:
             return False
-        net, default = self.sim.net, LinkConditions()
+        net = self.sim.net
+        default = LinkConditions()
         if machine is leader:  # partitions do not affect loopback traffic, but packet loss does
             return net.link(machine.host, machine.host) == default
-        return all(not net.is_blocked(one.host, other.host) and net.link(one.host, other.host) == default
-                   for one, other in ((machine, leader), (leader, machine)))  # fmt: skip
+        return all(
+            not net.is_blocked(one.host, other.host) and net.link(one.host, other.host) == default
+            for one, other in ((machine, leader), (leader, machine))
+        )
 
     # ------------------------------------------------------------ periodic checks
 
@@ -353,10 +357,8 @@ def programmed_backends(machine: SimMachine) -> frozenset[str]:
     network driver.
     """
     found: set[str] = set()
-    rules, used = (
-        machine.kernel.netfilter,
-        {container.sandbox for container in machine.dockerd.all_containers},
-    )
+    rules = machine.kernel.netfilter
+    used = {container.sandbox for container in machine.dockerd.all_containers}
     for item in (entry for sandbox, entry in rules.sandboxes.items() if sandbox in used):
         for service in item.table.services:
             found.update(service.backends)

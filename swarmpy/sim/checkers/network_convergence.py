@@ -99,7 +99,8 @@ def _check_links(
                 f"links of network {key} on {machine.name} are missing or should not exist",
             )
             continue
-        link, one = observed[key], tables[key]
+        link = observed[key]
+        one = tables[key]
         if link.link != desired_link(one, node_id, vtep, link.plugs.values()):
             yield "links-agree", f"links of {one.name} on {machine.name} differ from the desired state"
         if dict(link.neighbours) != {n.mac: n for n in neighbours(one, node_id)}:

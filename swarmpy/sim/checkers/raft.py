@@ -129,7 +129,8 @@ class RaftChecker:
 
     def _check_member_id(self, machine: SimMachine, core: Any) -> None:
         """Check that a member ID stays bound to one disk and is never reused with an empty log."""
-        member_id, disk = core.me.id, (machine.name, machine.storage.generation)
+        member_id = core.me.id
+        disk = (machine.name, machine.storage.generation)
         known = self._member_disks.setdefault(member_id, disk)
         if known != disk:
             self.sim.report_violation(
@@ -144,7 +145,8 @@ class RaftChecker:
 
     def _check_membership_change(self, name: str, core: Any) -> None:
         """Check that member IDs are unique, and that a leader removing a voter leaves a live quorum."""
-        before, after = self._memberships.get(name), core.membership
+        before = self._memberships.get(name)
+        after = core.membership
         self._memberships[name] = after
         ids = [member.id for member in after.members]
         if len(set(ids)) != len(ids):

@@ -23,7 +23,8 @@ class RestoreChecker:
 
     def __init__(self, machines: list[SimMachine], backup: ClusterState) -> None:
         self.failures: list[CheckFailure] = []
-        self._machines, self._backup = machines, backup
+        self._machines = machines
+        self._backup = backup
         self._survivors = {item.id: item for item in self._containers("running")}
         """The containers from before the restore that have not been told to stop, by ID."""
         self._entry_nodes = [machine for machine in machines if machine.dockerd.all_containers]

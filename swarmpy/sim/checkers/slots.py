@@ -58,7 +58,8 @@ class SlotChecker(Checker):
 
     def check_transition(self, transition: Transition) -> Iterator[CheckFailure]:
         """Check the state invariants, restarts, drains and updates for one batch."""
-        old, new = transition.old, transition.new
+        old = transition.old
+        new = transition.new
         for violation in (*check(new), *check_transition(old, new)):
             yield violation.name, violation.reason
         new_tasks: list[Task] = []
@@ -101,7 +102,8 @@ class SlotChecker(Checker):
 
     def _check_new_task(self, new: ClusterState, task: Task) -> Iterator[CheckFailure]:
         """Record a new task's allowed overlaps and earliest start, and check its restart count."""
-        service, before = new.services.get(task.service_id), self.tasks.get(task.replaces)
+        service = new.services.get(task.service_id)
+        before = self.tasks.get(task.replaces)
         if service is None or before is None:
             return
         moved_start_first = moves.is_move(task) and service.update_order == "start-first"
@@ -122,8 +124,10 @@ class SlotChecker(Checker):
         if before.id in new.tasks:
             before = new.tasks[before.id]
         if not loses_tasks(node) and before.status.state in (
-            TaskState.FAILED, TaskState.COMPLETE, TaskState.REJECTED,
-        ):  # fmt: skip
+            TaskState.FAILED,
+            TaskState.COMPLETE,
+            TaskState.REJECTED,
+        ):
             self.earliest_start[task.id] = before.state_since + policy.delay
 
     def _allow_overlap_of_move(self, state: ClusterState, task: Task) -> None:
@@ -143,14 +147,19 @@ class SlotChecker(Checker):
             yield "restart-delay", f"task {task.name} started {(earliest - state.at) / 1e9:.2f} s too early"
         late = state.at - max(task.not_before, task.created_at) - STOP_TIMEOUT_NS
         if late >= 0:
-            self.overdue.update(item.id for item in state.tasks_of(task.service_id)
-                                if slot_key(item) == slot_key(task) and item.id != task.id
-                                and late >= _max_drain_ns(state, item))  # fmt: skip
+            self.overdue.update(
+                item.id
+                for item in state.tasks_of(task.service_id)
+                if slot_key(item) == slot_key(task)
+                and item.id != task.id
+                and late >= _max_drain_ns(state, item)
+            )
 
     # ------------------------------------------------------------ containers
 
-    def check_container_start(self, container: Container, machine: str,
-               running: Iterable[tuple[Container, str]]) -> Iterator[CheckFailure]:  # fmt: skip
+    def check_container_start(
+        self, container: Container, machine: str, running: Iterable[tuple[Container, str]]
+    ) -> Iterator[CheckFailure]:
         """Check that no container in `running` belongs to the same slot as the starting `container`."""
         task = self.tasks.get(container.labels.get(TASK_LABEL, ""))
         if task is None:
@@ -177,9 +186,13 @@ class SlotChecker(Checker):
                 )
 
     def _may_overlap(self, task: Task, other: Task) -> bool:
-        return (task.id in self.abandoned or other.id in self.abandoned or other.id in self.overdue
-                or other.id in self.overlapping.get(task.id, ())
-                or task.id in self.overlapping.get(other.id, ()))  # fmt: skip
+        return (
+            task.id in self.abandoned
+            or other.id in self.abandoned
+            or other.id in self.overdue
+            or other.id in self.overlapping.get(task.id, ())
+            or task.id in self.overlapping.get(other.id, ())
+        )
 
 
 def _max_drain_ns(state: ClusterState, task: Task) -> int:
@@ -197,12 +210,14 @@ def _check_move_parallelism(state: ClusterState, task: Task) -> Iterator[CheckFa
     if service is None or task.labels.get(moves.STARTED_LABEL) != str(state.at):
         return
     starting = [
-        item for item in state.tasks_of(service.id)
-        if moves.is_move(item) and item.desired <= TaskState.RUNNING
+        item
+        for item in state.tasks_of(service.id)
+        if moves.is_move(item)
+        and item.desired <= TaskState.RUNNING
         and TaskState.ASSIGNED <= item.status.state < TaskState.RUNNING
         and state.at < moves.deadline(service, item)
         and (item.created_at >= state.at or item.state_since < state.at)  # not stranded until this batch
-    ]  # fmt: skip
+    ]
     if 0 < (allowed := service.view.update.parallelism) < len(starting):
         yield (
             "move-parallelism",

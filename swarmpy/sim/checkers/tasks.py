@@ -51,9 +51,12 @@ class ContainerChecker(Checker):
 
     def check_converged(self, state: ClusterState, exempt: frozenset[str]) -> Iterator[CheckFailure]:
         """Check that running tasks and running containers correspond one to one."""
-        running = [(container.labels[TASK_LABEL], machine.name) for machine in self._sim.machines.values()
-                   for container in machine.dockerd.all_containers
-                   if container.state == "running" and TASK_LABEL in container.labels]  # fmt: skip
+        running = [
+            (container.labels[TASK_LABEL], machine.name)
+            for machine in self._sim.machines.values()
+            for container in machine.dockerd.all_containers
+            if container.state == "running" and TASK_LABEL in container.labels
+        ]
         return check_containers(state, running)
 
 
@@ -84,7 +87,8 @@ def check_owners(old: ClusterState, changes: Iterable[Change]) -> Iterator[Check
     for change in changes:
         if not isinstance(change, Put) or not isinstance(change.item, Task):
             continue
-        before, after = old.tasks.get(change.item.id), change.item.status.state
+        before = old.tasks.get(change.item.id)
+        after = change.item.status.state
         if before is None or after in (before.status.state, TaskState.ORPHANED, TaskState.REJECTED):
             continue
         owned = before.status.state >= TaskState.ASSIGNED
@@ -149,8 +153,11 @@ def check_convergence(state: ClusterState, exempt: Collection[str] = ()) -> Iter
     for node in state.nodes:
         if node.status.state is not NodeState.READY:
             yield "node-ready", f"node {node.hostname} is {node.status.state.api_name}: {node.status.message}"
-        busy = [task.name for task in state.tasks_on(node.id)
-                if task.status.state not in TERMINAL and task.status.state >= TaskState.ASSIGNED]  # fmt: skip
+        busy = [
+            task.name
+            for task in state.tasks_on(node.id)
+            if task.status.state not in TERMINAL and task.status.state >= TaskState.ASSIGNED
+        ]
         if node.view.availability == Availability.DRAIN.api_name and busy:
             yield "drained-empty", f"drained node {node.hostname} still has task {busy[0]}"
     for service in state.services:
@@ -182,9 +189,10 @@ def _check_service_converged(state: ClusterState, service: Service) -> Iterator[
         states = ", ".join(f"{task.name}: {task.status.state.api_name} {task.status.err}" for task in tasks)
         yield "converges", f"service {service.name} has {len(running)} of {wanted} tasks running ({states})"
     old = [
-        task.name for task in running
+        task.name
+        for task in running
         if _is_outdated(service, task) and not _survived_failed_update(state, service, task)
-    ]  # fmt: skip
+    ]
     paused = service.update is not None and service.update.state in ("paused", "rollback_paused")
     if old and not paused:
         yield "converges", f"task {old[0]} still runs an old version of its service"

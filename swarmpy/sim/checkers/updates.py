@@ -94,7 +94,8 @@ class UpdateChecker:
             return
         if new.spec_version != old.spec_version:
             history.created_tasks = set()
-        previous, current = old.update, new.update
+        previous = old.update
+        current = new.update
         if current is not None and (previous is None or previous.state != current.state):
             self.state_counts[current.state] = self.state_counts.get(current.state, 0) + 1
         rollback_started = current is not None and current.state == "rollback_started" and current != previous
@@ -179,7 +180,8 @@ class UpdateChecker:
                 "paused-stays",
                 f"update of {service.name} started another slot while {previous.update.state}",
             )
-        allowed, in_flight = _active_config(service).parallelism, self._count_in_flight(old, new, service)
+        allowed = _active_config(service).parallelism
+        in_flight = self._count_in_flight(old, new, service)
         if 0 < allowed < in_flight:
             yield (
                 "update-parallelism",
@@ -193,20 +195,29 @@ class UpdateChecker:
         elsewhere does not block other slots.
         """
         created_tasks = self._histories[service.id].created_tasks
-        started = {slot_key(task) for task in state.tasks_of(service.id)
-                 if task.id in created_tasks and task.id in self.update_tasks
-                 and task.desired <= TaskState.RUNNING and not _is_waiting_for_node(state, task)
-                 and not self._is_stranded(old, state, task)}  # fmt: skip
-        done = {slot_key(self._tasks[key]) for key in created_tasks
-                if self._tasks[key].status.state >= TaskState.RUNNING
-                or (key not in state.tasks and not self._tasks[key].only_pulls)}  # fmt: skip
+        started = {
+            slot_key(task)
+            for task in state.tasks_of(service.id)
+            if task.id in created_tasks
+            and task.id in self.update_tasks
+            and task.desired <= TaskState.RUNNING
+            and not _is_waiting_for_node(state, task)
+            and not self._is_stranded(old, state, task)
+        }
+        done = {
+            slot_key(self._tasks[key])
+            for key in created_tasks
+            if self._tasks[key].status.state >= TaskState.RUNNING
+            or (key not in state.tasks and not self._tasks[key].only_pulls)
+        }
         return len(started - done)
 
     def _is_stranded(self, old: ClusterState, new: ClusterState, task: Task) -> bool:
         """Whether `task` was pending because its predecessor's node is down, removed or drained, in either
         `old` or `new`.
         """
-        known, before = old.tasks.get(task.id), self._tasks.get(task.replaces)
+        known = old.tasks.get(task.id)
+        before = self._tasks.get(task.replaces)
         if known is None or known.status.state >= TaskState.ASSIGNED or before is None or not before.node_id:
             return False
         return any(loses_tasks(state.nodes.get(before.node_id)) for state in (old, new))
@@ -247,7 +258,8 @@ class UpdateChecker:
         first_tasks: dict[SlotKey, Task] = {}
         for key in self._histories[service.id].created_tasks:
             task = self._tasks[key]
-            previous, known = self._tasks.get(task.replaces), first_tasks.get(slot_key(task))
+            previous = self._tasks.get(task.replaces)
+            known = first_tasks.get(slot_key(task))
             updated = previous is not None and previous.spec_version != task.spec_version
             if (
                 updated
@@ -299,7 +311,8 @@ def _is_waiting_for_node(state: ClusterState, task: Task) -> bool:
 
 def _is_update_replacement(old: ClusterState, new: ClusterState, task: Task) -> bool:
     """Whether an update created `task` to replace one that could have kept running."""
-    before, current = old.tasks.get(task.replaces), new.tasks.get(task.replaces)
+    before = old.tasks.get(task.replaces)
+    current = new.tasks.get(task.replaces)
     if before is None or current is None:
         return False  # only terminated tasks are deleted
     pulls = (item for item in old.tasks_of(task.service_id) if item.only_pulls and item.id not in new.tasks)
@@ -307,10 +320,13 @@ def _is_update_replacement(old: ClusterState, new: ClusterState, task: Task) -> 
         return False  # the slot was in flight already
     node = new.nodes.get(before.node_id)
     cancelled = current.status.state is TaskState.SHUTDOWN and before.status.state < TaskState.ASSIGNED
-    return (before.spec_version != task.spec_version and before.desired == TaskState.RUNNING
-            and before.status.state not in TERMINAL
-            and (current.status.state not in TERMINAL or cancelled)
-            and not loses_tasks(node))  # fmt: skip
+    return (
+        before.spec_version != task.spec_version
+        and before.desired == TaskState.RUNNING
+        and before.status.state not in TERMINAL
+        and (current.status.state not in TERMINAL or cancelled)
+        and not loses_tasks(node)
+    )
 
 
 def _is_blocked_by(task: Task, old: Task) -> bool:
@@ -324,7 +340,8 @@ def check_start_first(
     old: ClusterState, new: ClusterState, before: Task, after: Task
 ) -> Iterator[CheckFailure]:
     """Check that a start-first update stops a task only when another is running in its slot, or cannot."""
-    service, node = new.services.get(after.service_id), new.nodes.get(after.node_id)
+    service = new.services.get(after.service_id)
+    node = new.nodes.get(after.node_id)
     if service is None or node is None or not is_start_first(service):
         return
     stopped = before.desired == TaskState.RUNNING and after.desired == TaskState.SHUTDOWN

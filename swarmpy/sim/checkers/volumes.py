@@ -34,7 +34,8 @@ class VolumeChecker:
     def on_container_start(self, machine: SimMachine, container: Container) -> None:
         """Check that the container has all rows, and is the only writer."""
         for name in container.written_volumes:
-            has, needs = machine.volumes.content.get(name, b""), self.acknowledged.get(name, b"")
+            has = machine.volumes.content.get(name, b"")
+            needs = self.acknowledged.get(name, b"")
             if has != needs:
                 self._sim.report_violation(
                     "volume-is-current",

@@ -65,7 +65,8 @@ class SimAcme:
     async def status(self, account: AcmeAccount, order: str, challenge: ChallengeType) -> OrderStatus:
         """Read an order."""
         await self._receive()
-        item, record = self._find(order), _record(account, order) if challenge == "dns-01" else ""
+        item = self._find(order)
+        record = _record(account, order) if challenge == "dns-01" else ""
         status = {
             "answer": OrderStatus("answer", f"{order}#{challenge}", record),
             "finalize": OrderStatus("finalize", record=record),

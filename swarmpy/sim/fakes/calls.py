@@ -26,7 +26,8 @@ class Hangable:
     def unhang(self) -> None:
         """Resume processing, starting with the blocked calls."""
         self.hanging = False
-        blocked_calls, self._blocked_calls = self._blocked_calls, []
+        blocked_calls = self._blocked_calls
+        self._blocked_calls = []
         for call in blocked_calls:
             call()
 

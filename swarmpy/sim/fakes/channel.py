@@ -72,7 +72,8 @@ class SimChannel:
 
     def connect(self, other: SimChannel) -> None:
         """Connect the two ends."""
-        self._remote, other._remote = other, self
+        self._remote = other
+        other._remote = self
         self._net.channels[self._number] = self
         self._net.channels[other._number] = other
 
@@ -124,10 +125,12 @@ class SimChannel:
 
     def send_frame(self, kind: int, data: bytes) -> None:
         """Schedule a frame for delivery after all earlier frames."""
-        other, net = self._remote, self._net
+        other = self._remote
+        net = self._net
         if other is None or self._close_reason is not None or not self.transport.process.alive:
             return
-        source, target = self.transport.host, other.transport.host
+        source = self.transport.host
+        target = other.transport.host
         link = net.link(source, target)
         if link.reset and net.rng.random() < link.reset:
             self.abort("the connection was reset")
@@ -137,7 +140,8 @@ class SimChannel:
         net.schedule(arrival - net.loop.now, other._receive_frame, kind, data)
 
     def _receive_frame(self, kind: int, data: bytes) -> None:
-        other, net = self._remote, self._net
+        other = self._remote
+        net = self._net
         assert other is not None
         if self._close_reason is not None:
             return
@@ -170,13 +174,15 @@ class SimChannel:
 
     def deliver_stalled(self) -> None:
         """Deliver the frames delayed by a partition that has healed, or randomly reset the connection."""
-        other, net = self._remote, self._net
+        other = self._remote
+        net = self._net
         if not self._stalled or other is None or net.is_blocked(other.transport.host, self.transport.host):
             return
         if net.rng.random() < 0.3:
             self.abort("the connection was reset")
             return
-        stalled, self._stalled = self._stalled, deque()
+        stalled = self._stalled
+        self._stalled = deque()
         for kind, data in stalled:
             if self._close_reason is None:
                 self._handle_frame(kind, data)
@@ -188,7 +194,8 @@ class SimChannel:
             self._net.schedule(0.0, self._wake_sender)
 
     def _wake_sender(self) -> None:
-        waiter, self._credit_available = self._credit_available, None
+        waiter = self._credit_available
+        self._credit_available = None
         if waiter is not None and not waiter.done():
             waiter.set_result(None)
 
@@ -196,7 +203,8 @@ class SimChannel:
         """Abort immediately. The peer gets a reset if it is reachable, and otherwise times out."""
         if self._close_reason is not None:
             return
-        other, net = self._remote, self._net
+        other = self._remote
+        net = self._net
         self._finish(TransportError(reason))
         if other is None or other._close_reason is not None:
             return
@@ -221,10 +229,12 @@ class SimChannel:
 
     def _on_timeout(self) -> None:
         self._timeout_armed = False
-        other, net = self._remote, self._net
+        other = self._remote
+        net = self._net
         if other is None or self._close_reason is not None:
             return
-        local_host, remote_host = self.transport.host, other.transport.host
+        local_host = self.transport.host
+        remote_host = other.transport.host
         if (
             other._close_reason is not None
             or net.is_blocked(local_host, remote_host)
@@ -236,7 +246,8 @@ class SimChannel:
 
     def _run_before_use(self) -> None:
         if self.before_use is not None:
-            before, self.before_use = self.before_use, None
+            before = self.before_use
+            self.before_use = None
             before()
 
     def _send_body(self, body: Body) -> None:
@@ -256,7 +267,8 @@ class SimChannel:
         )
 
     def _wake_reader(self) -> None:
-        reader, self._reader = self._reader, None
+        reader = self._reader
+        self._reader = None
         if reader is not None and not reader.done():
             reader.set_result(None)
 

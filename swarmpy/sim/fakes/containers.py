@@ -148,7 +148,8 @@ class Container:
 
     def notify_watchers(self) -> None:
         """Wake all callers of `wait_changed`."""
-        watchers, self.watchers = self.watchers, []
+        watchers = self.watchers
+        self.watchers = []
         for watcher in watchers:
             if not watcher.done():
                 watcher.set_result(None)
@@ -156,18 +157,29 @@ class Container:
     def mark_running(self, now: int, ports: tuple[tuple[str, int, int], ...], pid: int) -> None:
         """Record that the container started."""
         self.state, self.incarnation, self.pid = "running", self.incarnation + 1, pid
-        self.started_at, self.finished_at, self.ports, self.error = now, 0, ports, ""
-        self.exit_code, self.oom_killed = 0, False
+        self.started_at = now
+        self.finished_at = 0
+        self.ports = ports
+        self.error = ""
+        self.exit_code = 0
+        self.oom_killed = False
 
     def mark_exited(self, now: int, code: int, oom: bool) -> None:
         """Record that the container exited."""
-        self.state, self.pid, self.exit_code, self.oom_killed = "exited", 0, code, oom
-        self.finished_at, self.ports, self.health, self.health_log = now, (), "", ""
+        self.state = "exited"
+        self.pid = 0
+        self.exit_code = code
+        self.oom_killed = oom
+        self.finished_at = now
+        self.ports = ()
+        self.health = ""
+        self.health_log = ""
         self.notify_watchers()
 
     def set_load(self, now: float, cores: float) -> None:
         """Use `cores` from virtual time `now` on."""
-        self.cpu_used, self.cores = (now, self._cpu_seconds(now)), cores
+        self.cpu_used = (now, self._cpu_seconds(now))
+        self.cores = cores
 
     def counters(self, now: float) -> Counters | None:
         """Return its resource counters at virtual time `now`, or None if it is not running."""
@@ -199,15 +211,27 @@ class Container:
     def inspect(self) -> ObservedContainer:
         """Return the container as the Engine's inspect endpoint reports it."""
         return ObservedContainer(
-            id=self.id, name=self.name, labels=self.labels, state=self.state, pid=self.pid,
-            exit_code=self.exit_code, error=self.error, oom_killed=self.oom_killed, health=self.health,
-            health_log=self.health_log, started_at=self.started_at, finished_at=self.finished_at,
-            ports=self.ports, sandbox=self.sandbox, image_volumes=tuple(self.config.get("Volumes") or ()),
-            hostname=str(self.config.get("Hostname") or self.id[:12]), image=self.image,
+            id=self.id,
+            name=self.name,
+            labels=self.labels,
+            state=self.state,
+            pid=self.pid,
+            exit_code=self.exit_code,
+            error=self.error,
+            oom_killed=self.oom_killed,
+            health=self.health,
+            health_log=self.health_log,
+            started_at=self.started_at,
+            finished_at=self.finished_at,
+            ports=self.ports,
+            sandbox=self.sandbox,
+            image_volumes=tuple(self.config.get("Volumes") or ()),
+            hostname=str(self.config.get("Hostname") or self.id[:12]),
+            image=self.image,
             written_volumes=self.written_volumes,
             options={name: dict(one) for name, one in sorted(self.networks.items()) if one},
             networks=tuple((name, self.endpoint(name)) for name in sorted(self.networks)),
-        )  # fmt: skip
+        )
 
     def summary(self) -> ObservedContainer:
         """Return the container as the Engine's list endpoint reports it."""
@@ -231,6 +255,9 @@ def host_ports(config: Mapping[str, Any]) -> tuple[tuple[str, int, int], ...]:
     found = []
     for target in sorted(bindings):
         number, _, protocol = target.partition("/")
-        found += [(protocol or "tcp", int(number), int(binding.get("HostPort") or 0))
-                  for binding in bindings[target] or () if int(binding.get("HostPort") or 0)]  # fmt: skip
+        found += [
+            (protocol or "tcp", int(number), int(binding.get("HostPort") or 0))
+            for binding in bindings[target] or ()
+            if int(binding.get("HostPort") or 0)
+        ]
     return tuple(sorted(found))

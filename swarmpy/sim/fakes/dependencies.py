@@ -58,7 +58,8 @@ class IdentityTransport(SimTransport):
 
     def use_identity(self, identity: IdentityHolder, clock: Clock) -> None:
         """Authenticate with `identity`, following renewals. Calls fail while its certificate is not valid."""
-        self._identity, self._clock = identity, clock
+        self._identity = identity
+        self._clock = clock
         self._peer_certificates: dict[str, bytes] = {}
         """The DER of each certificate that a peer has presented, by serial."""
 
@@ -146,10 +147,13 @@ class SimDependencies:
     """Simulated dependencies of a node. `on_log_created` is called with each Raft log before it starts."""
 
     def __init__(self, machine: SimMachine, settings: RaftSettings, on_log_created: LogCreatedHook) -> None:
-        self._machine, self._settings, self._on_log_created = machine, settings, on_log_created
+        self._machine = machine
+        self._settings = settings
+        self._on_log_created = on_log_created
         self.clock = machine.clock
         self.entropy = machine.make_entropy()
-        self.disk, self._bulk_disk = machine.make_disk(), machine.make_disk()
+        self.disk = machine.make_disk()
+        self._bulk_disk = machine.make_disk()
         self.engine = machine.make_engine()
         self.images = self.disks = None
         self.acme = machine.sim.acme
@@ -227,10 +231,19 @@ class SimDependencies:
     ) -> ReplicatedLog:
         """Create the Raft log under `raft/`."""
         log = RaftLog(
-            member_id, address, self.disk, transport, self.clock, self.entropy, machine, encryptor,
+            member_id,
+            address,
+            self.disk,
+            transport,
+            self.clock,
+            self.entropy,
+            machine,
+            encryptor,
             bootstrap_members=(RaftMember(member_id, address),) if bootstrap else None,
-            settings=self._settings, snapshot_disk=self._bulk_disk, on_empty_disk=on_empty_log,
-        )  # fmt: skip
+            settings=self._settings,
+            snapshot_disk=self._bulk_disk,
+            on_empty_disk=on_empty_log,
+        )
         self._on_log_created(self._machine, member_id, log, machine)
         return log
 
@@ -273,7 +286,8 @@ def deterministic_pki(seed: str) -> Generator[None, None, None]:
     performs no handshakes, so TLS contexts (1 ms each) are not needed.
     """
     rng = SimEntropy(f"{seed} pki").random
-    sign, sign_request = x509.CertificateBuilder.sign, x509.CertificateSigningRequestBuilder.sign
+    sign = x509.CertificateBuilder.sign
+    sign_request = x509.CertificateSigningRequestBuilder.sign
 
     def key(curve: ec.EllipticCurve, backend: Any = None) -> ec.EllipticCurvePrivateKey:
         return ec.derive_private_key(rng.getrandbits(250) + 1, curve)
@@ -281,13 +295,19 @@ def deterministic_pki(seed: str) -> Generator[None, None, None]:
     replaced: list[tuple[Any, str, Any]] = [
         (ec, "generate_private_key", key),
         (x509, "random_serial_number", lambda: rng.getrandbits(120) | 1 << 121),
-        (x509.CertificateBuilder, "sign",
-         lambda *args, **kwargs: sign(*args, **kwargs, ecdsa_deterministic=True)),
-        (x509.CertificateSigningRequestBuilder, "sign",
-         lambda *args, **kwargs: sign_request(*args, **kwargs, ecdsa_deterministic=True)),
+        (
+            x509.CertificateBuilder,
+            "sign",
+            lambda *args, **kwargs: sign(*args, **kwargs, ecdsa_deterministic=True),
+        ),
+        (
+            x509.CertificateSigningRequestBuilder,
+            "sign",
+            lambda *args, **kwargs: sign_request(*args, **kwargs, ecdsa_deterministic=True),
+        ),
         (identities, "server_context", lambda identity: None),
         (identities, "client_context", lambda identity: None),
-    ]  # fmt: skip
+    ]
     before = [(owner, name, getattr(owner, name)) for owner, name, _ in replaced]
     for owner, name, value in replaced:
         setattr(owner, name, value)

@@ -156,7 +156,10 @@ class SimStorage:
 
     def wipe(self) -> None:
         """Replace the disk with an empty one."""
-        self.live, self.durable, self.pending, self.directories = {}, {}, [], {""}
+        self.live = {}
+        self.durable = {}
+        self.pending = []
+        self.directories = {""}
         self.generation += 1
 
     def erase(self, path: str) -> None:
@@ -200,8 +203,14 @@ def _apply_op(names: dict[str, _File], op: _DirectoryOp) -> None:
 class SimDisk:
     """`ports.Disk` on a `SimStorage`, valid for one process run."""
 
-    def __init__(self, storage: SimStorage, process: Process | None = None, *, trace: Trace | None = None,
-                 hook: DiskHook | None = None) -> None:  # fmt: skip
+    def __init__(
+        self,
+        storage: SimStorage,
+        process: Process | None = None,
+        *,
+        trace: Trace | None = None,
+        hook: DiskHook | None = None,
+    ) -> None:
         self._storage = storage
         self._process = process
         self._trace = trace
@@ -214,9 +223,11 @@ class SimDisk:
         """Return the sorted names in `folder`."""
         self._check_alive()
         prefix = folder.rstrip("/") + "/" if folder.strip("/") else ""
-        names = {path[len(prefix) :].partition("/")[0]
-                 for path in (*self._storage.live, *self._storage.directories)
-                 if path.startswith(prefix) and len(path) > len(prefix)}  # fmt: skip
+        names = {
+            path[len(prefix) :].partition("/")[0]
+            for path in (*self._storage.live, *self._storage.directories)
+            if path.startswith(prefix) and len(path) > len(prefix)
+        }
         return sorted(names)
 
     def exists(self, path: str) -> bool:

@@ -77,7 +77,8 @@ class Dockerd(Hangable):
         """Called just before a container is signaled to stop."""
         self.on_loss: Callable[[Container], None] | None = None
         """Called when a container is lost with its host."""
-        self.cpus, self.memory = 4, 8 << 30
+        self.cpus = 4
+        self.memory = 8 << 30
         self._listeners: dict[int, asyncio.Queue[EngineEvent | None]] = {}
         self._last_id = 0
         self.incarnation = 0
@@ -150,7 +151,8 @@ class Dockerd(Hangable):
         """Kill the daemon and break all its connections. Containers survive only with live-restore."""
         self.up = False
         self.incarnation += 1
-        pending, self._pending_requests = self._pending_requests, {}
+        pending = self._pending_requests
+        self._pending_requests = {}
         for number in sorted(pending):
             resolve(pending[number], None, self.unavailable_error())
         self.trace.emit(self.name, "engine crashed")
@@ -158,7 +160,8 @@ class Dockerd(Hangable):
             for container in self._sorted_containers():
                 if container.state == "running":
                     self.exit_container(container, 137, quiet=True)
-        listeners, self._listeners = self._listeners, {}
+        listeners = self._listeners
+        self._listeners = {}
         for queue in listeners.values():
             queue.put_nowait(None)
         for container in self._sorted_containers():
@@ -273,7 +276,8 @@ class Dockerd(Hangable):
             reason = (
                 f"port {conflicts[0][2]} is already allocated" if conflicts else "OCI runtime create failed"
             )
-            container.error, container.exit_code = reason, 128 if conflicts else 127
+            container.error = reason
+            container.exit_code = 128 if conflicts else 127
             raise EngineError(f"cannot start container {container.name}: {reason}")
         return ports
 

@@ -55,9 +55,14 @@ class SimEngine:
         wanted = [label.partition("=") for label in labels]
 
         def select() -> list[ObservedContainer]:
-            return [container.summary() for container in self.daemon._sorted_containers()
-                    if all(key in container.labels and (not separator or container.labels[key] == value)
-                           for key, separator, value in wanted)]  # fmt: skip
+            return [
+                container.summary()
+                for container in self.daemon._sorted_containers()
+                if all(
+                    key in container.labels and (not separator or container.labels[key] == value)
+                    for key, separator, value in wanted
+                )
+            ]
 
         return await self.daemon.request(select)
 
@@ -149,10 +154,14 @@ class SimEngine:
     async def connected_containers(self, *, without: str) -> list[ObservedContainer]:
         """List the containers on cluster networks that lack the label `without`."""
         daemon = self.daemon
-        return await daemon.request(lambda: [
-            container.inspect() for container in daemon._sorted_containers()
-            if without not in container.labels and not daemon.networks.keys().isdisjoint(container.networks)
-        ])  # fmt: skip
+        return await daemon.request(
+            lambda: [
+                container.inspect()
+                for container in daemon._sorted_containers()
+                if without not in container.labels
+                and not daemon.networks.keys().isdisjoint(container.networks)
+            ]
+        )
 
     async def start(self, container_id: str) -> None:
         """Start a container."""

@@ -57,8 +57,7 @@ class SimMachine:
         self.storage = SimStorage(f"{sim.seed} disk {name}")
         self.dockerd = Dockerd(sim.loop, name, f"{sim.seed} engine {name}", self.clock, sim.trace)
         self.volumes = VolumeStorage()
-        self.kernel = Kernel(sim.loop, name, f"{sim.seed} kernel {name}", sim.trace, host,
-                             sim.report_crash)  # fmt: skip
+        self.kernel = Kernel(sim.loop, name, f"{sim.seed} kernel {name}", sim.trace, host, sim.report_crash)
         self.kernel.on_crash = self._crash_while_programming
         self.tunnel = SimTunnel(sim.net, lambda: self.host, sim.tunnels)
         Libnetwork(self.dockerd, self.kernel)
@@ -121,7 +120,8 @@ class SimMachine:
     def make_network_ports(self) -> NetworkPorts:
         """Create the networking ports for the current process."""
         assert self.process is not None
-        ports, tunnel = self.kernel.ports(self.process), self.tunnel
+        ports = self.kernel.ports(self.process)
+        tunnel = self.tunnel
         return replace(ports, tunnels=lambda: tunnel, has_tunnel=lambda: tunnel.table is not None)
 
     def make_entropy(self) -> SimEntropy:
@@ -165,7 +165,8 @@ class SimMachine:
 
     def kill(self, *, power: bool = False, reason: str = "") -> None:
         """Kill the process without cleanup. With `power`, cut the machine's power and lose unsynced data."""
-        sim, process = self.sim, self.process
+        sim = self.sim
+        process = self.process
         if self.stopped_at is None:
             self.stopped_at = sim.loop.now
         if process is not None and process.alive:
@@ -188,7 +189,8 @@ class SimMachine:
 
     def change_address(self, host: str) -> None:
         """Change the machine's address. The machine must be down."""
-        self.host, self.address = host, f"{host}:{PORT}"
+        self.host = host
+        self.address = f"{host}:{PORT}"
         self.kernel.stack.underlay = {host: MTU}
         if self._powered_off:
             self.sim.net.powered_off.add(host)
@@ -215,8 +217,14 @@ class SimMachine:
 class Simulation:
     """A set of machines, a network and an event loop, all derived from one seed."""
 
-    def __init__(self, seed: int | str, *, max_time: float = 600.0, sink: Callable[[str], None] | None = None,
-                 trace_lines: int = 60) -> None:  # fmt: skip
+    def __init__(
+        self,
+        seed: int | str,
+        *,
+        max_time: float = 600.0,
+        sink: Callable[[str], None] | None = None,
+        trace_lines: int = 60,
+    ) -> None:
         self.seed = seed
         self.loop = SimLoop(max_time=max_time)
         self.trace = Trace(lambda: self.loop.now, max_lines=trace_lines, sink=sink)
@@ -253,7 +261,8 @@ class Simulation:
         self.net.heal_all()
         for machine in self.machines.values():
             machine.crash_after = None
-            machine.storage.capacity, machine.storage.failing_sync = None, 0
+            machine.storage.capacity = None
+            machine.storage.failing_sync = 0
             machine.storage.latency = SimStorage.HEALTHY_LATENCY
             machine.kernel.heal()
             machine.dockerd.heal()

@@ -17,7 +17,8 @@ class SimGateway:
     """The gateway of all machines. `stored` has the restic snapshots by ID."""
 
     def __init__(self, stored: Mapping[str, ResticSnapshot]) -> None:
-        self._stored, self._numbers = stored, count()
+        self._stored = stored
+        self._numbers = count()
         self._grants: dict[str, Grant] = {}
         """Those in effect, by the location that the node was told."""
 

@@ -41,10 +41,17 @@ class Kernel:
     """One machine's kernel. `report_crash` is called with unexpected exceptions from the driver."""
 
     def __init__(
-        self, loop: SimLoop, name: str, seed: str, trace: Trace, host: str,
+        self,
+        loop: SimLoop,
+        name: str,
+        seed: str,
+        trace: Trace,
+        host: str,
         report_crash: Callable[[str, BaseException], None],
-    ) -> None:  # fmt: skip
-        self.loop, self.name, self.trace = loop, name, trace
+    ) -> None:
+        self.loop = loop
+        self.name = name
+        self.trace = trace
         self._report_crash = report_crash
         self.stack = Netstack(loop, name, f"{seed} links", trace, {host: MTU})
         self.netfilter = Netfilter(loop, name, f"{seed} rules", trace, self.has_namespace)
@@ -72,13 +79,18 @@ class Kernel:
     def ports(self, process: Process) -> NetworkPorts:
         """Create the networking ports for one agent process."""
         return NetworkPorts(
-            overlay=SimOverlay(self.stack, self._before_step), sandboxes=SimSandboxes(self),
-            balancer=SimBalancer(self.netfilter), mesh=SimMesh(self.netfilter),
-            firewall=SimFirewall(self.netfilter), ipsec=SimIpsec(self.netfilter),
-            dns=SimDnsServers(self), driver=SimDriver(self, process),
-            prober=SimProber(Underlay(lambda _source, _target: False)), path_prober=NullPathProber(),
+            overlay=SimOverlay(self.stack, self._before_step),
+            sandboxes=SimSandboxes(self),
+            balancer=SimBalancer(self.netfilter),
+            mesh=SimMesh(self.netfilter),
+            firewall=SimFirewall(self.netfilter),
+            ipsec=SimIpsec(self.netfilter),
+            dns=SimDnsServers(self),
+            driver=SimDriver(self, process),
+            prober=SimProber(Underlay(lambda _source, _target: False)),
+            path_prober=NullPathProber(),
             proxy=self.proxy,
-        )  # fmt: skip
+        )
 
     def _before_step(self, name: str) -> None:
         if self.crash_after is None or self.on_crash is None:
@@ -100,7 +112,8 @@ class Kernel:
     def add_namespace(self, path: str) -> None:
         """Create a container namespace and wake the waiters."""
         self.namespaces[path] = None
-        waiting, self._waiters = self._waiters, {}
+        waiting = self._waiters
+        self._waiters = {}
         for number in sorted(waiting):
             if not waiting[number].done():
                 waiting[number].set_result(None)
@@ -161,9 +174,12 @@ class Kernel:
 
     def on_process_exit(self) -> None:
         """Drop the agent's driver and DNS servers, and fail pending driver calls."""
-        self._driver, self.resolve, self.dns_servers = None, None, {}
+        self._driver = None
+        self.resolve = None
+        self.dns_servers = {}
         self.crash_after = None
-        calls, self._calls = self._calls, {}
+        calls = self._calls
+        self._calls = {}
         for number in sorted(calls):
             if not calls[number].done():
                 calls[number].set_exception(DriverUnavailable())
@@ -184,7 +200,8 @@ class Kernel:
     @property
     def is_healthy(self) -> bool:
         """Whether no hang or failure is currently injected."""
-        stack, rules = self.stack, self.netfilter
+        stack = self.stack
+        rules = self.netfilter
         return not (
             stack.hanging
             or rules.hanging
@@ -256,7 +273,8 @@ class SimDriver(NetworkDriver):
 
     def __init__(self, kernel: Kernel, process: Process) -> None:
         super().__init__(f"/run/{kernel.name}.sock")
-        self._kernel, self._process = kernel, process
+        self._kernel = kernel
+        self._process = process
 
     async def start(self, handler: EndpointHandler) -> None:
         """Start accepting calls."""

@@ -30,7 +30,8 @@ class Libnetwork:
     """One Engine's libnetwork. Work interrupted by an Engine crash is cleaned up on restart."""
 
     def __init__(self, daemon: Dockerd, kernel: Kernel) -> None:
-        self._daemon, self._kernel = daemon, kernel
+        self._daemon = daemon
+        self._kernel = kernel
         self._attached: dict[str, list[tuple[str, str]]] = {}
         """The (endpoint, link) pairs to release, by namespace path."""
         self._starting: dict[str, asyncio.Future[None]] = {}
@@ -54,7 +55,8 @@ class Libnetwork:
                 raise EngineError(f"cannot start container {container.name}: {container.error}")
             return
         done = self._starting[container.id] = self._daemon.loop.create_future()
-        incarnation, path = self._daemon.incarnation, container.sandbox_of(container.incarnation + 1)
+        incarnation = self._daemon.incarnation
+        path = container.sandbox_of(container.incarnation + 1)
         try:
             await self._connect(container, path, incarnation)
             await self._sleep(incarnation, SETUP_DELAY)
@@ -69,7 +71,8 @@ class Libnetwork:
             self._schedule_cleanup(path)
             raise self._daemon.unavailable_error() from None
         except EngineError as error:
-            container.error, container.exit_code = str(error), 128
+            container.error = str(error)
+            container.exit_code = 128
             self._daemon.loop.spawn(None, self._release(path))
             raise
         finally:
@@ -149,13 +152,15 @@ class Libnetwork:
 
     def restart(self) -> None:
         """Finish pending cleanup after an Engine restart."""
-        pending, self._pending_cleanup = self._pending_cleanup, []
+        pending = self._pending_cleanup
+        self._pending_cleanup = []
         for path in pending:
             self._daemon.loop.spawn(None, self._release(path))
 
     def power_cut(self) -> None:
         """Drop all state, as on power loss."""
-        self._attached, self._pending_cleanup = {}, []
+        self._attached = {}
+        self._pending_cleanup = []
 
     def prepare_start(
         self, container: Container, run: Callable[[], None]

@@ -31,8 +31,14 @@ class InstalledTable:
 class Netfilter(KernelSubsystem):
     """One machine's netfilter state. `exists` returns whether a sandbox exists."""
 
-    def __init__(self, loop: SimLoop, name: str, seed: str, trace: Trace,
-                 exists: Callable[[str], bool] = lambda sandbox: True) -> None:  # fmt: skip
+    def __init__(
+        self,
+        loop: SimLoop,
+        name: str,
+        seed: str,
+        trace: Trace,
+        exists: Callable[[str], bool] = lambda sandbox: True,
+    ) -> None:
         super().__init__(loop, seed, (0.001, 0.02), NetworkError)
         self.name = name
         self.trace = trace
@@ -141,7 +147,10 @@ class Netfilter(KernelSubsystem):
 
     def power_cut(self) -> None:
         """Drop all state, as on power loss."""
-        self.sandboxes, self.mesh, self._round_robin, self._blocked_calls = {}, None, {}, []
+        self.sandboxes = {}
+        self.mesh = None
+        self._round_robin = {}
+        self._blocked_calls = []
         self.firewall = self.ipsec = None
         self.hanging = False
 

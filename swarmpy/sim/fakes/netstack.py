@@ -206,7 +206,8 @@ class Netstack(KernelSubsystem):
         """Return the ID of the endpoint that receives an inbound frame for `mac`, or "" if it is dropped."""
         for name in sorted(self.namespaces):
             namespace = self.namespaces[name]
-            tunnel, bridge = namespace.tunnel, namespace.bridge
+            tunnel = namespace.tunnel
+            bridge = namespace.bridge
             if (
                 tunnel is None
                 or (tunnel.vni, tunnel.port) != (vni, port)

@@ -79,7 +79,8 @@ class SimOverlay:
         """Create a veth pair and return the name of its peer end."""
         operation = f"attach endpoint {veth.endpoint_id}"
         naming.format_endpoint_alias(veth)  # rejects what the real adapter cannot store in an alias
-        port, peer_name = port_name(veth.endpoint_id), container_end_name(veth.endpoint_id)
+        port = port_name(veth.endpoint_id)
+        peer_name = container_end_name(veth.endpoint_id)
         async with self._lock:
             namespace = self._require_namespace(operation, veth.network_id)
             if namespace.bridge is None:
@@ -135,7 +136,8 @@ class SimOverlay:
         }
 
     async def _ensure(self, link: Link) -> None:
-        name, network = namespace_name(link.network_id), link.network_id
+        name = namespace_name(link.network_id)
+        network = link.network_id
         with wrap_errors("parse the addresses", network):
             link = naming.normalize_link(link)
         wanted = NamespaceIdentity.of(network, link.bridge_mac, link.gateways)
@@ -180,8 +182,11 @@ class SimOverlay:
 
     async def _ensure_tunnel(self, namespace: Namespace, link: Link) -> None:
         old = namespace.tunnel
-        with wrap_errors(f"create the VXLAN device (VNI {link.vni}, UDP port {link.port})", link.network_id,
-                   errors.vxlan_hints(link)):  # fmt: skip
+        with wrap_errors(
+            f"create the VXLAN device (VNI {link.vni}, UDP port {link.port})",
+            link.network_id,
+            errors.vxlan_hints(link),
+        ):
             expected = (link.vni, link.local, link.port, True)
             neighbours: list[Neighbor] = []
             if old is not None and (old.vni, old.local, old.port, old.proxy) != expected:
@@ -241,14 +246,22 @@ def _neighbours(tunnel: VxlanDevice) -> dict[str, Neighbor]:
     addresses_by_mac: dict[str, list[str]] = {}
     for address, mac in tunnel.neighbours.items():
         addresses_by_mac.setdefault(mac, []).append(address)
-    return {mac: Neighbor(mac, ",".join(sorted(tunnel.fdb.get(mac, ()))),
-                           tuple(naming.sort_addresses(addresses_by_mac.get(mac, ()))))
-            for mac in sorted({*tunnel.fdb, *addresses_by_mac})}  # fmt: skip
+    return {
+        mac: Neighbor(
+            mac,
+            ",".join(sorted(tunnel.fdb.get(mac, ()))),
+            tuple(naming.sort_addresses(addresses_by_mac.get(mac, ()))),
+        )
+        for mac in sorted({*tunnel.fdb, *addresses_by_mac})
+    }
 
 
 def _inspect(namespace: Namespace, identity: NamespaceIdentity) -> ObservedLink:
-    plugs = {port.plug.endpoint_id: port.plug for _, port in sorted(namespace.ports.items())
-             if port.plug is not None and port.enslaved}  # fmt: skip
+    plugs = {
+        port.plug.endpoint_id: port.plug
+        for _, port in sorted(namespace.ports.items())
+        if port.plug is not None and port.enslaved
+    }
     return ObservedLink(
         identity.network_id,
         _intact_link(namespace, identity),
@@ -258,15 +271,25 @@ def _inspect(namespace: Namespace, identity: NamespaceIdentity) -> ObservedLink:
 
 
 def _intact_link(namespace: Namespace, identity: NamespaceIdentity) -> Link | None:
-    bridge, tunnel = namespace.bridge, namespace.tunnel
+    bridge = namespace.bridge
+    tunnel = namespace.tunnel
     if bridge is None or tunnel is None or not (namespace.looped and namespace.tuned):
         return None
-    ports = all(port.plug is not None and port.up and port.enslaved and port.mtu == port.plug.mtu
-                for port in namespace.ports.values())  # fmt: skip
+    ports = all(
+        port.plug is not None and port.up and port.enslaved and port.mtu == port.plug.mtu
+        for port in namespace.ports.values()
+    )
     intact = (
         bridge.up and tunnel.up and tunnel.enslaved and tunnel.proxy and bridge.mtu == tunnel.mtu and ports
     )
     if not intact:
         return None
-    return Link(identity.network_id, tunnel.vni, tunnel.mtu, tunnel.local, tunnel.port,
-                identity.gateways(bridge.addresses), bridge.mac if identity.explicit_mac else "")  # fmt: skip
+    return Link(
+        identity.network_id,
+        tunnel.vni,
+        tunnel.mtu,
+        tunnel.local,
+        tunnel.port,
+        identity.gateways(bridge.addresses),
+        bridge.mac if identity.explicit_mac else "",
+    )

@@ -26,7 +26,9 @@ class Underlay:
     """
 
     def __init__(self, passes: Callable[[str, str], bool] = lambda _source, _target: True) -> None:
-        self.passes, self.delay, self.mtu = passes, 0.0005, 1500
+        self.passes = passes
+        self.delay = 0.0005
+        self.mtu = 1500
         self.listeners: dict[tuple[str, int], SimProber] = {}
         self.sent = 0
 
@@ -90,7 +92,8 @@ class SimProber:
 
     def take_keepalive_replies(self) -> Sequence[tuple[str, int, float]]:
         """Return (peer, number, age in seconds) for the replies piggybacked since the last call."""
-        found, self._piggybacked_replies = self._piggybacked_replies, []
+        found = self._piggybacked_replies
+        self._piggybacked_replies = []
         now = asyncio.get_running_loop().time()
         return [(peer, number, now - when) for peer, number, when in found]
 
@@ -121,7 +124,8 @@ class SimProber:
         if self._binding is not None:
             self._underlay.listeners.pop(self._binding[:2], None)
             self._binding = None
-            self._last_received, self._piggybacked_replies = {}, []
+            self._last_received = {}
+            self._piggybacked_replies = []
 
 
 class NullPathProber:

@@ -64,7 +64,10 @@ class Registers:
             raise ValueError("invalid registers snapshot") from error
 
         def install() -> None:
-            self.index, self.digest, self.values, self.results = index, digest, values, results
+            self.index = index
+            self.digest = digest
+            self.values = values
+            self.results = results
             self._on_loaded(index, digest)
 
         return install

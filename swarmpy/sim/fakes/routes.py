@@ -159,7 +159,8 @@ class SimProxy:
         began = int(asyncio.get_running_loop().time() * 1e9)
         backend, task_id, is_canary = await self._hold(host, path, preview=preview)
         status = self.statuses.get(task_id, 200) if task_id else 503 if backend else 404
-        service, reason = backend.service if backend else "", "" if task_id else _why_unserved(backend)
+        service = backend.service if backend else ""
+        reason = "" if task_id else _why_unserved(backend)
         entry = AccessEntry(began, "192.0.2.1", "GET", host, path, status, 0, 0, service, task_id, reason)
         self._in_progress.append(entry)
         try:

@@ -42,10 +42,8 @@ class SimRestic:
         await asyncio.sleep(LATENCY)
         directory = self.gateway.directory(repository)
         key = hashlib.sha256(b"%d" % next(self._numbers)).hexdigest()
-        self.stored[key], self.files[key] = (
-            ResticSnapshot(id=key, time=time, host=host, tags=tuple(tags), directory=directory),
-            data,
-        )
+        self.stored[key] = ResticSnapshot(id=key, time=time, host=host, tags=tuple(tags), directory=directory)
+        self.files[key] = data
         return Saved(key, len(data), len(data))
 
     async def backup(
@@ -117,8 +115,11 @@ class SimLiveVolumes:
     def __init__(
         self, machine: str, storage: VolumeStorage, dockerd: Dockerd, restic: SimRestic, frozen: set[str]
     ) -> None:
-        self._machine, self._storage, self._dockerd = machine, storage, dockerd
-        self._copies, self._frozen = restic.directories, frozen
+        self._machine = machine
+        self._storage = storage
+        self._dockerd = dockerd
+        self._copies = restic.directories
+        self._frozen = frozen
 
     async def writers(self, names: Collection[str]) -> list[Writer]:
         """See `LiveVolumes.writers`."""

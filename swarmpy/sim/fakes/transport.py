@@ -50,8 +50,15 @@ def to_remote_error(error: BaseException) -> RemoteError | None:
 class SimTransport:
     """One process's RPC transport. Update `identity` when the certificate changes."""
 
-    def __init__(self, net: SimNet, host: str, process: Process, identity: Peer = ANONYMOUS_PEER, *,
-                 revoked: authorization.RevocationList | None = None) -> None:  # fmt: skip
+    def __init__(
+        self,
+        net: SimNet,
+        host: str,
+        process: Process,
+        identity: Peer = ANONYMOUS_PEER,
+        *,
+        revoked: authorization.RevocationList | None = None,
+    ) -> None:
         self.net = net
         self.host = host
         self.process = process
@@ -104,8 +111,7 @@ class SimTransport:
         data = pack(hello)
         future: asyncio.Future[Any] = self.net.loop.create_future()
         client_end = SimChannel(self.net, self, ANONYMOUS_PEER, future)
-        self._send_request(address, method, data, future,
-                     lambda *args: self._deliver_open(client_end, *args))  # fmt: skip
+        self._send_request(address, method, data, future, lambda *args: self._deliver_open(client_end, *args))
         timer = self.net.loop.call_later(
             timeout, _fail, future, f"no response from {address} within {timeout} s"
         )
@@ -134,10 +140,17 @@ class SimTransport:
 
     # ------------------------------------------------------------ delivery
 
-    def _send_request(self, address: str, method: str, data: bytes, future: asyncio.Future[Any],
-                deliver: Callable[..., None]) -> None:  # fmt: skip
+    def _send_request(
+        self,
+        address: str,
+        method: str,
+        data: bytes,
+        future: asyncio.Future[Any],
+        deliver: Callable[..., None],
+    ) -> None:
         address = address.replace("127.0.0.1", self.host)
-        net, target = self.net, address.rpartition(":")[0]
+        net = self.net
+        target = address.rpartition(":")[0]
         if not self.process.alive:
             return
         link = net.link(self.host, target)
@@ -151,7 +164,8 @@ class SimTransport:
             net.schedule(delay + net.delay(self.host, target), deliver, address, method, data, future)
 
     def _find_server(self, address: str, future: asyncio.Future[Any]) -> SimTransport | None:
-        net, target = self.net, address.rpartition(":")[0]
+        net = self.net
+        target = address.rpartition(":")[0]
         if net.is_blocked(self.host, target):
             return None
         server = net.listeners.get(address)
@@ -193,8 +207,9 @@ class SimTransport:
         else:
             future.set_result(outcome)
 
-    def _deliver_open(self, client_end: SimChannel, address: str, method: str, data: bytes,
-                     future: asyncio.Future[Any]) -> None:  # fmt: skip
+    def _deliver_open(
+        self, client_end: SimChannel, address: str, method: str, data: bytes, future: asyncio.Future[Any]
+    ) -> None:
         server = self._find_server(address, future)
         if server is None or future.done():
             return
@@ -244,8 +259,9 @@ class SimTransport:
         if denial is not None:
             raise RemoteError(denial.code, denial.message, {"reason": denial.reason})
 
-    async def _serve_call(self, peer: Peer, method: str, data: bytes,
-                          reply: Callable[[bytes | RemoteError], None]) -> None:  # fmt: skip
+    async def _serve_call(
+        self, peer: Peer, method: str, data: bytes, reply: Callable[[bytes | RemoteError], None]
+    ) -> None:
         body = unpack(data)
         try:
             self._authorize("call", method, peer, body, len(data))
@@ -287,7 +303,8 @@ class SimTransport:
         net = self.net
         if net.listeners.get(self.address) is self:
             del net.listeners[self.address]
-        serving, self._serving = self._serving, {}
+        serving = self._serving
+        self._serving = {}
         for _, (host, future) in sorted(serving.items()):
             if not net.is_blocked(self.host, host):
                 net.schedule(net.delay(self.host, host), _fail, future, f"the connection was lost: {reason}")

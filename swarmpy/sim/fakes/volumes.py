@@ -101,7 +101,8 @@ class SimVolumes:
     """One process's access to the volumes in `storage`."""
 
     def __init__(self, storage: VolumeStorage, dockerd: Dockerd) -> None:
-        self._storage, self._dockerd = storage, dockerd
+        self._storage = storage
+        self._dockerd = dockerd
 
     async def find(self, name: str = "") -> list[LocalVolume]:
         """Return the volume `name`, or all volumes. As in Docker, mounting a volume creates it."""

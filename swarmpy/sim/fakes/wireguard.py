@@ -26,7 +26,9 @@ class SimTunnel:
     """One machine's device, which outlives the daemon. It adds itself to all machines' `devices`."""
 
     def __init__(self, net: SimNet, host: Callable[[], str], devices: list[SimTunnel]) -> None:
-        self._net, self._host, self._devices = net, host, devices
+        self._net = net
+        self._host = host
+        self._devices = devices
         devices.append(self)
         self.power_cut()
 
@@ -115,7 +117,8 @@ class SimTunnel:
 
     def take_replies(self) -> dict[Echo, float]:
         """See `Tunnels.take_replies`."""
-        replies, self._replies = self._replies, {}
+        replies = self._replies
+        self._replies = {}
         return replies
 
     def test_plain(self, local: str, peers: Collection[str], port: int) -> set[str]:

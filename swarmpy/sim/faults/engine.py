@@ -65,8 +65,12 @@ def _start_refused(sim: Simulation, rng: random.Random) -> Undo | None:
 @fault("container-dies", "engine")
 def _container_dies(sim: Simulation, rng: random.Random) -> Undo | None:
     """Crash or OOM-kill a container."""
-    running = [(machine.dockerd, container) for machine in sim.machines.values()
-               for container in machine.dockerd.all_containers if container.state == "running"]  # fmt: skip
+    running = [
+        (machine.dockerd, container)
+        for machine in sim.machines.values()
+        for container in machine.dockerd.all_containers
+        if container.state == "running"
+    ]
     if not running:
         return None
     daemon, container = rng.choice(running)
@@ -77,8 +81,11 @@ def _container_dies(sim: Simulation, rng: random.Random) -> Undo | None:
 @fault("container-removed", "engine")
 def _container_removed(sim: Simulation, rng: random.Random) -> Undo | None:
     """Remove a container directly through the Engine."""
-    present = [(machine.dockerd, container) for machine in sim.machines.values()
-               for container in machine.dockerd.all_containers]  # fmt: skip
+    present = [
+        (machine.dockerd, container)
+        for machine in sim.machines.values()
+        for container in machine.dockerd.all_containers
+    ]
     if not present:
         return None
     daemon, container = rng.choice(present)

@@ -20,8 +20,11 @@ MAX_CRASH_DELAY = 1.5
 def _random_node(operator: Operator, rng: random.Random, role: str) -> tuple[SimMachine, str] | None:
     """Return (machine, node ID) for a random running node whose desired role is `role`."""
     state = operator.cluster.latest_state()
-    found = [(machine, key) for key, machine in operator.machines_by_node().items()
-             if key in state.nodes and state.nodes[key].view.role == role and machine.running]  # fmt: skip
+    found = [
+        (machine, key)
+        for key, machine in operator.machines_by_node().items()
+        if key in state.nodes and state.nodes[key].view.role == role and machine.running
+    ]
     return rng.choice(found) if found else None
 
 
@@ -207,8 +210,11 @@ def _remove_lost(sim: Simulation, operator: Operator | None, rng: random.Random)
     """Remove a worker that is down but may come back."""
     if operator is None:
         return None
-    lost = [node.id for node in operator.cluster.latest_state().nodes
-            if node.status.state is NodeState.DOWN and node.view.role == "worker"]  # fmt: skip
+    lost = [
+        node.id
+        for node in operator.cluster.latest_state().nodes
+        if node.status.state is NodeState.DOWN and node.view.role == "worker"
+    ]
     if not lost:
         return None
     operator.spawn(_remove(operator, rng.choice(lost), force=False))

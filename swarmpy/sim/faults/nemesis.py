@@ -48,7 +48,8 @@ class Nemesis:
 
     async def run(self, duration: float) -> None:
         """Inject faults for `duration` virtual seconds, then revert those still active."""
-        sim, rng = self.sim, self.sim.fault_rng
+        sim = self.sim
+        rng = self.sim.fault_rng
         end = sim.loop.now + duration
         while self.faults and sim.loop.now < end:
             await asyncio.sleep(rng.uniform(*self.interval))

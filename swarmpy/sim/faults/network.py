@@ -99,8 +99,12 @@ def _drift(sim: Simulation, rng: random.Random) -> Undo | None:
 @fault("link-removed", "fabric")
 def _link_removed(sim: Simulation, rng: random.Random) -> Undo | None:
     """Delete a container's veth pair, which cannot be recreated."""
-    candidates = [(host, name) for host in sim.machines.values()
-               for name, netns in sorted(host.kernel.stack.namespaces.items()) if netns.ports]  # fmt: skip
+    candidates = [
+        (host, name)
+        for host in sim.machines.values()
+        for name, netns in sorted(host.kernel.stack.namespaces.items())
+        if netns.ports
+    ]
     if not candidates:
         return None
     machine, namespace = rng.choice(candidates)

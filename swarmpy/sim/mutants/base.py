@@ -48,9 +48,15 @@ class Bug:
 BUGS: dict[str, Bug] = {}
 
 
-def bug(name: str, description: str, *, scenario: str = "consensus", max_seeds: int = 40,
-        faults: tuple[str, ...] | None = None,
-        features: tuple[str, ...] = ()) -> Callable[[Callable[[], list[Patch]]], None]:  # fmt: skip
+def bug(
+    name: str,
+    description: str,
+    *,
+    scenario: str = "consensus",
+    max_seeds: int = 40,
+    faults: tuple[str, ...] | None = None,
+    features: tuple[str, ...] = (),
+) -> Callable[[Callable[[], list[Patch]]], None]:
     """Register the decorated function, which returns the bug's patches."""
 
     def register(patches: Callable[[], list[Patch]]) -> None:
@@ -112,7 +118,8 @@ def _ack_before_fsync() -> list[Patch]:
 @bug("vote-not-saved", "a vote is not written to the journal")
 def _vote_not_saved() -> list[Patch]:
     def mutated(self: Any, term: int, voted_for: str | None) -> None:
-        self._term, self._vote = term, voted_for
+        self._term = term
+        self._vote = voted_for
 
     return [(Journal, "setCurrentTerm", mutated)]
 

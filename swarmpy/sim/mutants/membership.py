@@ -53,7 +53,8 @@ def _drained_keeps() -> list[Patch]:
 @bug("amnesia-starts-twice", "an agent ignores containers missing from its local state", scenario="cluster",
      faults=("amnesia",))  # fmt: skip
 def _amnesia_starts_twice() -> list[Patch]:
-    observe, act = Worker._poll_containers, TaskExecutor.execute
+    observe = Worker._poll_containers
+    act = TaskExecutor.execute
 
     async def mutated(self: Any) -> None:
         await observe(self)

@@ -220,7 +220,8 @@ class SimLoop(asyncio.BaseEventLoop):
         if self.steps > self.max_steps:
             raise LimitExceeded(f"{self.steps} callbacks ran; the limit is {self.max_steps}")
         if self._fatal is not None:
-            fatal, self._fatal = self._fatal, None
+            fatal = self._fatal
+            self._fatal = None
             raise fatal
 
     def _advance_time(self) -> None:
@@ -243,8 +244,10 @@ class SimLoop(asyncio.BaseEventLoop):
                 ready.append(handle)
 
     def _describe_waiting(self) -> str:
-        tasks = sorted((task for task in asyncio.all_tasks(self) if isinstance(task, SimTask)),
-                       key=lambda task: task.number)  # fmt: skip
+        tasks = sorted(
+            (task for task in asyncio.all_tasks(self) if isinstance(task, SimTask)),
+            key=lambda task: task.number,
+        )
         names = [getattr(task.get_coro(), "__qualname__", "?") for task in tasks[:8]]
         return ", ".join(names) or "no task"
 
@@ -276,8 +279,9 @@ class SimLoop(asyncio.BaseEventLoop):
     def kill(self, process: Process) -> None:
         """Kill `process`. None of its callbacks run again, not even `finally` blocks."""
         process.alive = False
-        self._zombies += [task for task in asyncio.all_tasks(self)
-                          if isinstance(task, SimTask) and task.process is process]  # fmt: skip
+        self._zombies += [
+            task for task in asyncio.all_tasks(self) if isinstance(task, SimTask) and task.process is process
+        ]
         process.deferred.clear()
 
     def add_zombie(self, task: SimTask[Any]) -> None:
@@ -305,8 +309,11 @@ class SimLoop(asyncio.BaseEventLoop):
 
     def dispose(self) -> None:
         """Close the loop and all remaining coroutines, suppressing warnings and their logs."""
-        remaining = {task.number: task for task in (*self._zombies, *asyncio.all_tasks(self))
-                if isinstance(task, SimTask)}  # fmt: skip
+        remaining = {
+            task.number: task
+            for task in (*self._zombies, *asyncio.all_tasks(self))
+            if isinstance(task, SimTask)
+        }
         self._zombies = []
         self.set_exception_handler(lambda loop, context: None)
         with warnings.catch_warnings(), _logging_disabled():

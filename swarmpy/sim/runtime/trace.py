@@ -13,8 +13,9 @@ from collections.abc import Callable
 class Trace:
     """Hashes all events and keeps the last `max_lines` lines, stamped with virtual time."""
 
-    def __init__(self, time: Callable[[], float], *, max_lines: int = 400,
-                 sink: Callable[[str], None] | None = None) -> None:  # fmt: skip
+    def __init__(
+        self, time: Callable[[], float], *, max_lines: int = 400, sink: Callable[[str], None] | None = None
+    ) -> None:
         self._time = time
         self._hash = hashlib.blake2b(digest_size=8)
         self._sink = sink

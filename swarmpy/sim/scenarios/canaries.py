@@ -28,7 +28,8 @@ REQUESTS_PER_TICK, TICK = 25, 0.25
 
 def _spec(image: str) -> str:
     labels = {canary.LABEL: STEPS, ROUTES_LABEL: f"{HOST},port=80,tls=off"}
-    template, mode = {"ContainerSpec": {"Image": image}}, {"Replicated": {"Replicas": 3}}
+    template = {"ContainerSpec": {"Image": image}}
+    mode = {"Replicated": {"Replicas": 3}}
     return json.dumps({"Name": SERVICE, "Labels": labels, "TaskTemplate": template, "Mode": mode})
 
 
@@ -115,7 +116,8 @@ class CanaryScenario(LeaderFaultScenario):
 
     async def main(self) -> None:
         """Form the cluster, create the service and run the rounds."""
-        sim, observer = self.sim, asyncio.create_task(self._observe())
+        sim = self.sim
+        observer = asyncio.create_task(self._observe())
         sim.heal()
         await self._wait_for(self._missing_nodes)
         await self._attempt(partial(self._deploy, image=f"{GOOD}:0"))

@@ -77,10 +77,17 @@ class ClusterScenario:
     """
 
     def __init__(
-        self, seed: int | str, *, managers: int = 3, workers: int = 2, clients: int = 2,
-        duration: float = 15.0, faults: Sequence[str] | None = None, features: Sequence[str] | None = (),
+        self,
+        seed: int | str,
+        *,
+        managers: int = 3,
+        workers: int = 2,
+        clients: int = 2,
+        duration: float = 15.0,
+        faults: Sequence[str] | None = None,
+        features: Sequence[str] | None = (),
         sink: Callable[[str], None] | None = None,
-    ) -> None:  # fmt: skip
+    ) -> None:
         self.sim = sim = Simulation(seed, sink=sink)
         sim.is_fatal = lambda error: isinstance(error, CorruptError)
         rng = sim.make_rng("shape")
@@ -211,7 +218,9 @@ class ClusterScenario:
             self.raft_checker.forget(host)
             host.identity = Peer(member_id, "manager", "", "")
         assert isinstance(machine, Store)
-        apply, start, load = machine.apply, log.start, machine.load
+        apply = machine.apply
+        start = log.start
+        load = machine.load
 
         def checked_apply(index: int, entry: bytes) -> bool:
             before = machine.state
@@ -443,7 +452,15 @@ class ClusterScenario:
                 sim.loop.run(self.main())
         except Violation as violation:
             sim.violation = sim.violation or violation
-        return Outcome(sim.seed, sim.violation, sim.trace.hash, sim.loop.steps, sim.loop.now,
-                       list(sim.trace.lines), self.nemesis.injected,
-                       sum(1 for op in self.workload.history if op.ok), sim.trace.count,
-                       {name: feature.completed for name, feature in self.features.items()})  # fmt: skip
+        return Outcome(
+            sim.seed,
+            sim.violation,
+            sim.trace.hash,
+            sim.loop.steps,
+            sim.loop.now,
+            list(sim.trace.lines),
+            self.nemesis.injected,
+            sum(1 for op in self.workload.history if op.ok),
+            sim.trace.count,
+            {name: feature.completed for name, feature in self.features.items()},
+        )

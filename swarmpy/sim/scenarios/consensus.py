@@ -32,9 +32,15 @@ class ConsensusScenario:
     """One simulated Raft group."""
 
     def __init__(
-        self, seed: int | str, *, members: int = 3, clients: int = 4, duration: float = 10.0,
-        faults: Sequence[str] | None = None, sink: Callable[[str], None] | None = None,
-    ) -> None:  # fmt: skip
+        self,
+        seed: int | str,
+        *,
+        members: int = 3,
+        clients: int = 4,
+        duration: float = 10.0,
+        faults: Sequence[str] | None = None,
+        sink: Callable[[str], None] | None = None,
+    ) -> None:
         self.sim = sim = Simulation(seed, sink=sink)
         sim.expected_errors = (OSError,)
         sim.is_fatal = lambda error: isinstance(error, CorruptError)
@@ -42,9 +48,11 @@ class ConsensusScenario:
         self.duration = duration
         self.clients = clients
         self.settings = RaftSettings(
-            snapshot_entries=rng.choice((20, 50, 200, 10_000)), keep_entries=rng.choice((0, 5, 50)),
-            chunk_bytes=rng.choice((64, 4096)), apply_entries=rng.choice((1, 3, 1000)),
-        )  # fmt: skip
+            snapshot_entries=rng.choice((20, 50, 200, 10_000)),
+            keep_entries=rng.choice((0, 5, 50)),
+            chunk_bytes=rng.choice((64, 4096)),
+            apply_entries=rng.choice((1, 3, 1000)),
+        )
         self.raft_checker = RaftChecker(sim)
         self.history: list[Op] = []
         self.states: dict[int, dict[str, Any]] = {0: {}}
@@ -57,8 +65,11 @@ class ConsensusScenario:
         self.bootstrap = tuple(bootstrap)
         for member in bootstrap:
             self._add(member.id)
-        names = list(faults) if faults is not None else [
-            name for name, fault in sorted(REGISTRY.items()) if fault.group in BASIC_GROUPS]  # fmt: skip
+        names = (
+            list(faults)
+            if faults is not None
+            else [name for name, fault in sorted(REGISTRY.items()) if fault.group in BASIC_GROUPS]
+        )
         enabled = choose_faults(rng, names) if faults is None else names
         self.nemesis = Nemesis(sim, enabled)
         self.changes_membership = rng.random() < 0.3
@@ -80,8 +91,10 @@ class ConsensusScenario:
     async def program(self, host: SimMachine) -> None:
         """Run a Raft member on `host` until its log fails."""
         name = host.name
-        machine = Registers(lambda *args: self._on_applied(name, *args),
-                            lambda *args: self.raft_checker.on_snapshot_loaded(name, *args))  # fmt: skip
+        machine = Registers(
+            lambda *args: self._on_applied(name, *args),
+            lambda *args: self.raft_checker.on_snapshot_loaded(name, *args),
+        )
         transport = host.make_transport()
         await transport.start(host.address)
         log = RaftLog(
@@ -106,8 +119,11 @@ class ConsensusScenario:
                 )
             raise
         self.raft_checker.attach(host, log)
-        host.program_state |= {"log": log, "machine": machine,
-                              "leads": lambda: log.status().role.value == "leader"}  # fmt: skip
+        host.program_state |= {
+            "log": log,
+            "machine": machine,
+            "leads": lambda: log.status().role.value == "leader",
+        }
         await log.failed.wait()
         self._check_failure(host, str(log.failure))
         raise LogDied(str(log.failure))
@@ -141,7 +157,8 @@ class ConsensusScenario:
 
     async def client(self, number: int, until: float) -> None:
         """Issue sequential operations to random members until virtual time `until`."""
-        sim, rng = self.sim, self.sim.make_rng(f"client {number}")
+        sim = self.sim
+        rng = self.sim.make_rng(f"client {number}")
         count = 0
         while sim.loop.now < until:
             await asyncio.sleep(rng.uniform(0.005, 0.15))
@@ -193,7 +210,9 @@ class ConsensusScenario:
             return
         self.proposed[request] = True
         if op.ended_at == INFINITY:  # otherwise the client has timed out and gets no response
-            op.ok, op.matched, op.index = True, matched, at
+            op.ok = True
+            op.matched = matched
+            op.index = at
         self._check_acked(machine.name, index, data)
 
     def _check_acked(self, name: str, index: int, data: bytes) -> None:
@@ -220,7 +239,8 @@ class ConsensusScenario:
 
     async def change_membership(self, until: float) -> None:
         """Add a member, remove one or transfer leadership, at random intervals."""
-        sim, rng = self.sim, self.sim.make_rng("reshape")
+        sim = self.sim
+        rng = self.sim.make_rng("reshape")
         while sim.loop.now < until:
             await asyncio.sleep(rng.uniform(0.5, 3.0))
             leader = next((machine for machine in sim.running if machine.is_leader()), None)
@@ -307,9 +327,17 @@ class ConsensusScenario:
             sim.loop.run(self.main())
         except Violation as violation:
             sim.violation = sim.violation or violation
-        return Outcome(sim.seed, sim.violation, sim.trace.hash, sim.loop.steps, sim.loop.now,
-                       list(sim.trace.lines), self.nemesis.injected,
-                       sum(1 for op in self.history if op.ok), sim.trace.count)  # fmt: skip
+        return Outcome(
+            sim.seed,
+            sim.violation,
+            sim.trace.hash,
+            sim.loop.steps,
+            sim.loop.now,
+            list(sim.trace.lines),
+            self.nemesis.injected,
+            sum(1 for op in self.history if op.ok),
+            sim.trace.count,
+        )
 
 
 async def _ignore_errors(work: Coroutine[Any, Any, Any]) -> None:

@@ -29,7 +29,8 @@ FAULTS = ("kill-leader",)
 
 def _spec(image: str, replicas: int) -> str:
     labels = {ROUTES_LABEL: f"{HOST},port=80,tls=off"}
-    template, mode = {"ContainerSpec": {"Image": image}}, {"Replicated": {"Replicas": replicas}}
+    template = {"ContainerSpec": {"Image": image}}
+    mode = {"Replicated": {"Replicas": replicas}}
     return json.dumps({"Name": SERVICE, "Labels": labels, "TaskTemplate": template, "Mode": mode})
 
 
@@ -58,7 +59,8 @@ class DeploymentScenario(LeaderFaultScenario):
     def _check(self) -> None:
         if not self._has_served:
             return
-        now, containers = self.sim.loop.now, self._containers()
+        now = self.sim.loop.now
+        containers = self._containers()
         self._lost_node |= any(node.status.state is NodeState.DOWN for node in self._state.nodes)
         good = (one for one in containers.values() if _is_good(one.image) and passes(one.status_at(now)))
         if not self._lost_node and not any(good):
@@ -112,7 +114,8 @@ class DeploymentScenario(LeaderFaultScenario):
 
     async def main(self) -> None:
         """Form the cluster, create the service and run the rounds."""
-        sim, observer = self.sim, asyncio.create_task(self._observe())
+        sim = self.sim
+        observer = asyncio.create_task(self._observe())
         sim.heal()
         await self._wait_for(self._missing_nodes)
         await self._attempt(partial(self._deploy, image="app:0"))

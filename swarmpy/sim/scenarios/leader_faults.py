@@ -20,9 +20,14 @@ class LeaderFaultScenario(OperatedScenario):
     ROUNDS: int
 
     def __init__(
-        self, seed: int, *, managers: int, workers: int, faults: Sequence[str] | None = None,
+        self,
+        seed: int,
+        *,
+        managers: int,
+        workers: int,
+        faults: Sequence[str] | None = None,
         sink: Callable[[str], None] | None = None,
-    ) -> None:  # fmt: skip
+    ) -> None:
         sim = Simulation(seed, sink=sink, max_time=(self.ROUNDS + 2) * 2 * SETTLE_TIMEOUT)
         super().__init__(sim, sim.make_rng(self.NAME), managers, workers)
         self._faults = FAULTS if faults is None else faults

@@ -33,7 +33,8 @@ class OperatedScenario(ABC):
     _nemesis: Nemesis
 
     def __init__(self, sim: Simulation, rng: random.Random, managers: int, workers: int) -> None:
-        self.sim, self._rng = sim, rng
+        self.sim = sim
+        self._rng = rng
         for number in range(1, managers + 1):
             sim.add_machine(f"m{number}", f"192.168.0.{number}", self._program, "manager")
         for number in range(1, workers + 1):
@@ -53,7 +54,8 @@ class OperatedScenario(ABC):
 
     async def _program(self, machine: SimMachine) -> None:
         """Run a daemon. Without a state, m1 creates or restores the cluster and the others join it."""
-        node, first = Node(SimDependencies(machine, RaftSettings(), lambda *_: None)), self.sim.machines["m1"]
+        node = Node(SimDependencies(machine, RaftSettings(), lambda *_: None))
+        first = self.sim.machines["m1"]
         machine.program_state |= {"node": node, "leads": lambda: _leader_state(node) is not None}
         await node.start()
         here = machine.address
@@ -127,9 +129,16 @@ class OperatedScenario(ABC):
         except Violation as violation:
             sim.violation = sim.violation or violation
         return Outcome(
-            sim.seed, sim.violation, sim.trace.hash, sim.loop.steps, sim.loop.now, list(sim.trace.lines),
-            self._nemesis.injected, self._completed, sim.trace.count,
-        )  # fmt: skip
+            sim.seed,
+            sim.violation,
+            sim.trace.hash,
+            sim.loop.steps,
+            sim.loop.now,
+            list(sim.trace.lines),
+            self._nemesis.injected,
+            self._completed,
+            sim.trace.count,
+        )
 
 
 def _leader_state(node: Node) -> ClusterState | None:

@@ -64,10 +64,8 @@ class ReleaseScenario(LeaderFaultScenario):
         await self._start(control, Release(id=key, stack=STACK, atomic=broken, steps=steps.encode(planned)))
 
     async def _roll_back(self, control: ControlPlane, state: ClusterState) -> None:
-        key, target = (
-            random_id(self._rng.randbytes),
-            rollback.choose_target(state, self._releases()[-1], None),
-        )
+        key = random_id(self._rng.randbytes)
+        target = rollback.choose_target(state, self._releases()[-1], None)
         encoded = steps.encode(steps.from_plan(rollback.plan(state.at, state, target, key)))
         await self._start(control, Release(id=key, stack=STACK, restores=target.number, steps=encoded))
 
@@ -89,7 +87,8 @@ class ReleaseScenario(LeaderFaultScenario):
                 yield f"service {service.name} has not converged"
 
     def _check_round(self) -> None:
-        state, last = self._state, self._releases()[-1]
+        state = self._state
+        last = self._releases()[-1]
         running = {service.name: service.view.task_template.container.image for service in state.services}
         recorded = {name: spec.image for name, spec in history.specs_of(state, last).items()}
         if len(running) != SERVICES or len(set(running.values())) != 1 or running != recorded:
@@ -104,7 +103,8 @@ class ReleaseScenario(LeaderFaultScenario):
 
     async def main(self) -> None:
         """Form the cluster, deploy the stack and run the rounds."""
-        sim, observer = self.sim, asyncio.create_task(self._observe())
+        sim = self.sim
+        observer = asyncio.create_task(self._observe())
         sim.heal()
         await self._wait_for(self._missing_nodes)
         await self._attempt(partial(self._deploy, version=0, broken=False))

@@ -71,7 +71,8 @@ class TrafficScenario(LeaderFaultScenario):
 
     async def _deploy(self, control: ControlPlane, state: ClusterState, image: str) -> None:
         labels = {ROUTES_LABEL: f"{HOST},port=80,tls=off"}
-        template, mode = {"ContainerSpec": {"Image": image}}, {"Replicated": {"Replicas": self._replicas}}
+        template = {"ContainerSpec": {"Image": image}}
+        mode = {"Replicated": {"Replicas": self._replicas}}
         spec = json.dumps({"Name": SERVICE, "Labels": labels, "TaskTemplate": template, "Mode": mode})
         if (service := state.services.get(SERVICE)) is None:
             await control.submit(CreateService(id=SERVICE, spec=spec))
@@ -87,7 +88,8 @@ class TrafficScenario(LeaderFaultScenario):
 
     async def main(self) -> None:
         """Form the cluster, create the service and run the rounds."""
-        sim, observer = self.sim, asyncio.create_task(self._observe())
+        sim = self.sim
+        observer = asyncio.create_task(self._observe())
         sim.heal()
         await self._wait_for(self._missing_nodes)
         await self._attempt(partial(self._deploy, image=f"{GOOD}:0"))
@@ -95,7 +97,8 @@ class TrafficScenario(LeaderFaultScenario):
         load = asyncio.create_task(self._send_requests())
         for version in range(1, self.ROUNDS + 1):
             await asyncio.sleep(15)
-            name, before = self._rng.choice((GOOD, ERRORS, HANGS)), self._image
+            name = self._rng.choice((GOOD, ERRORS, HANGS))
+            before = self._image
             await self._attempt(partial(self._deploy, image=f"{name}:{version}"))
             await asyncio.sleep(self._rng.uniform(0, 8))
             await self._strike()

@@ -38,13 +38,20 @@ class VolumeScenario(OperatedScenario):
     """Rounds of operations under faults. After each, every database must come back with all its rows."""
 
     def __init__(
-        self, seed: int, *, managers: int, workers: int, duration: float, faults: Sequence[str] | None = None,
+        self,
+        seed: int,
+        *,
+        managers: int,
+        workers: int,
+        duration: float,
+        faults: Sequence[str] | None = None,
         sink: Callable[[str], None] | None = None,
-    ) -> None:  # fmt: skip
+    ) -> None:
         sim = Simulation(seed, sink=sink, max_time=duration + (ROUNDS + 1) * 2 * SETTLE_TIMEOUT)
         super().__init__(sim, sim.make_rng("databases"), managers, workers)
         self._duration = duration
-        self.checker, self._operator = VolumeChecker(sim), DatabaseOperator(self._rng)
+        self.checker = VolumeChecker(sim)
+        self._operator = DatabaseOperator(self._rng)
         for machine in sim.machines.values():
             machine.dockerd.on_start = partial(self.checker.on_container_start, machine)
         names = FAULTS if faults is None else faults
@@ -99,7 +106,8 @@ class VolumeScenario(OperatedScenario):
 
     async def main(self) -> None:
         """Form the cluster and run the rounds."""
-        sim, observer = self.sim, asyncio.create_task(self._observe())
+        sim = self.sim
+        observer = asyncio.create_task(self._observe())
         sim.heal()
         await self._wait_for(self._missing_nodes)
         self._backup = self._state  # one that knows no volume

@@ -42,8 +42,9 @@ MAX_RESTART_ATTEMPTS = 2
 """Restart limit of a service that always crashes."""
 
 
-def service_spec(name: str, *, replicas: int | None, image: str, mark: str,
-                 constraints: tuple[str, ...] = ()) -> str:  # fmt: skip
+def service_spec(
+    name: str, *, replicas: int | None, image: str, mark: str, constraints: tuple[str, ...] = ()
+) -> str:
     """Return a small service spec. `replicas=None` makes it global, and `mark` makes it unique.
 
     A crashing image gets a limit on restart attempts.
@@ -52,16 +53,24 @@ def service_spec(name: str, *, replicas: int | None, image: str, mark: str,
     if image.startswith("crash"):
         policy["MaxAttempts"] = MAX_RESTART_ATTEMPTS
     mode: dict[str, Any] = {"Global": {}} if replicas is None else {"Replicated": {"Replicas": replicas}}
-    return json.dumps({
-        "Name": name, "Labels": {"mark": mark}, "Mode": mode,
-        "TaskTemplate": {
-            "ContainerSpec": {"Image": image, "StopGracePeriod": SECOND},
-            "RestartPolicy": policy,
-            "Placement": {"Constraints": list(constraints)},
-        },
-        "UpdateConfig": {"Parallelism": 1, "Order": "stop-first", "Monitor": SECOND // 2,
-                         "FailureAction": "continue"},
-    })  # fmt: skip
+    return json.dumps(
+        {
+            "Name": name,
+            "Labels": {"mark": mark},
+            "Mode": mode,
+            "TaskTemplate": {
+                "ContainerSpec": {"Image": image, "StopGracePeriod": SECOND},
+                "RestartPolicy": policy,
+                "Placement": {"Constraints": list(constraints)},
+            },
+            "UpdateConfig": {
+                "Parallelism": 1,
+                "Order": "stop-first",
+                "Monitor": SECOND // 2,
+                "FailureAction": "continue",
+            },
+        }
+    )
 
 
 @lru_cache(maxsize=256)
@@ -96,8 +105,9 @@ class Workload:
             count += 1
             machines = [machine for machine in sim.running if self.cluster.control(machine) is not None]
             if machines:
-                await self._request(rng.choice(machines), Op(number, "read", "", sim.loop.now),
-                                    f"{number}.{count}", rng)  # fmt: skip
+                await self._request(
+                    rng.choice(machines), Op(number, "read", "", sim.loop.now), f"{number}.{count}", rng
+                )
             await asyncio.sleep(rng.uniform(0.05, 1.0))
 
     async def _request(self, machine: SimMachine, op: Op, mark: str, rng: random.Random) -> None:
@@ -111,8 +121,11 @@ class Workload:
         op.ended_at = sim.loop.now if op.ok else op.ended_at
         if op.key:
             self.history.append(op)
-            sim.trace.emit(f"client{op.client}", f"{op.kind} {op.key[:6]} on {machine.name}: "
-                             f"{'?' if op.ok is None else 'ok' if op.ok else 'no'} @{op.index}")  # fmt: skip
+            sim.trace.emit(
+                f"client{op.client}",
+                f"{op.kind} {op.key[:6]} on {machine.name}: "
+                f"{'?' if op.ok is None else 'ok' if op.ok else 'no'} @{op.index}",
+            )
 
     async def _run_operation(self, control: ControlPlane, op: Op, mark: str, rng: random.Random) -> None:
         try:
@@ -146,7 +159,8 @@ class Workload:
                 op.ok = False
             self.cluster.sim.trace.emit(f"client{op.client}", f"rejected: {error}")
             return
-        op.index, op.ok = result.index, True
+        op.index = result.index
+        op.ok = True
 
     def _record_read(self, op: Op, state: Any, services: list[Any]) -> None:
         """Add the read that precedes every request to the history."""
@@ -170,7 +184,8 @@ class Workload:
         replaced_at: dict[tuple[str, str | None], list[int]] = {}
         for before, index in pairwise(sorted(marks)):
             for key in marks[before].keys() | marks[index].keys():
-                old_value, value = marks[before].get(key), marks[index].get(key)
+                old_value = marks[before].get(key)
+                value = marks[index].get(key)
                 if value != old_value:
                     set_at.setdefault((key, value), []).append(index)
                     replaced_at.setdefault((key, old_value), []).append(index)
@@ -203,9 +218,13 @@ class Workload:
         replicas = None if rng.random() < 0.2 else rng.randint(0, 4)
         name = f"s{self._service_count}"
         op.kind, op.key = "write", derive_id("sim service", name)
-        op.value = service_spec(name, replicas=replicas, mark=mark,
-                                image=rng.choice(("web:1", "web:1", "stubborn:1", "probed:1", "crash:1")),
-                                constraints=self._constraints(replicas, rng))  # fmt: skip
+        op.value = service_spec(
+            name,
+            replicas=replicas,
+            mark=mark,
+            image=rng.choice(("web:1", "web:1", "stubborn:1", "probed:1", "crash:1")),
+            constraints=self._constraints(replicas, rng),
+        )
         spec = self._with_listen_behaviour(json.loads(op.value))
         randomize_update_config(spec, self.cluster.sim.make_rng(f"updates {name}"))
         self._add_reservations(spec)

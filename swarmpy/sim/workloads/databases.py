@@ -41,22 +41,31 @@ class DatabaseOperator:
     def __init__(self, rng: random.Random) -> None:
         self._rng = rng
         self.operations: list[Operation] = [
-            self.deploy, self.deploy, self.rename, self.remove_service, self.set_availability,
-            self.set_availability, self.move, self.remove_volume,
-        ]  # fmt: skip
+            self.deploy,
+            self.deploy,
+            self.rename,
+            self.remove_service,
+            self.set_availability,
+            self.set_availability,
+            self.move,
+            self.remove_volume,
+        ]
 
     def _new_id(self) -> str:
         return random_id(self._rng.randbytes)
 
     def _spec(self, name: str, replicas: int) -> str:
-        application, rng = name.partition("-")[0], self._rng
+        application = name.partition("-")[0]
+        rng = self._rng
         container = {"Image": f"{application}:{rng.randint(1, 3)}", "Mounts": APPLICATIONS[application][0]}
-        return json.dumps({
-            "Name": name,
-            "TaskTemplate": {"ContainerSpec": container},
-            "Mode": {"Replicated": {"Replicas": replicas}},
-            "UpdateConfig": {"Order": rng.choice(("stop-first", "start-first"))},
-        })  # fmt: skip
+        return json.dumps(
+            {
+                "Name": name,
+                "TaskTemplate": {"ContainerSpec": container},
+                "Mode": {"Replicated": {"Replicas": replicas}},
+                "UpdateConfig": {"Order": rng.choice(("stop-first", "start-first"))},
+            }
+        )
 
     async def deploy(self, control: ControlPlane, state: ClusterState, application: str = "") -> None:
         """Create, update or scale an application, or give `application` all its replicas."""
@@ -97,7 +106,8 @@ class DatabaseOperator:
     async def move(self, control: ControlPlane, state: ClusterState) -> None:
         """Move a volume that is in use to any node."""
         if volumes := [item for item in state.volumes if item.users and item.node_id in state.nodes]:
-            volume, target = self._rng.choice(volumes), self._rng.choice(list(state.nodes))
+            volume = self._rng.choice(volumes)
+            target = self._rng.choice(list(state.nodes))
             await VolumeMoves(control, self._new_id, _ignore).move(
                 volume.name, state.nodes[volume.node_id], target
             )

@@ -74,11 +74,22 @@ def attach_networks(spec: dict[str, Any], state: ClusterState, rng: random.Rando
         (network.name, network.id) for network in state.listed(NETWORK) if not network.view.ingress
     )
     chosen = rng.sample(known, min(len(known), rng.choice((0, 1, 1, 2, 3))))
-    spec["TaskTemplate"]["Networks"] = [{"Target": key, "Aliases": [f"{spec['Name']}-{name}"]}
-                                        for name, key in chosen]  # fmt: skip
+    spec["TaskTemplate"]["Networks"] = [
+        {"Target": key, "Aliases": [f"{spec['Name']}-{name}"]} for name, key in chosen
+    ]
     if chosen and rng.random() < 0.2:
         spec["EndpointSpec"] = {"Mode": "dnsrr"}
         return
-    ports = [{"Protocol": "tcp", "TargetPort": 80, "PublishedPort": rng.choice((0, *PUBLISHED_PORTS)),
-              "PublishMode": "ingress"}] if rng.random() < 0.4 else []  # fmt: skip
+    ports = (
+        [
+            {
+                "Protocol": "tcp",
+                "TargetPort": 80,
+                "PublishedPort": rng.choice((0, *PUBLISHED_PORTS)),
+                "PublishMode": "ingress",
+            }
+        ]
+        if rng.random() < 0.4
+        else []
+    )
     spec["EndpointSpec"] = {"Mode": "vip", "Ports": ports}

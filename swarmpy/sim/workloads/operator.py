@@ -69,8 +69,11 @@ class Operator:
 
     def join_address(self, machine: SimMachine) -> str:
         """Return the address of a manager through which `machine` can join."""
-        addresses = [other.address for other in self.sim.running
-                 if other is not machine and self.cluster.control(other) is not None]  # fmt: skip
+        addresses = [
+            other.address
+            for other in self.sim.running
+            if other is not machine and self.cluster.control(other) is not None
+        ]
         return self.rng.choice(addresses) if addresses else self.sim.machines["m1"].address
 
     def managers(self) -> list[SimMachine]:
@@ -194,7 +197,8 @@ class Operator:
 
     async def leave(self, machine: SimMachine) -> None:
         """Force the node to leave, regardless of its role."""
-        node, state = machine.program_state["node"], machine.program_state
+        node = machine.program_state["node"]
+        state = machine.program_state
 
         async def work() -> str:
             state["leaving"] = True
@@ -236,7 +240,9 @@ class Operator:
         """Wipe a stopped machine's disk, and randomly its containers too."""
         self.sim.trace.emit(machine.name, "disk wiped")
         machine.storage.wipe()
-        machine.identity, machine.disk_corrupted, machine.fatal_error = ANONYMOUS_PEER, False, ""
+        machine.identity = ANONYMOUS_PEER
+        machine.disk_corrupted = False
+        machine.fatal_error = ""
         if self.rng.random() < 0.5:
             for container in machine.dockerd.all_containers:
                 if container.state == "running":

@@ -152,7 +152,8 @@ class Core(ReadIndexing):
             if self.leader is None or self.removed:
                 return []
             return [Send(str(self.leader.id), keepalive_message(self.term))]
-        queued, self.outbox = self.outbox, []
+        queued = self.outbox
+        self.outbox = []
         for node in self.peers():
             if node in self.connected:
                 self._send_append(node, max(self.match_index[node], self.base_index), [])

@@ -99,7 +99,8 @@ class Election(CoreState):
 
     def fail_waiters(self) -> None:
         """Fail every uncommitted proposal with `UNKNOWN_OUTCOME`."""
-        waiting, self.commit_waiters = self.commit_waiters, defaultdict(list)
+        waiting = self.commit_waiters
+        self.commit_waiters = defaultdict(list)
         for index in sorted(waiting):
             for _, callback in waiting[index]:
                 callback(None, FAIL_REASON.UNKNOWN_OUTCOME)
@@ -168,7 +169,8 @@ class Election(CoreState):
         request without changing its term, unless that leader initiated the election. A repeated request gets
         the same vote.
         """
-        term, pre = message["term"], message["pre"]
+        term = message["term"]
+        pre = message["pre"]
         if self.has_live_leader() and not message["force"]:
             self._send_vote_response(node, self.term, pre=pre, granted=False)
             return

@@ -50,7 +50,8 @@ class ReadIndexing(SnapshotTransfer):
 
     def __init__(self, *args: Any) -> None:
         self.reads: list[PendingRead] = []
-        self.confirm_seq, self.read_sent_at = 0, DISTANT_PAST
+        self.confirm_seq = 0
+        self.read_sent_at = DISTANT_PAST
         """The first sequence number of the latest confirmation round, and when a read was last sent."""
         self.forwarded_reads: list[ForwardedRead] = []
         super().__init__(*args)
@@ -121,7 +122,8 @@ class ReadIndexing(SnapshotTransfer):
         """Complete the reads that are confirmed and applied, or fail all reads if leadership was lost."""
         if not self.reads:
             return
-        reads, self.reads = self.reads, []
+        reads = self.reads
+        self.reads = []
         is_leader = self.raft_state == LEADER
         acked = (
             {requester: self._quorum_acked_seq(requester) for requester in {read.requester for read in reads}}
@@ -194,7 +196,8 @@ class ReadIndexing(SnapshotTransfer):
             self._resolve_forwarded(message["number"], result)
 
     def _resolve_forwarded(self, number: float, result: ReadIndex | None) -> None:
-        forwarded_reads, self.forwarded_reads = self.forwarded_reads, []
+        forwarded_reads = self.forwarded_reads
+        self.forwarded_reads = []
         for request in forwarded_reads:
             if request.number <= number:
                 self.defer(partial(request.done, result))

@@ -65,7 +65,8 @@ class Replication(Election):
         """
         self._SyncObj__newAppendEntriesTime = self.now + self.settings.heartbeat
         self.announced_commit = self.commit_index
-        self.broadcast_seq, self.announce_at = self.seq, DISTANT_FUTURE
+        self.broadcast_seq = self.seq
+        self.announce_at = DISTANT_FUTURE
         for node in self.peers():
             if node in self.connected:
                 self.resend_if_lost(node)
@@ -77,7 +78,8 @@ class Replication(Election):
 
         Each reply would cost the leader an iteration and carry no new information.
         """
-        self.announced_commit, self.announce_at = self.commit_index, DISTANT_FUTURE
+        self.announced_commit = self.commit_index
+        self.announce_at = DISTANT_FUTURE
         for node in self.peers():
             if node in self.connected:
                 self.send_heartbeat(node, expect_reply=False)
@@ -127,7 +129,8 @@ class Replication(Election):
     ) -> None:
         prev_term = self.log.term_at(prev)
         assert prev_term is not None, "the previous entry must be in the log"
-        seq, progress = self.next_seq() if expect_reply else 0, self.progress[node.id]
+        seq = self.next_seq() if expect_reply else 0
+        progress = self.progress[node.id]
         if progress.rtt_probe is None and expect_reply:
             progress.rtt_probe = (seq, self.now)
         self.send(
@@ -223,7 +226,8 @@ class Replication(Election):
         """
         if not self.accept_leader(node, message):
             return
-        prev, entries = message["prevLogIdx"], message["entries"]
+        prev = message["prevLogIdx"]
+        entries = message["entries"]
         if prev < self.base_index:
             # Entries up to the base index are committed, so they match. Skip them.
             entries = entries[self.base_index - prev :]

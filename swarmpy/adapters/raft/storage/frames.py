@@ -65,7 +65,9 @@ def read_frames(
 
     Raise `CorruptError`, naming `file_name`, for any other damage.
     """
-    position, number, chain = 0, 0, crc32c(context)
+    position = 0
+    number = 0
+    chain = crc32c(context)
     while position < len(data):
         body = _read_body(data, position, number, file_name)
         if body is None:
@@ -96,7 +98,9 @@ def read_frames(
                 return
             raise CorruptError(_corruption_message(file_name, number, position, "invalid padding"))
         yield number, payload, end
-        position, number, chain = end, number + 1, stored_crc
+        position = end
+        number = number + 1
+        chain = stored_crc
 
 
 def _read_body(data: bytes, position: int, number: int, file_name: str) -> bytes | None:

@@ -86,7 +86,8 @@ class Journal:
         if (term, voted_for) == (self._term, self._vote):
             return
         assert term >= self._term, "the term must not decrease"
-        self._term, self._vote = term, voted_for
+        self._term = term
+        self._vote = voted_for
         self._records.append([TERM, term, voted_for])
 
     def getCurrentTerm(self) -> int:  # noqa: N802 - pysyncobj's name
@@ -155,9 +156,11 @@ class Journal:
         """Return and clear the changes that must be made durable, if any."""
         if self._needs_rewrite:
             image = LogImage(self._term, self._vote, tuple(self._entries), self.snapshot_index)
-            self._records, self._needs_rewrite = [], False
+            self._records = []
+            self._needs_rewrite = False
             return WriteBatch(image=image)
         if not self._records:
             return None
-        records, self._records = self._records, []
+        records = self._records
+        self._records = []
         return WriteBatch(records=records)

@@ -229,7 +229,8 @@ class LogStore:
 
     def reencrypt_journal(self) -> None:
         """Write the journal as a new generation, with the encryptor's current key."""
-        writer, successor = self._writer, self._journal_name(self._generation + 1)
+        writer = self._writer
+        successor = self._journal_name(self._generation + 1)
         if writer is None:
             raise OSError("the journal is not open")
         image = self._replay(self._generation)
@@ -265,7 +266,8 @@ class LogStore:
             raise OSError(
                 error.errno, f"{error.strerror}: rewriting the journal needs {needed_mb} MB"
             ) from error
-        self._generation, self._writer = generation, writer
+        self._generation = generation
+        self._writer = writer
         for old in self._list_numbers(self._disk, self._journal_dir, _JOURNAL_NAME):
             if old < generation:
                 self._disk.unlink(self._journal_name(old))
@@ -344,7 +346,8 @@ class _Replayer:
         elif kind == TERM:
             if record[1] < self._term:
                 raise CorruptError(f"journal {self._file_name} regresses to term {record[1]}")
-            self._term, self._vote = record[1], record[2]
+            self._term = record[1]
+            self._vote = record[2]
 
     def image(self) -> LogImage:
         """Return the rebuilt log."""

@@ -27,7 +27,8 @@ _SNAPSHOT_FLAGS = ("at", "cluster", *(flag.name for flag in CREDENTIAL_FLAGS))
 
 def backup(parsed: ParsedArgs) -> int:
     """Write an encrypted backup of the cluster state."""
-    path, source = parsed.args[0], parsed.get_str("passphrase-file")
+    path = parsed.args[0]
+    source = parsed.get_str("passphrase-file")
     if source not in ("", "-") and os.path.realpath(source) == os.path.realpath(path):
         raise CommandError(f"the backup would overwrite the passphrase file {source}: name another file")
     client = Client(parsed.host)
@@ -57,7 +58,9 @@ def restore(parsed: ParsedArgs) -> int:
         raise CommandError("nothing to restore: name a backup file, or a repository with --from-snapshot")
     if misplaced := [name for name in _SNAPSHOT_FLAGS if parsed.has(name)]:
         raise CommandError(f"--{misplaced[0]} applies only to --from-snapshot")
-    path, source, dry_run = parsed.args[0], parsed.get_str("passphrase-file"), parsed.get_bool("dry-run")
+    path = parsed.args[0]
+    source = parsed.get_str("passphrase-file")
+    dry_run = parsed.get_bool("dry-run")
     if path == "-" and source in ("", "-"):
         raise CommandError("stdin carries the backup, so the passphrase needs a file: use --passphrase-file")
     if path == "-" and sys.stdin.isatty():

@@ -18,7 +18,8 @@ def new_directory(path: str) -> Iterator[Path]:
 
     Raises CommandError unless `path` is new or an empty directory.
     """
-    target, written = Path(os.path.realpath(path)), []
+    target = Path(os.path.realpath(path))
+    written = []
     try:
         existed = target.exists()
         if not path or (existed and any(target.iterdir())):

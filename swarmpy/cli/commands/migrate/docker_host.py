@@ -130,7 +130,8 @@ class _Pipes:
     def __init__(self, process: subprocess.Popen[bytes]) -> None:
         assert process.stdin
         assert process.stdout
-        self._sink, self._source = process.stdin.fileno(), process.stdout.fileno()
+        self._sink = process.stdin.fileno()
+        self._source = process.stdout.fileno()
 
     def sendall(self, data: bytes) -> None:
         while data:
@@ -148,7 +149,8 @@ class _SshConnection(HTTPConnection):
 
     def __init__(self, address: SshAddress, process: subprocess.Popen[bytes]) -> None:
         super().__init__("docker")
-        self._address, self._process = address, process
+        self._address = address
+        self._process = process
 
     def connect(self) -> None:
         self.sock = _Pipes(self._process)

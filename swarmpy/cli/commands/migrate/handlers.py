@@ -18,7 +18,8 @@ from swarmpy.compose.export.source import attachments
 
 def import_cluster(parsed: ParsedArgs) -> int:
     """Write the files of the cluster at --from to a directory."""
-    address, directory = parsed.get_str("from"), parsed.args[0]
+    address = parsed.get_str("from")
+    directory = parsed.args[0]
     if not address:
         raise CommandError("--from is required: name a manager, such as --from unix:///var/run/docker.sock")
     with new_directory(directory) as staging:

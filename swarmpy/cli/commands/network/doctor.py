@@ -30,7 +30,8 @@ def doctor(parsed: ParsedArgs) -> int:
 def format_report(response: dict[str, Any]) -> list[str]:
     """Format the findings as lines: problems, notes, then repairs."""
     networks = ", ".join(str(item["name"]) for item in response.get("networks") or []) or "none"
-    reported, unresponsive = response.get("reported") or [], response.get("silent") or []
+    reported = response.get("reported") or []
+    unresponsive = response.get("silent") or []
     lines = [
         f"Networks: {networks}",
         f"Nodes: {len(reported)} reported, {len(unresponsive)} did not; {response.get('tried', 0)} "

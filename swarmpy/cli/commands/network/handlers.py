@@ -134,7 +134,8 @@ def build_ipam_config(parsed: ParsedArgs) -> list[dict[str, Any]]:
     from ipaddress import ip_network
 
     requested = parsed.get_list("subnet")
-    ranges, gateways = parsed.get_list("ip-range"), parsed.get_list("gateway")
+    ranges = parsed.get_list("ip-range")
+    gateways = parsed.get_list("gateway")
     if len(requested) < len(ranges) or len(requested) < len(gateways):
         raise CommandError("every ip-range or gateway must have a corresponding subnet")
     configs: dict[str, dict[str, Any]] = {}
@@ -170,8 +171,10 @@ def _assign_to_subnet(
     if matching_subnet is None:
         raise CommandError(f"no matching subnet for {singular} {text}")
     if field in configs[matching_subnet]:
-        raise CommandError(f"cannot configure multiple {plural} ({text}, {configs[matching_subnet][field]}) "
-                           f"{preposition} the same subnet ({matching_subnet})")  # fmt: skip
+        raise CommandError(
+            f"cannot configure multiple {plural} ({text}, {configs[matching_subnet][field]}) "
+            f"{preposition} the same subnet ({matching_subnet})"
+        )
     configs[matching_subnet][field] = text
 
 

@@ -33,7 +33,8 @@ def peers(parsed: ParsedArgs) -> int:
 
 
 def _row(pair: dict[str, Any]) -> dict[str, str]:
-    age, rtt = pair["handshake_seconds"], pair["rtt_seconds"]
+    age = pair["handshake_seconds"]
+    rtt = pair["rtt_seconds"]
     return {
         "Node": pair["node"]["name"],
         "Peer": pair["peer"]["name"],

@@ -134,7 +134,8 @@ def _existing_node(client: Client, shell: RemoteShell, info: dict[str, Any]) -> 
                 "it has joined a cluster, but its daemon does not answer. Run `systemctl start swarmpy` there"
             )
         return None
-    state, node_id = info["Swarm"].get("LocalNodeState"), info["Swarm"].get("NodeID")
+    state = info["Swarm"].get("LocalNodeState")
+    node_id = info["Swarm"].get("NodeID")
     if state == "inactive":
         return None
     if not node_id:

@@ -36,7 +36,8 @@ Docker's.
 
 
 def _tls_status(node: dict[str, Any], cluster: dict[str, Any]) -> str:
-    node_tls, cluster_tls = (node.get("Description") or {}).get("TLSInfo"), cluster.get("TLSInfo")
+    node_tls = (node.get("Description") or {}).get("TLSInfo")
+    cluster_tls = cluster.get("TLSInfo")
     if not node_tls or not cluster_tls:
         return "Unknown"
     return "Ready" if node_tls == cluster_tls else "Needs Rotation"

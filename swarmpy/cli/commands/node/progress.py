@@ -32,7 +32,8 @@ def wait_for_node(
     """
     status = _poll(client, node_id, {"tasks": []})
     plain = not sys.stdout.isatty() or len(status["tasks"]) > MAX_PROGRESS_BARS
-    writer, seen = ProgressWriter(sys.stdout, plain=plain), set[str]()
+    writer = ProgressWriter(sys.stdout, plain=plain)
+    seen = set[str]()
     try:
         while _show(writer, status, seen):
             _check(status, availability)
@@ -76,7 +77,8 @@ def _poll(client: Client, node_id: str, previous: dict[str, Any]) -> Any:
     """Read the progress. A slot stays in it until it runs, even if its history no longer shows the node."""
     names = {task["name"] for task in previous["tasks"]}
     services = sorted({task.get("service", "") for task in previous["tasks"]} - {""})
-    path, follow = f"/swarmpy/v1/nodes/{node_id}/progress", ",".join(services[:MAX_FOLLOWED_SERVICES])
+    path = f"/swarmpy/v1/nodes/{node_id}/progress"
+    follow = ",".join(services[:MAX_FOLLOWED_SERVICES])
     status = outlast_outage(lambda: client.get(path, follow=follow), warn)
     names -= {task["name"] for task in status["tasks"]}
     unserved = [task for task in status.get("unserved", ()) if task["name"] in names]
@@ -100,7 +102,8 @@ def _check(status: dict[str, Any], availability: str) -> None:
     if status["availability"] != availability:
         raise CommandError(f"stopped waiting: node {name} was set to {status['availability']} meanwhile")
     for item in filter(lambda task: task.get("error"), status["tasks"]):
-        text, advice = f"{item['name']} cannot leave node {name}", "see `swarmpy volume ls`"
+        text = f"{item['name']} cannot leave node {name}"
+        advice = "see `swarmpy volume ls`"
         if service := item.get("service"):
             text += ", and keeps running there"
             advice = (

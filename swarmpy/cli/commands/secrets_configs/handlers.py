@@ -31,7 +31,8 @@ def _kind(parsed: ParsedArgs) -> str:
 
 def _read_base64(kind: str, path: str) -> str:
     """Read a file, or stdin for "-", and return it base64-encoded."""
-    limit, source = MAX_FILE_BYTES[kind], "standard input" if path == "-" else path
+    limit = MAX_FILE_BYTES[kind]
+    source = "standard input" if path == "-" else path
     try:
         if path == "-":
             data = sys.stdin.buffer.read(limit + 1)
@@ -121,7 +122,8 @@ def inspect(parsed: ParsedArgs) -> int:
     """Inspect secrets or configs. Secret data is never included."""
     if parsed.get_bool("pretty") and parsed.get_str("format"):
         raise CommandError("--format is incompatible with human friendly format")
-    kind, client = _kind(parsed), Client(parsed.host)
+    kind = _kind(parsed)
+    client = Client(parsed.host)
     return print_inspect(
         parsed.args,
         lambda reference: client.get(f"/{kind}s/{path_segment(reference)}"),
@@ -132,7 +134,8 @@ def inspect(parsed: ParsedArgs) -> int:
 
 def remove(parsed: ParsedArgs) -> int:
     """Remove secrets or configs, continuing after failures."""
-    kind, client = _kind(parsed), Client(parsed.host)
+    kind = _kind(parsed)
+    client = Client(parsed.host)
     return remove_each(
         parsed.args, lambda reference: client.call("DELETE", f"/{kind}s/{path_segment(reference)}")
     )

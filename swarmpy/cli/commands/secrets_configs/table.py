@@ -24,8 +24,10 @@ _UPDATE_FLAGS = (
 
 
 def _build_group(kind: str, example: str, *create_flags: Flag) -> CommandGroup:
-    metavar, module = kind.upper(), "swarmpy.cli.commands.secrets_configs.handlers:"
-    single, multiple = f"{metavar} FILE|-", f"{metavar} [{metavar}...]"
+    metavar = kind.upper()
+    module = "swarmpy.cli.commands.secrets_configs.handlers:"
+    single = f"{metavar} FILE|-"
+    multiple = f"{metavar} [{metavar}...]"
     commands = (
         Command(
             "create",

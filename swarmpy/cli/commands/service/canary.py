@@ -17,7 +17,8 @@ from swarmpy.client.outage import outlast_outage
 
 def control_service(parsed: ParsedArgs) -> int:
     """Apply the action that the command is named after to a service, and wait for its effect."""
-    client, action = Client(parsed.host), parsed.path.rpartition(" ")[2]
+    client = Client(parsed.host)
+    action = parsed.path.rpartition(" ")[2]
     ids = request(client, f"services/{path_segment(parsed.args[0])}", action)
     if action != "pause" and not parsed.get_bool("detach"):
         wait(client, action, ids, parsed)

@@ -28,7 +28,8 @@ def run(parsed: ParsedArgs) -> int:
     """Start a run, and wait for its result unless detached."""
     client = Client(parsed.host)
     service = client.get(f"/services/{path_segment(parsed.args[0])}")
-    name, quiet = service["Spec"]["Name"], parsed.get_bool("quiet")
+    name = service["Spec"]["Name"]
+    quiet = parsed.get_bool("quiet")
     query = "?replace=true" if parsed.get_bool("replace") else ""
     iteration = _call(client, "POST", f"{service['ID']}/run{query}")["iteration"]
     echo(name)
@@ -92,7 +93,8 @@ def _progress(status: dict[str, Any]) -> str:
 
 
 def _row(item: dict[str, Any]) -> dict[str, Any]:
-    started, ended = item["started_at"], item["ended_at"]
+    started = item["started_at"]
+    ended = item["ended_at"]
     seconds = round(parse_timestamp(ended) - parse_timestamp(started)) if ended else None
     return {
         "Run": str(item["number"]),

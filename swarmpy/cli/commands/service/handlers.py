@@ -96,7 +96,8 @@ def _format_ports(service: dict[str, Any]) -> str:
 
 
 def _format_range(group: list[tuple[str, str, int, int]], index: int) -> str:
-    first, last = group[0][index], group[-1][index]
+    first = group[0][index]
+    last = group[-1][index]
     return str(first) if first == last else f"{first}-{last}"
 
 

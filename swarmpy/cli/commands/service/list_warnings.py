@@ -93,7 +93,8 @@ def list_edit_warnings(before: Spec, after: Spec, parsed: ParsedArgs) -> list[st
     """Return the warnings for the list flags that turned `before` into `after`."""
     warnings: list[str] = []
     for field in _LISTS:
-        old, new = field.entries(before), field.entries(after)
+        old = field.entries(before)
+        new = field.entries(after)
         warnings += (*_check_removals(field, old, parsed), *_check_additions(field, old, new, parsed))
     for check in (_check_env, _check_dns, _check_hosts, _check_ports, _check_capabilities):
         warnings += check(before, after, parsed)
@@ -101,7 +102,8 @@ def list_edit_warnings(before: Spec, after: Spec, parsed: ParsedArgs) -> list[st
 
 
 def _check_removals(field: _List, old: list[Any], parsed: ParsedArgs) -> Iterator[str]:
-    keys, flag = [field.key(entry) for entry in old], f"--{field.flag}-rm"
+    keys = [field.key(entry) for entry in old]
+    flag = f"--{field.flag}-rm"
     for key in map(field.removed_key, parsed.get_list(f"{field.flag}-rm")):
         if key in keys:
             continue
@@ -176,14 +178,16 @@ def _check_hosts(before: Spec, after: Spec, parsed: ParsedArgs) -> Iterator[str]
 
 def _port_target(port: dict[str, Any]) -> str:
     """Return what --publish-rm matches on, in that flag's syntax."""
-    protocol, mode = port.get("Protocol") or "tcp", port.get("PublishMode") or "ingress"
+    protocol = port.get("Protocol") or "tcp"
+    mode = port.get("PublishMode") or "ingress"
     if mode != "ingress":
         return f"target={port.get('TargetPort')},protocol={protocol},mode={mode}"
     return f"{port.get('TargetPort')}{'' if protocol == 'tcp' else '/' + protocol}"
 
 
 def _format_port(port: dict[str, Any]) -> str:
-    target, published = _port_target(port), port.get("PublishedPort")
+    target = _port_target(port)
+    published = port.get("PublishedPort")
     if not published:
         return target
     return f"published={published},{target}" if "=" in target else f"{published}:{target}"

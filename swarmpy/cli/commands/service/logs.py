@@ -76,7 +76,8 @@ def logs(parsed: ParsedArgs) -> int:
 def print_frames(client: Client, parsed: ParsedArgs, chunks: Iterable[bytes], width: int) -> None:
     """Print a framed log stream. `width` is that of the largest slot number. Raises CommandError."""
     formatter = _LogFormatter(client, parsed, width)
-    raw, output = parsed.get_bool("raw"), _Output()
+    raw = parsed.get_bool("raw")
+    output = _Output()
     try:
         for stream, message in read_frames(output.flush_between(chunks)):
             if stream == SYSTEM_ERR:
@@ -143,7 +144,8 @@ class _Output:
 
     def flush(self) -> None:
         """Write the queued lines."""
-        lines, self._lines = self._lines, []
+        lines = self._lines
+        self._lines = []
         if lines:
             _write(self._stream, b"".join(lines))
 

@@ -15,10 +15,8 @@ def apply_secret_config_flags(client: Client, spec: Spec, parsed: ParsedArgs) ->
     container = ensure_section(spec, "TaskTemplate.ContainerSpec")
     for kind in ("secret", "config"):
         prefix = kind.title()
-        added, removed = (
-            [*parsed.get_list(kind), *parsed.get_list(f"{kind}-add")],
-            parsed.get_list(f"{kind}-rm"),
-        )
+        added = [*parsed.get_list(kind), *parsed.get_list(f"{kind}-add")]
+        removed = parsed.get_list(f"{kind}-rm")
         if not added and not removed:
             continue
         current = container.get(f"{prefix}s") or []
@@ -32,7 +30,8 @@ def _resolve_references(client: Client, kind: str, references: list[dict[str, An
     if not references:
         return []
     items = client.get(f"/{kind}s", **filter_query([("name", item["Name"]) for item in references]))
-    ids, prefix = {item["Spec"]["Name"]: item["ID"] for item in items}, kind.title()
+    ids = {item["Spec"]["Name"]: item["ID"] for item in items}
+    prefix = kind.title()
     for reference in references:
         if reference["Name"] not in ids:
             raise CommandError(f"{kind} not found: {reference['Name']}")

@@ -413,9 +413,11 @@ def _update_capabilities(spec: Spec, parsed: ParsedArgs) -> None:
     to_add = {normalize_capability(name) for name in parsed.get_list("cap-add")}
     to_drop = {normalize_capability(name) for name in parsed.get_list("cap-drop")}
     if "RESET" in to_add:
-        to_add, add = to_add - {"RESET"}, set()
+        to_add = to_add - {"RESET"}
+        add = set()
     if "RESET" in to_drop:
-        to_drop, drop = to_drop - {"RESET"}, set()
+        to_drop = to_drop - {"RESET"}
+        drop = set()
     for cap in to_drop - to_add:
         (add.discard if cap in add else drop.add)(cap)
     for cap in to_add:

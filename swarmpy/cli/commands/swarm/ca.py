@@ -111,7 +111,10 @@ def _read_pem(flag: str, path: str) -> str:
 def _follow(client: Client, *, quiet: bool) -> str:
     """Display the progress until no rotation is left, and return the root certificate."""
     writer = ProgressWriter(io.StringIO() if quiet else sys.stdout, plain=quiet or not sys.stdout.isatty())
-    phase, since, total, reported = "", 0.0, 0, set[str]()
+    phase = ""
+    since = 0.0
+    total = 0
+    reported = set[str]()
     try:
         while rotation := (status := _poll(client))["rotation"]:
             if rotation["phase"] != phase:

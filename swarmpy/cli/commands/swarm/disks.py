@@ -37,7 +37,8 @@ def apply_disk_settings(spec: dict[str, Any], parsed: ParsedArgs) -> None:
             except ValueError as error:
                 raise CommandError(str(error)) from None
             spec["Labels"] = {**(spec.get("Labels") or {}), label: parsed.get_str(flag)}
-    name, options = parsed.get_str("log-driver"), parse_key_values(parsed.get_list("log-opt"))
+    name = parsed.get_str("log-driver")
+    options = parse_key_values(parsed.get_list("log-opt"))
     if options and not name:
         raise CommandError(
             "--log-opt requires --log-driver: the driver and its options are replaced together"

@@ -226,7 +226,8 @@ def update(parsed: ParsedArgs) -> int:
 
         echo(command_help(command, parsed.path))
         return 0
-    client, acme_settings = Client(parsed.host), acme.read_settings(parsed)
+    client = Client(parsed.host)
+    acme_settings = acme.read_settings(parsed)
     underlay.apply(client, parsed)  # first, because it is the most likely to be refused
     if acme_settings:
         client.call("POST", acme.PATH, acme_settings)

@@ -11,7 +11,8 @@ FLAG_NAMES = frozenset({"api-port", "api-rotate-root"})
 
 def apply(client: Client, parsed: ParsedArgs) -> None:
     """Send the flags that were given. Raises CommandError, also if the manager then cannot listen."""
-    port, rotate = parsed.values.get("api-port"), parsed.get_bool("api-rotate-root")
+    port = parsed.values.get("api-port")
+    rotate = parsed.get_bool("api-rotate-root")
     if port is None and not rotate:
         return
     reply = client.call("POST", "/swarmpy/v1/listener", {"Port": port, "RotateRoot": rotate})

@@ -40,7 +40,8 @@ def _read_key() -> str:
 
 def unlock_key(parsed: ParsedArgs) -> int:
     """Show or rotate the unlock key."""
-    client, quiet = Client(parsed.host), parsed.get_bool("quiet")
+    client = Client(parsed.host)
+    quiet = parsed.get_bool("quiet")
     if parsed.get_bool("rotate"):
         cluster = client.get("/swarm")
         if not (cluster["Spec"].get("EncryptionConfig") or {}).get("AutoLockManagers"):

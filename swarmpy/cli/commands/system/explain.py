@@ -72,7 +72,8 @@ def _task_row(task: dict[str, Any], at: int) -> list[str]:
     remaining = int(task.get("until") or 0) - at
     if remaining > 0:
         waits += f" (for {human_duration(remaining / 1e9).lower()} more)"
-    state, desired = capitalize(str(task.get("state", ""))), capitalize(str(task.get("desired", "")))
+    state = capitalize(str(task.get("state", "")))
+    desired = capitalize(str(task.get("desired", "")))
     return [name, state, desired, _cell(task.get("node")), waits]
 
 

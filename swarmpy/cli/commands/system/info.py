@@ -50,8 +50,11 @@ def _swarm_lines(swarm: dict[str, Any]) -> list[str]:
 def _manager_lines(swarm: dict[str, Any]) -> list[str]:
     cluster = swarm.get("Cluster") or {}
     spec = cluster.get("Spec") or {}
-    lines = [f" ClusterID: {cluster.get('ID', '')}", f" Managers: {swarm.get('Managers', 0)}",
-             f" Nodes: {swarm.get('Nodes', 0)}"]  # fmt: skip
+    lines = [
+        f" ClusterID: {cluster.get('ID', '')}",
+        f" Managers: {swarm.get('Managers', 0)}",
+        f" Nodes: {swarm.get('Nodes', 0)}",
+    ]
     for text, value in (
         ("Data Path Port", cluster.get("DataPathPort")),
         ("API Port", swarm.get("SwarmpyApiPort")),

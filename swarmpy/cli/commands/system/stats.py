@@ -35,7 +35,8 @@ _CLEAR_SCREEN = "\x1b[H\x1b[J"
 
 def stats(parsed: ParsedArgs) -> int:
     """Print samples until interrupted, or once with --no-stream. Nodes without samples get a warning."""
-    client, format_ = Client(parsed.host), parsed.get_str("format")
+    client = Client(parsed.host)
+    format_ = parsed.get_str("format")
     path = f"/swarmpy/v1/stats?{urlencode([('service', name) for name in parsed.args])}".rstrip("?")
     once = parsed.get_bool("no-stream")
     redraw = not once and sys.stdout.isatty() and format_.partition(" ")[0] in ("", "table")
@@ -70,14 +71,16 @@ def _render(reply: dict[str, Any], format_: str) -> tuple[str, list[str]]:
 
 def _fit(table: str, height: int) -> str:
     """Cut a table to `height` lines, so that its header stays on the screen."""
-    lines, kept = table.splitlines(keepends=True), max(height - 1, 2)
+    lines = table.splitlines(keepends=True)
+    kept = max(height - 1, 2)
     if len(lines) <= kept + 1:
         return table
     return "".join(lines[:kept]) + f"({len(lines) - kept} more: name services, or use --no-stream)\n"
 
 
 def _row(sample: dict[str, Any]) -> dict[str, str]:
-    memory, limit = sample["memory_bytes"], sample["memory_limit_bytes"]
+    memory = sample["memory_bytes"]
+    limit = sample["memory_limit_bytes"]
     row = {
         "ID": short_id(sample["task"]),
         "Name": f"{sample['service_name']}.{sample['slot'] or sample['node']}",

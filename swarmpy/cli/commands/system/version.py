@@ -25,9 +25,11 @@ def version(parsed: ParsedArgs) -> int:
     client = {"Version": __version__, "PythonVersion": platform.python_version()}
     found: Versions = {"Client": client, "Server": None, "Engine": None, "Nodes": []}
     try:
-        problems, code = _query(Client(parsed.host), found), 0
+        problems = _query(Client(parsed.host), found)
+        code = 0
     except CommandError as error:
-        problems, code = [error.message], 1
+        problems = [error.message]
+        code = 1
     if template is not None:
         echo_verbatim(template.render(found))
     elif format_:
@@ -41,7 +43,8 @@ def version(parsed: ParsedArgs) -> int:
 
 def _query(client: Client, found: Versions) -> list[str]:
     """Fill in `found`, and return a warning for each missing part. Raises CommandError."""
-    status, problems = client.get("/swarmpy/v1/status"), []
+    status = client.get("/swarmpy/v1/status")
+    problems = []
     found["Server"] = {"Version": status["version"]}
     if status["engine"]["available"]:
         engine = client.get("/version")

@@ -64,7 +64,8 @@ def extract(
     with ExitStack() as stack:
         base = os.open(parent, os.O_RDONLY | os.O_DIRECTORY)
         stack.callback(os.close, base)
-        extractor, name = _Extractor(base, root, strip, owners, warn), ""
+        extractor = _Extractor(base, root, strip, owners, warn)
+        name = ""
         try:
             with tarfile.open(fileobj=file, mode="r|") as archive:
                 while (member := archive.next()) is not None:
@@ -82,7 +83,11 @@ class _Extractor:
     """Creates an archive's members under the name `root` in the open directory `base`."""
 
     def __init__(self, base: int, root: str, strip: int, owners: bool, warn: Callable[[str], None]) -> None:
-        self._base, self._root, self._strip, self._owners, self._warn = base, root, strip, owners, warn
+        self._base = base
+        self._root = root
+        self._strip = strip
+        self._owners = owners
+        self._warn = warn
         self._unfinished: list[tuple[_Path, tarfile.TarInfo]] = []
         """The new directories above the current member. Their mode and time are set after their content."""
 

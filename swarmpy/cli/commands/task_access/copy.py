@@ -88,7 +88,8 @@ class _ChunkReader(io.RawIOBase):
     """A readable file over an iterator of non-empty chunks."""
 
     def __init__(self, chunks: Iterator[bytes]) -> None:
-        self._chunks, self._rest = chunks, memoryview(b"")
+        self._chunks = chunks
+        self._rest = memoryview(b"")
 
     def readable(self) -> bool:
         return True
@@ -104,8 +105,11 @@ class _Copy:
     """One copy to or from the container at the API path `container`. `size` counts the archive's bytes."""
 
     def __init__(self, client: Client, container: str, parsed: ParsedArgs, progress: Progress) -> None:
-        self._client, self._container, self._progress = client, container, progress
-        self._follow_link, self._owners = parsed.get_bool("follow-link"), parsed.get_bool("archive")
+        self._client = client
+        self._container = container
+        self._progress = progress
+        self._follow_link = parsed.get_bool("follow-link")
+        self._owners = parsed.get_bool("archive")
         self.size = 0
 
     def download(self, source: str, destination: str) -> None:
@@ -138,11 +142,14 @@ class _Copy:
                 raise CommandError(f"cannot extract an archive to {destination}: it is not a directory")
             chunks = iter(lambda: sys.stdin.buffer.read(CHUNK_BYTES), b"")
         else:
-            path, name = os.path.realpath(source) if self._follow_link else source, _base_name(source)
-            size, is_dir = os.lstat(path).st_size, os.path.isdir(path) and not os.path.islink(path)
+            path = os.path.realpath(source) if self._follow_link else source
+            name = _base_name(source)
+            size = os.lstat(path).st_size
+            is_dir = os.path.isdir(path) and not os.path.islink(path)
             if not _goes_inside(destination, source_is_dir=is_dir, is_dir=found.is_dir if found else None):
                 directory, name = posixpath.split(posixpath.normpath(posixpath.join("/", directory)))
-            chunks, total = archive.pack(path, name or "."), None if is_dir else size
+            chunks = archive.pack(path, name or ".")
+            total = None if is_dir else size
         url = self._url(
             directory, noOverwriteDirNonDir="true", **({"copyUIDGID": "true"} if self._owners else {})
         )

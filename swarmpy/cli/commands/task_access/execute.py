@@ -38,7 +38,8 @@ def run(parsed: ParsedArgs) -> int:
         )
     if not command:
         raise CommandError("no command: name one after the service")
-    interactive, terminal = parsed.get_bool("interactive"), parsed.get_bool("tty")
+    interactive = parsed.get_bool("interactive")
+    terminal = parsed.get_bool("tty")
     if interactive and terminal and not os.isatty(STDIN):
         raise CommandError("the input device is not a TTY: leave out -t to pass a file or a pipe")
     client = Client(parsed.host)

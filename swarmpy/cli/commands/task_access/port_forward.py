@@ -39,7 +39,8 @@ def parse_ports(text: str) -> tuple[int, int]:
 
 def run(parsed: ParsedArgs) -> int:
     """Forward connections until interrupted."""
-    reference, ports = parsed.args[0], [parse_ports(text) for text in parsed.args[1:]]
+    reference = parsed.args[0]
+    ports = [parse_ports(text) for text in parsed.args[1:]]
     client = Client(parsed.host)
     forwarder = _Forwarder(client, reference, client.get(target_path(reference))["name"])
     with ExitStack() as stack:
@@ -77,7 +78,8 @@ class _Forwarder:
     """Forwards accepted connections, each with two threads. `task` is the name of the latest task."""
 
     def __init__(self, client: Client, reference: str, task: str) -> None:
-        self._client, self.task = client, task
+        self._client = client
+        self.task = task
         self._path = f"{target_path(reference)}/connect?session={os.urandom(8).hex()}"
 
     def accept(self, listener: socket.socket, port: int) -> None:
@@ -114,7 +116,8 @@ class _Forwarder:
                 if error.status != 503 or time.monotonic() > deadline:
                     raise
             time.sleep(RETRY_INTERVAL)
-        previous, self.task = self.task, response.getheader("X-Swarmpy-Task", self.task)
+        previous = self.task
+        self.task = response.getheader("X-Swarmpy-Task", self.task)
         if self.task != previous:
             warn(f"Now forwarding to {self.task}")
         return remote

@@ -89,7 +89,8 @@ def ls(parsed: ParsedArgs) -> int:
         for name in dict.fromkeys(volume["name"] for volume in _fetch(parsed)):
             echo(escape_control(name))
         return 0
-    volumes, headers = _fetch(parsed, size="1"), _HEADERS | {"Snapshot": "LAST SNAPSHOT"}
+    volumes = _fetch(parsed, size="1")
+    headers = _HEADERS | {"Snapshot": "LAST SNAPSHOT"}
     columns = tuple(headers if any(volume.get("snapshot") for volume in volumes) else _HEADERS)
     print_list(list(map(_row, volumes)), headers, columns, format_=parsed.get_str("format"), quiet=False)
     return 0
@@ -97,7 +98,8 @@ def ls(parsed: ParsedArgs) -> int:
 
 def inspect(parsed: ParsedArgs) -> int:
     """Inspect volumes, with one object for each node that has one."""
-    volumes, missing = [], []
+    volumes = []
+    missing = []
     for name in parsed.args:
         found = _fetch(parsed, name=name, size="1") if name else []
         volumes += found

@@ -17,7 +17,8 @@ class Progress:
     """Shows the daemon's progress events. As a context manager, it ends an unfinished line."""
 
     def __init__(self, *, quiet: bool) -> None:
-        self._quiet, self._terminal = quiet, sys.stderr.isatty()
+        self._quiet = quiet
+        self._terminal = sys.stderr.isatty()
         self._started = self._shown_at = time.monotonic()
         self._line_open = False
         self.done = False

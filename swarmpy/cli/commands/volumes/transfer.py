@@ -50,7 +50,8 @@ def _follow(client: Client, path: str, query: dict[str, str], *, quiet: bool) ->
 
 def move(parsed: ParsedArgs) -> int:
     """Move a volume, and those that its tasks also use, to another node."""
-    client, path = Client(parsed.host), f"{volume_path(parsed.args[0])}/move"
+    client = Client(parsed.host)
+    path = f"{volume_path(parsed.args[0])}/move"
     if parsed.get_bool("cancel"):
         client.call("DELETE", path, query=_query(parsed))
     elif not parsed.get_str("to"):
@@ -80,7 +81,8 @@ def _free_space(file: BinaryIO) -> dict[str, str]:
 def export(parsed: ParsedArgs) -> int:
     """Write a volume to a tar archive, compressed as its name says."""
     name, destination = parsed.args
-    path, headers = f"{volume_path(name)}/export", {"Accept": MULTIPLEXED}
+    path = f"{volume_path(name)}/export"
+    headers = {"Accept": MULTIPLEXED}
     try:
         compressor = compression.compressor_for(destination)
     except ValueError as error:
@@ -102,7 +104,8 @@ def export(parsed: ParsedArgs) -> int:
 
 
 def _read(file: BinaryIO, name: str, progress: Progress) -> Iterator[bytes]:
-    size, total = 0, os.fstat(file.fileno()).st_size
+    size = 0
+    total = os.fstat(file.fileno()).st_size
     while data := file.read(_CHUNK_BYTES):
         yield data
         size += len(data)
@@ -117,7 +120,8 @@ def _measure(file: BinaryIO, source: str, progress: Progress) -> int:
     if not compressed:
         return os.fstat(file.fileno()).st_size - start
     progress.say(f"Checking {source}")
-    decompressor, chunks = compression.Decompressor(), chain(_read(file, source, progress), [b""])
+    decompressor = compression.Decompressor()
+    chunks = chain(_read(file, source, progress), [b""])
     try:
         size = sum(len(output) for data in chunks for output in decompressor.feed(data))
     except ValueError as error:
@@ -132,7 +136,8 @@ def import_(parsed: ParsedArgs) -> int:
     name, source = parsed.args
     if source == "-" and sys.stdin.isatty():
         raise CommandError("cannot read an archive from a terminal: redirect stdin, or name a file")
-    path, query = f"{volume_path(name)}/import", _query(parsed, "stop", "overwrite")
+    path = f"{volume_path(name)}/import"
+    query = _query(parsed, "stop", "overwrite")
     with (
         nullcontext(sys.stdin.buffer) if source == "-" else open(source, "rb") as file,
         Progress(quiet=parsed.get_bool("quiet")) as progress,

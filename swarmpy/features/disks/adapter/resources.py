@@ -24,11 +24,14 @@ class ProcResources:
     def __init__(self, state_dir: Path) -> None:
         self._state_dir = str(state_dir)
         self._engine_dirs: dict[str, str] = {}
-        self._ticks, self._ticks_at, self._cpu_percent = (0, 0), float("-inf"), 0.0
+        self._ticks = (0, 0)
+        self._ticks_at = float("-inf")
+        self._cpu_percent = 0.0
 
     def locate(self, engine_info: Mapping[str, Any]) -> None:
         """Find the Engine's directories."""
-        root, status = engine_info.get("DockerRootDir"), engine_info.get("DriverStatus") or ()
+        root = engine_info.get("DockerRootDir")
+        status = engine_info.get("DriverStatus") or ()
         self._engine_dirs = {ENGINE: str(root)} if root else {}
         if ["driver-type", "io.containerd.snapshotter.v1"] in status:
             self._engine_dirs[CONTAINERD] = CONTAINERD_ROOT
@@ -49,10 +52,12 @@ class ProcResources:
         if (now := time.monotonic()) >= self._ticks_at + MIN_CPU_PERIOD:
             with open("/proc/stat", "rb") as file:
                 ticks = list(map(int, file.readline().split()[1:9]))  # guests' time is in the user time
-            total, idle = sum(ticks), ticks[3] + ticks[4]
+            total = sum(ticks)
+            idle = ticks[3] + ticks[4]
             if (elapsed := total - self._ticks[0]) > 0:
                 self._cpu_percent = min(100.0, max(0.0, 100 - 100 * (idle - self._ticks[1]) / elapsed))
-            self._ticks, self._ticks_at = (total, idle), now
+            self._ticks = (total, idle)
+            self._ticks_at = now
         return self._cpu_percent
 
     async def log_bytes(self, container_ids: list[str]) -> int:

@@ -35,17 +35,25 @@ class DiskMonitor:
         state: LocalState,
         on_change: Callable[[DiskPressure | None], None],
     ) -> None:
-        self.host, self.storage, self.state = ports.host, ports.storage, state
-        self._disk, self._clock, self._on_change = disk, clock, on_change
+        self.host = ports.host
+        self.storage = ports.storage
+        self.state = state
+        self._disk = disk
+        self._clock = clock
+        self._on_change = on_change
         self.usage = NodeUsage()
         self.is_starved = False
         """Whether an image did not fit. The next cleanup then removes all that it may."""
         self._saved = journal.SavedDisks()
-        self.pressure, self.ledger, self._threshold = self._saved.pressure, self._saved.ledger, 0
+        self.pressure = self._saved.pressure
+        self.ledger = self._saved.ledger
+        self._threshold = 0
         self._is_reset = False
         """Whether the threshold has changed, so that a disk below the new one is no longer filling."""
         self._in_use: set[str] = set()
-        self._lock, self._wake, self._backoff = asyncio.Lock(), asyncio.Event(), Backoff(logger)
+        self._lock = asyncio.Lock()
+        self._wake = asyncio.Event()
+        self._backoff = Backoff(logger)
 
     async def restore(self) -> None:
         """Load what the last run has saved, so that a restart changes nothing in the cluster state."""
@@ -55,7 +63,8 @@ class DiskMonitor:
     def set_threshold(self, threshold: int) -> None:
         """Apply the cluster's setting."""
         if threshold != self._threshold:
-            self._threshold, self._is_reset = threshold, True
+            self._threshold = threshold
+            self._is_reset = True
             self._wake.set()
 
     async def run(self) -> None:
@@ -85,7 +94,8 @@ class DiskMonitor:
     def _assess(self) -> None:
         disks = self.usage.disks
         is_full = self.pressure and self.pressure.is_full
-        previous, self._is_reset = None if self._is_reset and not is_full else self.pressure, False
+        previous = None if self._is_reset and not is_full else self.pressure
+        self._is_reset = False
         found = pressure.assess(disks, self._threshold, previous)
         if found is None and self.is_starved and self._threshold and disks:
             found = DiskPressure(FILLING, disks[0].path)
@@ -97,7 +107,8 @@ class DiskMonitor:
     @asynccontextmanager
     async def fetching(self, reference: str) -> AsyncIterator[None]:
         """Record the image that the block pulls or loads. Raises EngineError."""
-        is_pushed, known = id_in_tag(reference), self.ledger
+        is_pushed = id_in_tag(reference)
+        known = self.ledger
         before = [] if is_pushed else await self.storage.images()
         try:
             yield
@@ -120,7 +131,8 @@ class DiskMonitor:
         """
         now = self._clock.now()
         started_at = now - int(seconds * 1e9)
-        tagged, found = await self._identify(tags), await self._identify(steps or ())
+        tagged = await self._identify(tags)
+        found = await self._identify(steps or ())
         created = {key for key, at in (*tagged.values(), *found.values()) if at >= started_at}
         ids = {tag: key for tag, (key, _) in tagged.items()}
         self.ledger = ledger.with_build(self.ledger, now, created, ids)

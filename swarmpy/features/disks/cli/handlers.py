@@ -26,7 +26,8 @@ _DF_HEADER = ["NODE", "DIRECTORY", "SIZE", "FREE", "USE%", "INODES%", "TASK LOGS
 
 
 def _share(disk: dict[str, Any], unit: str) -> float:
-    used, free = disk[f"used_{unit}"], disk[f"free_{unit}"]
+    used = disk[f"used_{unit}"]
+    free = disk[f"free_{unit}"]
     return 100 * used / (used + free) if used > 0 and free >= 0 else 0.0
 
 
@@ -78,7 +79,8 @@ def df(parsed: ParsedArgs) -> int:
     if parsed.get_str("format") == "json":
         echo_verbatim(json.dumps(reply))
     else:
-        pushed, threshold = reply["pushed"], reply["threshold"]
+        pushed = reply["pushed"]
+        threshold = reply["threshold"]
         echo_lines(align_columns([_DF_HEADER, *(row for node in reply["nodes"] for row in _df_rows(node))]))
         echo(
             f"\nPushed images: {pushed['count']}, {format_bytes(pushed['size'])} on each manager, "
@@ -116,7 +118,8 @@ def prune(parsed: ParsedArgs) -> int:
     if not dry_run and sys.stderr.isatty():
         warn("Pruning all nodes. Large images can take minutes.")
     reply = _call(parsed, "POST", "prune", dry_run=str(dry_run))
-    verb, pushed = "would remove" if dry_run else "removed", reply["pushed"]
+    verb = "would remove" if dry_run else "removed"
+    pushed = reply["pushed"]
     lines = [f"managers: {verb} {image['name']} ({image['id'][7:19]})" for image in pushed["removed"]]
     if lines:
         size = format_bytes(pushed["reclaimed_bytes"])
@@ -139,10 +142,8 @@ def prune(parsed: ParsedArgs) -> int:
 
 
 def _removal_lines(node: dict[str, Any], *, dry_run: bool) -> list[str]:
-    verb, done = (
-        "would remove" if dry_run else "removed",
-        [one for one in node["removed"] if not one["error"]],
-    )
+    verb = "would remove" if dry_run else "removed"
+    done = [one for one in node["removed"] if not one["error"]]
     cache = [item for item in done if item["kind"] != "image"]
     lines = [f"{verb} {_short(item['name'])} ({_size([item])})" for item in done if item["kind"] == "image"]
     if cache:

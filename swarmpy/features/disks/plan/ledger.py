@@ -85,7 +85,8 @@ def with_pull(ledger: Ledger, before: Sequence[EngineImage], reference: str, ima
     own = ledger.images.get(image_id)
     if own is None and any(image.id == image_id for image in before):
         return ledger
-    tag, own = canonical_name(reference), own or OwnImage()
+    tag = canonical_name(reference)
+    own = own or OwnImage()
     is_users = any(tag in image.tags and tag not in _own_tags(ledger, image.id) for image in before)
     tags = own.tags if pinned_id(reference) or is_users else tuple(sorted({*own.tags, tag}))
     return replace(ledger, images=ledger.images | {image_id: replace(own, tags=tags)})
@@ -142,7 +143,8 @@ def removable_images(ledger: Ledger, present: Sequence[EngineImage], needed: Set
 
     The size of each leaves out that of its parent.
     """
-    by_id, children = {image.id: image for image in present}, Counter(image.parent for image in present)
+    by_id = {image.id: image for image in present}
+    children = Counter(image.parent for image in present)
     latest = _latest_builds(ledger, present)
     candidates = {
         image.id: image
@@ -159,7 +161,8 @@ def removable_images(ledger: Ledger, present: Sequence[EngineImage], needed: Set
     for image in sorted(candidates.values(), key=last_use):
         key = image.id
         while not children[key] and (leaf := candidates.pop(key, None)):
-            key, parent = leaf.parent, by_id.get(leaf.parent)
+            key = leaf.parent
+            parent = by_id.get(leaf.parent)
             children[key] -= 1
             ordered.append(replace(leaf, size=max(0, leaf.size - (parent.size if parent else 0))))
     return ordered

@@ -41,7 +41,8 @@ def has_unlimited_logs(state: ClusterState, service: Service) -> bool:
 
 def _is_presumed_unlimited(state: ClusterState, task: Task) -> bool:
     """An older node does not report it, so its Engine is taken to have Docker's defaults."""
-    node, driver = state.nodes.get(task.node_id), task.view.log_driver or LogDriver()
+    node = state.nodes.get(task.node_id)
+    driver = task.view.log_driver or LogDriver()
     if node is None or levels.node_level(node.description) >= levels.DISKS.level:
         return False
     return is_unlimited(LogDriver(name=driver.name or JSON_FILE, options=driver.options))

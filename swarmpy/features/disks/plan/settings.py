@@ -46,7 +46,9 @@ def default_log_driver(state: ClusterState) -> LogDriver | None:
 
 def admit(state: ClusterState, cluster: Cluster) -> Cluster:
     """Return the new cluster object with the settings of its spec in effect. Raises ClusterError."""
-    labels, driver, updated = cluster.view.labels, cluster.view.task_defaults.log_driver, cluster
+    labels = cluster.view.labels
+    driver = cluster.view.task_defaults.log_driver
+    updated = cluster
     try:
         if label.THRESHOLD_LABEL in labels:
             updated = replace(updated, disk_threshold=label.parse_threshold(labels[label.THRESHOLD_LABEL]))

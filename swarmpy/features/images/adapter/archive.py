@@ -96,7 +96,8 @@ def _indexed_entries(directory: Path, members: dict[str, Blob]) -> Iterator[_Man
 
 
 def _image(directory: Path, members: dict[str, Blob], entry: _ManifestEntry) -> Image:
-    config, layers = members[entry.config], tuple(members[name] for name in entry.layers or ())
+    config = members[entry.config]
+    layers = tuple(members[name] for name in entry.layers or ())
     parsed = parse_config(_read_small(directory, config))
     if len(layers) != len(parsed.rootfs.diff_ids):
         raise ValueError("its manifest and its configuration list different layers")
@@ -132,7 +133,8 @@ def _stage_members(archive: IO[bytes], store: FileBlobStore, directory: Path) ->
 
 def _stage(content: IO[bytes], directory: Path) -> Blob:
     """Write a member to the directory. It is not flushed yet: the store often has it already."""
-    checksum, head = hashlib.sha256(), b""
+    checksum = hashlib.sha256()
+    head = b""
     with (directory / "member").open("wb") as file:
         while data := content.read(BLOCK_BYTES):
             head = head or data[:4]
@@ -173,7 +175,8 @@ async def pack(image: Image, blobs: Sequence[Blob], read: ReadBlob) -> AsyncGene
 
 def _manifests(image: Image) -> dict[str, bytes]:
     """Return `manifest.json` for the classic store, and an OCI layout for the containerd store."""
-    tag, manifest_type = engine_tag(image.id), f"{_OCI}.manifest.v1+json"
+    tag = engine_tag(image.id)
+    manifest_type = f"{_OCI}.manifest.v1+json"
     layers = [
         _descriptor(f"{_OCI}.layer.v1.tar+{blob.compression}".removesuffix("+"), blob)
         for blob in image.layers

@@ -45,7 +45,9 @@ class _BlockingReader(io.RawIOBase):
     """Lets a thread read a response that arrives on the event loop."""
 
     def __init__(self, content: aiohttp.StreamReader, progress: Callable[[int], None]) -> None:
-        self._content, self._progress, self._size = content, progress, 0
+        self._content = content
+        self._progress = progress
+        self._size = 0
         self._loop = asyncio.get_running_loop()
 
     def read(self, size: int = -1) -> bytes:
@@ -73,7 +75,8 @@ class DockerImages:
     """Implements `EngineImages`. Exports go to `store`."""
 
     def __init__(self, client: DockerClient, store: FileBlobStore) -> None:
-        self._client, self._store = client, store
+        self._client = client
+        self._store = store
 
     async def inspect(self, name: str) -> LocalImage:
         """Return the image with this name."""
@@ -133,7 +136,9 @@ class DockerImages:
     ) -> Image | None:
         from swarmpy.features.images.adapter import overlay2
 
-        loop, total, cancelled = asyncio.get_running_loop(), 0, threading.Event()
+        loop = asyncio.get_running_loop()
+        total = 0
+        cancelled = threading.Event()
 
         def count(size: int) -> None:
             nonlocal total
@@ -211,7 +216,8 @@ class DockerImages:
         return bool(listed) and all(manifest.get("Available") for manifest in manifests)
 
     async def _load(self, image: Image, archive: AsyncIterator[bytes]) -> None:
-        headers, query = {"Content-Type": "application/x-tar"}, {"quiet": 1}
+        headers = {"Content-Type": "application/x-tar"}
+        query = {"quiet": 1}
         async with self._client.stream(
             "POST", "/images/load", query=query, headers=headers, upload=archive
         ) as response:

@@ -45,10 +45,13 @@ def export(root: Path, image_id: str, store: FileBlobStore, count: Callable[[int
 
     Blocks. `count` is called with the size of each chunk. Raises ClusterError if the store is full.
     """
-    database, digest = root / "image/overlay2", f"sha256:{image_id}"
+    database = root / "image/overlay2"
+    digest = f"sha256:{image_id}"
     try:
         data = (database / "imagedb/content/sha256" / image_id).read_bytes()
-        config, layers, chain = parse_config(data), [], ""
+        config = parse_config(data)
+        layers = []
+        chain = ""
         for diff_id in config.rootfs.diff_ids:
             chain = (
                 f"sha256:{hashlib.sha256(f'{chain} {diff_id}'.encode()).hexdigest()}" if chain else diff_id

@@ -33,7 +33,9 @@ class FileBlobStore:
     """Implements `BlobStore` in `directory`, which is created by the first write."""
 
     def __init__(self, directory: Path) -> None:
-        self._directory, self._blobs, self._tmp = directory, directory / "sha256", directory / "tmp"
+        self._directory = directory
+        self._blobs = directory / "sha256"
+        self._tmp = directory / "tmp"
         self._holds = 0
         self.generation = 0
         self.on_change: Callable[[], None] = lambda: None

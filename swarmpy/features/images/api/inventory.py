@@ -62,7 +62,8 @@ async def _ask(control: ControlPlane, node: Node) -> Inventory:
 
 async def remove(control: ControlPlane, node: Node, ids: list[str], *, clear_store: bool) -> dict[str, str]:
     """Remove images from a node's Engine, and return the error for each one that is still there."""
-    errors, remaining = {}, list(ids)
+    errors = {}
+    remaining = list(ids)
     params = transfer.RemoveParams(clear_store=clear_store)
     try:
         async with open_call(control.open_stream, node, transfer.REMOVE, params) as stream:

@@ -38,9 +38,13 @@ class Push:
     ORIGIN = "this node's Engine"
 
     def __init__(self, context: ApiContext, ports: ImagePorts, name: str, emit: Emit) -> None:
-        self._context, self._store, self._engine = context, ports.store, ports.engine
-        self._name, self._emit = name, emit
-        self._reported_at, self._sent = 0.0, 0
+        self._context = context
+        self._store = ports.store
+        self._engine = ports.engine
+        self._name = name
+        self._emit = emit
+        self._reported_at = 0.0
+        self._sent = 0
 
     async def run(self, *, dry_run: bool, only: Sequence[str] = (), sources: Sequence[str] = ()) -> Pushed:
         """Push the image, or with `dry_run` only identify it. Raises ClusterError.

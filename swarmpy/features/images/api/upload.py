@@ -50,7 +50,8 @@ class BodyReader:
     """Reads a body in parts of known size, decompressing it. Methods raise InvalidArgument."""
 
     def __init__(self, chunks: AsyncIterator[bytes]) -> None:
-        self._chunks, self._pending = self._decompressed(chunks), b""
+        self._chunks = self._decompressed(chunks)
+        self._pending = b""
 
     async def line(self) -> bytes:
         """Return the next line."""
@@ -64,7 +65,8 @@ class BodyReader:
 
     async def blob(self, blob: Blob) -> AsyncIterator[bytes]:
         """Yield the next `blob.size` bytes, and raise at the end unless they have the blob's digest."""
-        checksum, left = hashlib.sha256(), blob.size
+        checksum = hashlib.sha256()
+        left = blob.size
         while left:
             data = await self._next()
             data, self._pending = data[:left], data[left:]
@@ -80,7 +82,8 @@ class BodyReader:
         return data
 
     async def _decompressed(self, chunks: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
-        decompressor, is_last = Decompressor(), False
+        decompressor = Decompressor()
+        is_last = False
         try:
             while not is_last:
                 is_last = not (chunk := await anext(chunks, b""))

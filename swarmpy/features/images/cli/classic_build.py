@@ -57,9 +57,11 @@ def pack_context(build: Build, dockerfile: str, target: IO[bytes]) -> str:
 
     The Dockerfile and `.dockerignore` are always sent. The Engine hides them if they are listed there.
     """
-    context, path = Path(build.context).resolve(), Path(build.dockerfile).resolve()
+    context = Path(build.context).resolve()
+    path = Path(build.dockerfile).resolve()
     inside = bool(build.dockerfile) and path.is_relative_to(context)
-    name, ignore = str(path.relative_to(context)) if inside else ADDED_DOCKERFILE, _ignore_text(build)
+    name = str(path.relative_to(context)) if inside else ADDED_DOCKERFILE
+    ignore = _ignore_text(build)
     rules = [*dockerignore.parse(ignore), *map(dockerignore.exception_for, (IGNORE_FILE, name))]
     added = {} if inside else {IGNORE_FILE: f"{ignore or IGNORE_FILE}\n{name}\n", name: dockerfile}
     with tarfile.open(fileobj=target, mode="w") as tar:
@@ -124,7 +126,9 @@ def _query(build: Build, dockerfile: str) -> str:
 
 
 def _output(chunks: Iterable[bytes]) -> Iterator[str]:
-    unread, pending, built = b"", "", False
+    unread = b""
+    pending = ""
+    built = False
     for chunk in chunks:
         *complete, unread = (unread + chunk).split(b"\n")
         for message in map(json.loads, filter(bytes.strip, complete)):

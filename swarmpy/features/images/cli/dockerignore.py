@@ -40,7 +40,8 @@ def parse(text: str) -> list[Rule]:
         prefix, path = ("!", pattern[1:].strip()) if pattern.startswith("!") else ("", pattern)
         path = path and (posixpath.normpath(path).lstrip("/") or "/")
         pattern = posixpath.normpath(f"{prefix}{path}".strip())  # Docker cleans twice, so `./!a` is `!a`
-        exception, pattern = pattern.startswith("!"), pattern.removeprefix("!")
+        exception = pattern.startswith("!")
+        pattern = pattern.removeprefix("!")
         try:
             if "\0" in line:
                 raise ValueError("the file is not UTF-8, so nothing would be ignored; save it as UTF-8")
@@ -87,7 +88,9 @@ def _walk(root: str, prefix: str, rules: Sequence[Rule], inherited: frozenset[in
     with os.scandir(os.path.join(root, prefix)) as listing:
         entries = sorted(listing, key=lambda entry: entry.name)
     for entry in entries:
-        path, ignored, matched = prefix + entry.name, False, set(inherited)
+        path = prefix + entry.name
+        ignored = False
+        matched = set(inherited)
         for index, rule in enumerate(rules):
             if index in inherited or (rule.exception == ignored and rule.expression.fullmatch(path)):
                 ignored = not rule.exception

@@ -49,7 +49,8 @@ def engine_socket(client: Client) -> Iterator[str]:
                 upload.join()
 
     class Server(socketserver.ThreadingUnixStreamServer):
-        daemon_threads, request_queue_size = True, 64
+        daemon_threads = True
+        request_queue_size = 64
 
     with (
         tempfile.TemporaryDirectory(prefix="swarmpy-") as directory,

@@ -38,7 +38,8 @@ def push_image(
     sources: Collection[str] = (),
 ) -> Json:
     """Push an image, showing the progress, and return its description. Raises CommandError."""
-    pending, query = b"", {"name": name, "dry_run": str(dry_run)}
+    pending = b""
+    query = {"name": name, "dry_run": str(dry_run)}
     if choice := {key: ",".join(items) for key, items in (("platform", only), ("source", sources)) if items}:
         require_platforms(client)
         query |= choice

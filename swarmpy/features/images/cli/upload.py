@@ -85,7 +85,8 @@ def _export(engine: Client, name: str, platform: str, archive: IO[bytes], progre
 def _body(name: str, exports: list[Export], missing: Collection[str], progress: Progress) -> Iterator[bytes]:
     layers = {digest: layer for one in exports for digest, layer in one.layers.items()}
     sizes = {digest: sum(map(len, _content(layer))) for digest, layer in layers.items() if digest in missing}
-    total, sent = sum(sizes.values()), 0
+    total = sum(sizes.values())
+    sent = 0
     progress.say(f"Uploading {len(sizes)} of the {len(layers)} layers of {name} ({format_bytes(total)})")
     header = {"configs": [base64.b64encode(one.config).decode() for one in exports], "layers": sizes}
     compressor = zlib.compressobj(1, wbits=16 + zlib.MAX_WBITS)

@@ -52,7 +52,8 @@ def serve(request: dict[str, Any]) -> dict[str, str]:
         }  # it could not record the delivery, which would be repeated
     if "rto=" not in request["url"]:
         target.socket_read_timeout = max(target.socket_read_timeout, READ_TIMEOUT)
-    title, body = request["title"], request["body"]
+    title = request["title"]
+    body = request["body"]
     if "overflow=" not in request["url"]:
         title, body = fit(target, title, body)
     if _needs_escaping(target):
@@ -84,7 +85,8 @@ def fit(target: Any, title: str, body: str) -> tuple[str, str]:
         escaped = convert_between("text", form, text)  # type: ignore[no-untyped-call]  # it has no annotations
         return len(escaped.encode())
 
-    room, title_room = target.body_maxlen, target.title_maxlen
+    room = target.body_maxlen
+    title_room = target.title_maxlen
     if room <= 0:
         return title, body
     if title_room <= 0 or target.overflow_amalgamate_title:

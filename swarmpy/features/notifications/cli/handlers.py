@@ -65,7 +65,8 @@ def _row(receiver: dict[str, Any]) -> dict[str, str]:
 def ls(parsed: ParsedArgs) -> int:
     """List the receivers."""
     rows = [_row(receiver) for receiver in Client(parsed.host).get(PATH)["receivers"]]
-    format_, quiet = parsed.get_str("format"), parsed.get_bool("quiet")
+    format_ = parsed.get_str("format")
+    quiet = parsed.get_bool("quiet")
     print_list(rows, _HEADERS, tuple(_HEADERS)[1:], format_=format_, quiet=quiet)
     return 0
 

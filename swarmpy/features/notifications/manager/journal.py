@@ -23,7 +23,9 @@ class Journal:
     """`delivered` has the number of the last message that each receiver accepted, by its ID."""
 
     def __init__(self, disk: Disk, content: _Content) -> None:
-        self._disk, self.delivered, self.outage = disk, content.delivered, content.outage
+        self._disk = disk
+        self.delivered = content.delivered
+        self.outage = content.outage
 
     @classmethod
     async def load(cls, disk: Disk) -> Journal:

@@ -40,7 +40,10 @@ class Notifier:
     def __init__(
         self, manager: ManagerParts, messenger: Messenger, journal: Journal, group: asyncio.TaskGroup
     ) -> None:
-        self._manager, self._messenger, self._journal, self._group = manager, messenger, journal, group
+        self._manager = manager
+        self._messenger = messenger
+        self._journal = journal
+        self._group = group
         self._busy: set[str] = set()
         """The IDs of the receivers with a delivery under way."""
 
@@ -54,7 +57,8 @@ class Notifier:
             await self._lead(self._manager.log.status().term)
 
     async def _lead(self, term: int) -> None:
-        manager, cache = self._manager, StatusCache()
+        manager = self._manager
+        cache = StatusCache()
         timers = Timers(manager.writer.now(), manager.writer.now())
         while manager.writer.ready.is_set() and manager.log.status().term == term:
             if len(manager.store.state.receivers):
@@ -67,7 +71,8 @@ class Notifier:
 
     async def _plan(self, cache: StatusCache, timers: Timers) -> Timers:
         manager = self._manager
-        state, now = manager.store.state, manager.writer.now()
+        state = manager.store.state
+        now = manager.writer.now()
         for _ in cache.refresh(now, state):
             await asyncio.sleep(0)
         reachable = frozenset(map(node_id_of, manager.log.status().reachable))

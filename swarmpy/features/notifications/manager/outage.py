@@ -55,8 +55,12 @@ class OutageReporter:
     """Runs on every manager that knows a receiver."""
 
     def __init__(self, manager: ManagerParts, messenger: Messenger, journal: Journal) -> None:
-        self._manager, self._messenger, self._journal = manager, messenger, journal
-        self._failures, self._retry_at, self._has_sent = 0, 0.0, False
+        self._manager = manager
+        self._messenger = messenger
+        self._journal = journal
+        self._failures = 0
+        self._retry_at = 0.0
+        self._has_sent = False
         self._kept: set[tuple[str, bool]] = set()
 
     def report(self) -> Body:
@@ -67,12 +71,14 @@ class OutageReporter:
     async def run(self) -> None:
         """Watch for the loss and the return of the leader until cancelled."""
         clock = self._manager.clock
-        had_leader, since = True, clock.monotonic()
+        had_leader = True
+        since = clock.monotonic()
         while True:
             self._keep_receivers()
             has_leader = self._manager.log.status().leader is not None
             if has_leader != had_leader:
-                had_leader, since = has_leader, clock.monotonic()
+                had_leader = has_leader
+                since = clock.monotonic()
             elapsed = clock.monotonic() - since
             if self._journal.outage and self._is_over(self._journal.outage):
                 await self._forget()
@@ -103,7 +109,8 @@ class OutageReporter:
         if any(turn < (self._failures, manager.node_id) for turn in turns):
             return  # whoever has failed least goes next, in case one manager cannot reach a receiver
         if self._journal.outage is None:
-            state, wall = manager.store.state, manager.clock.now()
+            state = manager.store.state
+            wall = manager.clock.now()
             message = messages.lost_quorum(wall, state, [manager.node_id, *reports], max(len(voters), 1))
             since = 1 + max(wall, state.at, *(receiver.last_outage for receiver in state.receivers))
             await self._learn(RecordOutage(since=since, message=message))
@@ -160,5 +167,8 @@ class OutageReporter:
             await self._forget()
 
     async def _forget(self) -> None:
-        self._journal.outage, self._failures, self._retry_at, self._has_sent = None, 0, 0.0, False
+        self._journal.outage = None
+        self._failures = 0
+        self._retry_at = 0.0
+        self._has_sent = False
         await self._journal.save()

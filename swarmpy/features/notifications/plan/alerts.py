@@ -39,7 +39,8 @@ def _close(
 ) -> tuple[list[Alert], list[Problem]]:
     """Remove the alerts that have ended. Return those to report, and effects that outlast their cause."""
     over = {key for key in alerts if key not in current and timers.has_ended(key)}
-    ended, remaining = [], []
+    ended = []
+    remaining = []
     for key, alert in list(alerts.items()):
         if alert.cause in over and key in current:
             alerts[key] = replace(alert, cause="")

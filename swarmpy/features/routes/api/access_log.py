@@ -65,7 +65,8 @@ def _selector(state: ClusterState, reference: str) -> Selector:
 
 
 def _render(line: Line) -> render.Json:
-    node, entry = {"node": line.node.id, "node_name": line.node.hostname}, line.entry
+    node = {"node": line.node.id, "node_name": line.node.hostname}
+    entry = line.entry
     if isinstance(entry, str):
         return {**node, "error": entry}
     return {

@@ -25,7 +25,9 @@ _FIELDS = {
 
 def logs(parsed: ParsedArgs) -> int:
     """Print the requests. Without --follow, the exit code is 1 if a node's log is missing."""
-    show, follow, status = _printer(parsed.get_str("format")), parsed.get_bool("follow"), 0
+    show = _printer(parsed.get_str("format"))
+    follow = parsed.get_bool("follow")
+    status = 0
     query = [("tail", parse_tail(parsed.get_str("tail"))), ("follow", str(int(follow)))]
     query += [("since", parse_since(since))] if (since := parsed.get_str("since")) else []
     query += [("ref", reference) for reference in parsed.args]

@@ -30,7 +30,8 @@ def print_urls(client: Client, services: Collection[str], *, wait: bool) -> None
         routes = outlast_outage(lambda: client.get("/swarmpy/v1/routes"), warn)["routes"]
         return [one for one in routes if one["service"]["name"] in services]
 
-    routes, deadline = read(), time.monotonic() + CERTIFICATE_TIMEOUT
+    routes = read()
+    deadline = time.monotonic() + CERTIFICATE_TIMEOUT
     if wait and (hosts := _awaited_hosts(routes)):
         echo(f"Waiting for the certificate of {', '.join(hosts)}")
         while _awaited_hosts(routes) and time.monotonic() < deadline:

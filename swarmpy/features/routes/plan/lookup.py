@@ -15,7 +15,9 @@ def route_for(state: ClusterState, reference: str) -> ServiceRoute | None:
     """Match as the proxies do: an exact host before a wildcard, and then the longest path."""
     found = _URL.match(reference)
     assert found is not None, "the pattern matches any text"
-    host, path, routes = found[1].lower().removesuffix("."), f"{found[2]}/", cluster_routes(state)
+    host = found[1].lower().removesuffix(".")
+    path = f"{found[2]}/"
+    routes = cluster_routes(state)
     best = best_host(host, {one.route.host for one in routes})
     of_host = [one for one in routes if one.route.host == best]
     matching = (one for one in of_host if path.startswith(f"{one.route.path.rstrip('/')}/"))

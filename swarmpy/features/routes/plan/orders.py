@@ -183,7 +183,8 @@ def failed(
     retry_after: float = 0.0,
 ) -> Certificate:
     """Return the certificate after a failed self-check (`check`) or order. `state` is that of the attempt."""
-    settings, last = _settings(state), item.failure
+    settings = _settings(state)
+    last = item.failure
     checks, orders = (last.checks, last.orders) if last and last.settings == settings else (0, 0)
     failure = OrderFailure(
         message="".join(char if char.isprintable() else " " for char in message[:MAX_ERROR_LENGTH]),

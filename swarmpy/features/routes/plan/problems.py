@@ -98,5 +98,6 @@ def _validity(bundle: str) -> tuple[int, int] | None:
         first = min(x509.load_pem_x509_certificates(bundle.encode()), key=lambda one: one.not_valid_after_utc)
     except ValueError:
         return None
-    start, end = first.not_valid_before_utc, first.not_valid_after_utc
+    start = first.not_valid_before_utc
+    end = first.not_valid_after_utc
     return int(start.timestamp()) * SECOND, int(end.timestamp()) * SECOND

@@ -26,7 +26,8 @@ def with_routes(state: ClusterState, table: NetworkTable) -> NetworkTable:
     entries = {entry.id: entry for entry in table.services}
     for key, own in routes.items():
         entry = entries.get(key) or ServiceEntry(id=key, name=state.services[key].name)
-        older, full = older_label(own), format_routes(own)
+        older = older_label(own)
+        full = format_routes(own)
         entries[key] = replace(entry, routes=older, full_routes="" if full == older else full)
     endpoints = (
         replace(one, route_ports=task_ports(state.services[one.service_id], state.tasks[one.id]))

@@ -20,7 +20,8 @@ class AcmeError(Exception):
 
     def __init__(self, message: str, *, final: bool = False, retry_after: float = 0.0) -> None:
         super().__init__(message)
-        self.final, self.retry_after = final, retry_after
+        self.final = final
+        self.retry_after = retry_after
 
 
 @dataclass(frozen=True, slots=True)

@@ -92,9 +92,13 @@ def _from_tags(key: str, manifest: ResticSnapshot) -> Snapshot:
         return next((int(text) for text in manifest.values(name) if text.isdecimal() and len(text) < 19), 0)
 
     return Snapshot(
-        id=key, state="complete" if "complete" in manifest.tags else "partial", restic_id=manifest.id,
-        started_at=number("started") * SECOND or manifest.time, stored=number("volumes"), size=number("size"),
-    )  # fmt: skip
+        id=key,
+        state="complete" if "complete" in manifest.tags else "partial",
+        restic_id=manifest.id,
+        started_at=number("started") * SECOND or manifest.time,
+        stored=number("volumes"),
+        size=number("size"),
+    )
 
 
 def volumes(now: int, state: ClusterState) -> dict[status.Key, Json]:

@@ -15,9 +15,12 @@ def parse_repository(raw: dict[str, Any]) -> Repository:
     repository = body.convert(Repository, {"location": "", "password": ""} | raw)
     try:
         restic.check_repository(
-            repository.location, repository.password, repository.env, ssh_key=repository.ssh_key,
+            repository.location,
+            repository.password,
+            repository.env,
+            ssh_key=repository.ssh_key,
             known_hosts=repository.known_hosts,
-        )  # fmt: skip
+        )
     except ValueError as error:
         raise HttpError(400, str(error)) from None
     return repository

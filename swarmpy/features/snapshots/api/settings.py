@@ -146,7 +146,9 @@ async def _test(
     context: ApiContext, state: ClusterState, settings: SnapshotSettings, *, may_create: bool
 ) -> dict[str, Any]:
     """A repository in use is never created again: it may be missing only because its mount is."""
-    restic, repository, created = restic_of(context), settings.repository, False
+    restic = restic_of(context)
+    repository = settings.repository
+    created = False
     direct = [node for node in state.nodes if isolation.gets_credentials(settings, node)]
     others = [node for node in state.nodes if not isolation.gets_credentials(settings, node)]
     params = ProbeParams(

@@ -83,7 +83,8 @@ async def run_request(control: ControlPlane, command: RestoreVolumes, emit: Emit
     """Submit a restore, and return once its tasks run. It does not depend on this. Raises ClusterError."""
     restore_id = next(iter(command.restores.values())).id
     await control.submit(command)
-    state, shown = await control.read_state(), set[tuple[str, str, int]]()
+    state = await control.read_state()
+    shown = set[tuple[str, str, int]]()
     while pending := [item for item in state.restoring_volumes() if restore_of(item).id == restore_id]:
         for volume in pending:
             await _show(state, volume, shown, emit)
@@ -91,7 +92,8 @@ async def run_request(control: ControlPlane, command: RestoreVolumes, emit: Emit
     restored = [item for item in state.volumes if item.restored_by == restore_id]
     if len(restored) < len(command.restores):
         raise FailedPrecondition(f"the restore of volume {', '.join(command.restores)} was cancelled")
-    names, node_id = tuple(sorted(item.name for item in restored)), restored[0].node_id
+    names = tuple(sorted(item.name for item in restored))
+    node_id = restored[0].node_id
     node = node_name(state, node_id)
     await emit({"message": f"Restored volume {', '.join(names)} on {node}"})
     if slots := _live_slots(state, names, node_id):
@@ -113,7 +115,8 @@ async def _show(state: ClusterState, volume: Volume, shown: set[tuple[str, str, 
     if restore.phase == "failed":
         raise error_from_name(restore.error_code, restore.error)
     if restore.phase == "copying" and not any(key == volume.id for key, _, _ in shown):
-        taken, node = short_time(restore.taken_at), node_name(state, restore.target)
+        taken = short_time(restore.taken_at)
+        node = node_name(state, restore.target)
         await emit({"message": f"Restoring volume {restore.name} as of {taken} on {node}"})
     if restore.phase == "copying" and (step := (volume.id, restore.phase, restore.copied)) not in shown:
         shown.add(step)

@@ -90,7 +90,8 @@ def _run(parsed: ParsedArgs, *, verify: bool) -> dict[str, Any] | None:
     if parsed.get_bool("detach"):
         echo(key)
         return None
-    shown, answered_at = "", time.monotonic()
+    shown = ""
+    answered_at = time.monotonic()
     while True:
         time.sleep(POLL_INTERVAL)
         try:
@@ -101,7 +102,8 @@ def _run(parsed: ParsedArgs, *, verify: bool) -> dict[str, Any] | None:
             if time.monotonic() - answered_at > OUTAGE_TIMEOUT:
                 raise CommandError(f"{error}; the cluster carries on: see 'swarmpy snapshot ls'") from None
             continue
-        answered_at, pending = time.monotonic(), result["retention"] == "pending"
+        answered_at = time.monotonic()
+        pending = result["retention"] == "pending"
         if result["ended_at"] and not pending:
             return result
         waiting = "waiting for an earlier snapshot or verification" if result["state"] == "queued" else ""
@@ -141,14 +143,18 @@ def _saved_row(volume: dict[str, Any]) -> dict[str, str]:
 
 def ls(parsed: ParsedArgs) -> int:
     """List snapshots. It is an error if the repository cannot be read."""
-    reply, format_ = Client(parsed.host, timeout=TIMEOUT).get(SNAPSHOTS), parsed.get_str("format")
-    items, quiet = reply["snapshots"], parsed.get_bool("quiet")
+    reply = Client(parsed.host, timeout=TIMEOUT).get(SNAPSHOTS)
+    format_ = parsed.get_str("format")
+    items = reply["snapshots"]
+    quiet = parsed.get_bool("quiet")
     if quiet:
         items = [item for item in items if item["restic_id"] and item["state"] == "complete"]
     if parsed.get_bool("volumes"):
-        rows, headers = list(map(_saved_row, reply["volumes"])), _VOLUME_HEADERS
+        rows = list(map(_saved_row, reply["volumes"]))
+        headers = _VOLUME_HEADERS
     else:
-        rows, headers = [_row(item, full=quiet or bool(format_)) for item in items], _HEADERS
+        rows = [_row(item, full=quiet or bool(format_)) for item in items]
+        headers = _HEADERS
     on_request = {"ResticID": "RESTIC ID"} | (
         {"Directory": "DIRECTORY"} if parsed.get_bool("volumes") else {}
     )

@@ -65,7 +65,8 @@ def restore_volume(parsed: ParsedArgs) -> int:
     for flag in ("as", "from", "node"):
         if parsed.has(flag) and not parsed.get_str(flag):
             raise CommandError(f"--{flag} is empty: give it a name, or leave it out")
-    path, query = f"{volume_path(parsed.args[0])}/restore", {"from": parsed.get_str("from")}
+    path = f"{volume_path(parsed.args[0])}/restore"
+    query = {"from": parsed.get_str("from")}
     if parsed.get_bool("cancel"):
         client.call("DELETE", path, query=query)
         return 0
@@ -103,7 +104,8 @@ def restore_cluster(parsed: ParsedArgs) -> int:
     """Restore a cluster from a snapshot and follow its volumes, or only list what would return."""
     query = restore_query(parsed) | _snapshot_query(parsed)
     repository = read_repository(parsed, parsed.get_str("from-snapshot"))
-    client, reply = connect_or_start_daemon(parsed), Json()
+    client = connect_or_start_daemon(parsed)
+    reply = Json()
     with Progress(quiet=False) as progress:
         try:
             for event in _events(client, "/swarmpy/v1/restore/snapshot", query, progress, repository):

@@ -91,7 +91,8 @@ def _unrecorded(
     for entry in manifest.volumes:
         by_name.setdefault(entry.name, []).append(entry)
     for entry in (item for entries in by_name.values() for item in sources.current(entries)):
-        key, record = (entry.name, entry.node_id), state.volume_on(entry.name, entry.node_id)
+        key = (entry.name, entry.node_id)
+        record = state.volume_on(entry.name, entry.node_id)
         is_gone = key in retired and entry.snapshot_id != manifest.id
         if key not in taken and not is_gone and (record is None or not (record.moved_to or record.left_by)):
             blank = replace(new_volume(state, *key), node_name=entry.node_name, options=entry.options)

@@ -51,9 +51,13 @@ def by_short_id(stored: Iterable[ResticSnapshot]) -> dict[str, ResticSnapshot]:
 
 
 def conclude(
-    now: int, state: ClusterState, run: Snapshot, results: Results, previous: Manifest | None,
+    now: int,
+    state: ClusterState,
+    run: Snapshot,
+    results: Results,
+    previous: Manifest | None,
     stored: Sequence[ResticSnapshot],
-) -> tuple[Manifest, Snapshot]:  # fmt: skip
+) -> tuple[Manifest, Snapshot]:
     """Return the manifest to write, and `run` as it is after that. `stored` was listed after the last upload.
 
     The manifest repeats each entry of `previous` for which it has no newer one. Retention keeps all that the
@@ -95,7 +99,8 @@ def _fresh_entries(
     state: ClusterState, run: Snapshot, results: Results, present: Mapping[str, ResticSnapshot]
 ) -> tuple[dict[Key, SavedVolume], dict[Key, str]]:
     """Return the entries of the volumes that are really in the repository, and the errors of the others."""
-    entries, errors = {}, dict(results.selection.errors)
+    entries = {}
+    errors = dict(results.selection.errors)
     for key, volume in results.selection.volumes.items():
         outcome = results.outcomes.get(key) or Outcome(name=volume.name, error="it was removed meanwhile")
         found = present.get(outcome.restic_id[:SHORT_ID_LENGTH])
@@ -106,11 +111,20 @@ def _fresh_entries(
             continue
         record = state.volume_on(*key)
         entries[key] = SavedVolume(
-            name=volume.name, node_id=key[1], node_name=node_name(state, key[1]), restic_id=found.id,
-            snapshot_id=run.id, taken_at=results.instants[key], size=outcome.size, method=outcome.method,
-            labels=volume.labels, options=volume.options, mark=volume.mark,
-            users=record.users if record else (), directory=found.directory,
-        )  # fmt: skip
+            name=volume.name,
+            node_id=key[1],
+            node_name=node_name(state, key[1]),
+            restic_id=found.id,
+            snapshot_id=run.id,
+            taken_at=results.instants[key],
+            size=outcome.size,
+            method=outcome.method,
+            labels=volume.labels,
+            options=volume.options,
+            mark=volume.mark,
+            users=record.users if record else (),
+            directory=found.directory,
+        )
     return entries, errors
 
 
@@ -138,12 +152,21 @@ def _status(
     active = key in results.selection.volumes or key in results.selection.errors
     outcome = results.outcomes.get(key)
     status = VolumeSnapshot(
-        name=key[0], node_id=key[1], node_name=node_name(state, key[1]), error=error, retired=not active,
+        name=key[0],
+        node_id=key[1],
+        node_name=node_name(state, key[1]),
+        error=error,
+        retired=not active,
         frozen_for=outcome.frozen_for if outcome else 0,
-    )  # fmt: skip
+    )
     if entry is not None:
         status = replace(
-            status, node_name=entry.node_name, taken_at=entry.taken_at, restic_id=entry.restic_id,
-            size=entry.size, method=entry.method, directory=entry.directory,
-        )  # fmt: skip
+            status,
+            node_name=entry.node_name,
+            taken_at=entry.taken_at,
+            restic_id=entry.restic_id,
+            size=entry.size,
+            method=entry.method,
+            directory=entry.directory,
+        )
     return replace(status, method=EXCLUDED) if key in results.selection.excluded else status

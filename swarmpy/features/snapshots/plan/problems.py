@@ -24,11 +24,9 @@ def snapshot_problems(facts: Facts) -> Iterator[Problem]:
     from swarmpy.features.snapshots.plan import status
 
     problem = partial(Problem, kind="snapshot", name="Snapshots", link="volumes", delay=0)
-    last, complete, overdue = (
-        status.latest(state),
-        status.last_complete(state),
-        status.is_overdue(facts.wall, state),
-    )
+    last = status.latest(state)
+    complete = status.last_complete(state)
+    overdue = status.is_overdue(facts.wall, state)
     errors = last.errors if last is not None and not settings.suspended else ()
     if errors or overdue or settings.suspended:
         failure = (

@@ -50,7 +50,8 @@ def groups(volumes: Sequence[Volume]) -> list[list[Volume]]:
     """Group the volumes that are on one node and tied by a common user."""
     by_node: defaultdict[str, list[list[Volume]]] = defaultdict(list)
     for volume in volumes:
-        found, users = by_node[volume.node_id], set(volume.users)
+        found = by_node[volume.node_id]
+        users = set(volume.users)
         tied = [group for group in found if any(users.intersection(item.users) for item in group)]
         found[:] = [group for group in found if group not in tied]
         found.append([*(item for group in tied for item in group), volume])
@@ -142,7 +143,8 @@ def _placed(now: int, state: ClusterState, targets: Targets, group: list[Volume]
 def with_target(now: int, state: ClusterState, volume: Volume, node_id: str) -> Volume:
     """Return the volume with a restore that goes to the node."""
     restore = restore_of(volume)
-    name, error = name_on(state, volume, node_id), restore.error if restore.failed_on else ""
+    name = name_on(state, volume, node_id)
+    error = restore.error if restore.failed_on else ""
     return replace(volume, restore=replace(restore, target=node_id, name=name, since=now, error=error))
 
 
@@ -166,7 +168,8 @@ class Targets:
         """Order the groups, since a node takes one copy of each name: the first slots that wait come first,
         and a node's namesake before other nodes.
         """
-        users, former = {user for item in group for user in item.users}, group[0].node_name
+        users = {user for item in group for user in item.users}
+        former = group[0].node_name
         first_slot = min((user.slot for user in users if user.slot), default=0)
         has_namesake = any(node.hostname == former for node in self._nodes)
         return self._waiting.isdisjoint(users), not users, first_slot, not has_namesake, former
@@ -214,7 +217,8 @@ class Targets:
 
     def _home(self, group: list[Volume]) -> Node | None:
         """Return the node that has or gets other volumes of the group's slots."""
-        state, members = self._state, {item.id for item in group}
+        state = self._state
+        members = {item.id for item in group}
         for task in self._tasks(group).values():
             for other in state.volumes_of(user := user_of(task)) if task.slot else ():
                 is_needed = user in other.users and other.name in task_volumes(state, task, other.node_id)

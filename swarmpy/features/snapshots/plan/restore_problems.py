@@ -13,7 +13,12 @@ def restore_problems(facts: Facts) -> Iterator[Problem]:
     for volume in filter(is_restoring, facts.state.restoring_volumes()):
         if error := restore_of(volume).error:
             yield Problem(
-                kind="restore", subject=volume.id, name=volume.name, severity="warning", label="Not restored",
-                detail=error, fix="see 'swarmpy snapshot restore --list', or give up with --cancel",
+                kind="restore",
+                subject=volume.id,
+                name=volume.name,
+                severity="warning",
+                label="Not restored",
+                detail=error,
+                fix="see 'swarmpy snapshot restore --list', or give up with --cancel",
                 delay=10 * MINUTE,  # for the other nodes to join
-            )  # fmt: skip
+            )

@@ -58,7 +58,8 @@ def select(
     state: ClusterState, settings: SnapshotSettings, listings: Mapping[str, Sequence[LocalVolume] | str]
 ) -> Selection:
     """Decide on every volume, given each node's volumes or why it did not list them."""
-    selection, entries = Selection(), volume_entries(state)
+    selection = Selection()
+    entries = volume_entries(state)
     for node_id, listing in sorted(listings.items()):
         if isinstance(listing, str):
             known = {key: entry for key, entry in entries.items() if key[1] == node_id}

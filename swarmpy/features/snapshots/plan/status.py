@@ -82,9 +82,12 @@ def protections(now: int, state: ClusterState) -> dict[Key, Protection]:
     """
     if (settings := settings_of(state)) is None:
         return {}
-    entries, last, stored = volume_entries(state), latest(state), latest_stored(state)
+    entries = volume_entries(state)
+    last = latest(state)
+    stored = latest_stored(state)
     since = {key: entry.taken_at or (stored.started_at if stored else 0) for key, entry in entries.items()}
-    recorded, unseen = dict(entries), set[Key]()
+    recorded = dict(entries)
+    unseen = set[Key]()
     for record in state.volumes:
         key = record.name, record.node_id
         is_new = key not in entries or (
@@ -125,5 +128,6 @@ def protections(now: int, state: ClusterState) -> dict[Key, Protection]:
 
 def is_overdue(now: int, state: ClusterState) -> bool:
     """Return whether a scheduled snapshot should have been complete by now."""
-    settings, complete = settings_of(state), last_complete(state)
+    settings = settings_of(state)
+    complete = last_complete(state)
     return settings is not None and 0 < overdue_at(settings, complete.started_at if complete else 0) < now

@@ -28,7 +28,8 @@ class IncompleteListingError(ResticError):
 
     def __init__(self, message: str, readable: Sequence[ResticSnapshot], unreadable: Sequence[str]) -> None:
         super().__init__(message)
-        self.readable, self.unreadable = readable, unreadable
+        self.readable = readable
+        self.unreadable = unreadable
 
 
 @dataclass(frozen=True, slots=True)

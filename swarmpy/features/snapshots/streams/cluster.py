@@ -54,7 +54,8 @@ async def save_cluster(
     """
     data = await asyncio.to_thread(backup_file.write, state, now, _passphrase(repository), salt)
     saved = [await write_file(restic, repository, STATE_FILE, bytes(data), host, tags)]
-    needed, stored = images_in_use(state), blobs.digests() if blobs else set()
+    needed = images_in_use(state)
+    stored = blobs.digests() if blobs else set()
     complete = [image for image in needed if stored.issuperset(blob.digest for blob in image.blobs)]
     if blobs and (wanted := sorted(images.blob_sizes(complete).items())):
         with blobs.hold():
@@ -164,8 +165,10 @@ class _Reader:
     """Cuts a stream into pieces of given lengths. `progress` gets the bytes received so far."""
 
     def __init__(self, chunks: AsyncIterator[bytes], progress: Callable[[int], Awaitable[None]]) -> None:
-        self._chunks, self._progress = chunks, progress
-        self._rest, self._received = b"", 0
+        self._chunks = chunks
+        self._progress = progress
+        self._rest = b""
+        self._received = 0
 
     async def take(self, size: int) -> AsyncGenerator[bytes, None]:
         while size:
@@ -175,7 +178,8 @@ class _Reader:
                     raise _damaged()
                 self._received += len(self._rest)
                 await self._progress(self._received)
-            data, self._rest = self._rest[:size], self._rest[size:]
+            data = self._rest[:size]
+            self._rest = self._rest[size:]
             size -= len(data)
             yield data
 

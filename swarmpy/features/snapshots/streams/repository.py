@@ -61,7 +61,8 @@ async def read_manifest(restic: Restic, repository: Repository, restic_id: str) 
 
 async def write_manifest(restic: Restic, repository: Repository, manifest: Manifest) -> str:
     """Store a manifest, and return its restic ID. Raises ResticError."""
-    data, host = msgspec.json.format(msgspec.json.encode(manifest)) + b"\n", host_of(manifest.cluster_id)
+    data = msgspec.json.format(msgspec.json.encode(manifest)) + b"\n"
+    host = host_of(manifest.cluster_id)
     return await write_file(
         restic, repository, MANIFEST_FILE, data, host, manifest.tags, time=manifest.taken_at
     )

@@ -139,8 +139,10 @@ async def _submit(context: ApiContext, command: AnyCommand) -> None:
 
 async def _wait_until_stopped(context: ApiContext, service_id: str) -> None:
     """Wait until no task of a removed service can be running. Raises ClusterError."""
-    control, loop = context.control(), asyncio.get_running_loop()
-    state, started = await control.read_state(), loop.time()
+    control = context.control()
+    loop = asyncio.get_running_loop()
+    state = await control.read_state()
+    started = loop.time()
     while tasks := [task for task in state.tasks_of(service_id) if holds_resources(task.status.state)]:
         grace = max(task.view.container.stop_grace_period or 0 for task in tasks) / 1e9
         if (remaining := started + grace + STOP_MARGIN - loop.time()) <= 0:

@@ -21,7 +21,8 @@ from swarmpy.streams.fan_out import ask_each
 
 async def survey(control: ControlPlane, state: ClusterState, stack: Stack, local_node: str) -> Survey:
     """Ask the nodes concurrently. A stack without bind mounts needs no request, unless it is recreated."""
-    paths, sources = paths_to_inspect(stack), dict[str, dict[str, Source]]()
+    paths = paths_to_inspect(stack)
+    sources = dict[str, dict[str, Source]]()
 
     async def inspect(node: Node) -> str:
         if not supports(node, INSPECT):

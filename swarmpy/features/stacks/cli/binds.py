@@ -23,7 +23,8 @@ def describe(project: compose.Project) -> dict[str, dict[str, Any]]:
     room = MAX_TOTAL_BYTES
     for service in project.model["services"].values():
         for mount in (item for item in service.get("volumes", ()) if item.get("type") == "bind"):
-            path, folder = Path(mount["source"]), Path(project.directory)
+            path = Path(mount["source"])
+            folder = Path(project.directory)
             bind = binds.setdefault(mount["source"], {"HasContent": _has_content(path)})
             if (create := mount.get("bind", {}).get("create_host_path")) is not None:
                 bind["Create"] = create

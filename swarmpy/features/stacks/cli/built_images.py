@@ -45,7 +45,8 @@ def build(client: Client, project: compose.Project, name: str, *, quiet: bool) -
     if not builds:
         warn("Warning: --build has no effect: no service has a `build` section")
         return {}
-    engine, native = engine_for(client), ""
+    engine = engine_for(client)
+    native = ""
     chosen = _with_service_platforms(client, project, name, builds)
     if engine is not client and (target := _platform(client)) != _platform(engine):  # as if built there
         builds = [item if item.platforms else replace(item, platforms=(target,)) for item in builds]
@@ -77,7 +78,8 @@ def _with_service_platforms(
 
     Some node must have it. A deployed service keeps its architecture, as another could part it from its data.
     """
-    scope, chosen = Scope(project.model, name), {}
+    scope = Scope(project.model, name)
+    chosen = {}
     for item in (item for item in builds if not item.platforms):
         users = {
             scope.service_name(key): service.get("platform", "")

@@ -10,7 +10,8 @@ from swarmpy.features.stacks.cli.handlers import list_stack_objects, validate_st
 
 def control_stack(parsed: ParsedArgs) -> int:
     """Promote or abort all canaries of a stack, and wait for the effect."""
-    client, action = Client(parsed.host), parsed.path.rpartition(" ")[2]
+    client = Client(parsed.host)
+    action = parsed.path.rpartition(" ")[2]
     name = validate_stack_name(parsed.args[0])
     held = [item["ID"] for item in list_stack_objects(client, name, "/services") if item.get("HeldSince")]
     ids = request(client, f"stacks/{name}", action)

@@ -65,7 +65,8 @@ def config(parsed: ParsedArgs) -> int:
 
 def deploy(parsed: ParsedArgs) -> int:
     """Deploy a stack, or with --plan print the changes without applying them."""
-    name, resolve = validate_stack_name(parsed.args[0]), parsed.get_str("resolve-image", "always")
+    name = validate_stack_name(parsed.args[0])
+    resolve = parsed.get_str("resolve-image", "always")
     if resolve not in ("always", "changed", "never"):
         raise CommandError(f"invalid value {resolve!r} for --resolve-image: use always, changed or never")
     project = _load_project(parsed, name)
@@ -118,7 +119,8 @@ def _unconfirmed_losses(
 ) -> list[LostVariable]:
     if all(use.is_set for use in project.variables):
         return []
-    name, recorded = parsed.args[0], record.get("variables")
+    name = parsed.args[0]
+    recorded = record.get("variables")
     deployed = {item["Spec"]["Name"]: item["Spec"] for item in list_stack_objects(client, name, "/services")}
     lost = lost_variables(project, stack, name, deployed, recorded, builds=parsed.get_bool("build"))
     return [item for item in lost if item.name not in parsed.get_list("allow-unset")]
@@ -128,7 +130,8 @@ def _submit(
     client: Client, project: compose.Project, stack: compose.Stack, parsed: ParsedArgs, log: WarningLog
 ) -> tuple[list[Step], int | None, list[str]]:
     """Build, pin and send the stack. Return the steps, the release's number and the known port conflicts."""
-    name, resolve = parsed.args[0], parsed.get_str("resolve-image", "always")
+    name = parsed.args[0]
+    resolve = parsed.get_str("resolve-image", "always")
     auth = _registry_auth(stack.services) if parsed.get_bool("with-registry-auth") else {}
     if parsed.get_bool("atomic") or parsed.get_str("message"):
         releases.read_history(client, name)  # an older daemon would ignore both
@@ -211,7 +214,8 @@ def _push(
     parsed: ParsedArgs,
 ) -> None:
     """Push the built images and pin their services. With --plan, nothing is pushed."""
-    client, plan = own.client, parsed.get_bool("plan")
+    client = own.client
+    plan = parsed.get_bool("plan")
     if not plan:
         _send_deploy(client, name, stack, request, plan=True)  # an invalid stack must not move names
         built_images.mark_pushed(stack.services, built)
@@ -229,7 +233,8 @@ def _apply_pins(services: list[Spec], pins: built_images.Pins) -> None:
 def _warn_of_paused_updates(services: list[dict[str, Any]], steps: list[Step]) -> None:
     actions = {step["name"]: step["action"] for step in steps if step["kind"] == "service"}
     for service in services:
-        name, state = service["Spec"]["Name"], (service.get("UpdateStatus") or {}).get("State", "")
+        name = service["Spec"]["Name"]
+        state = (service.get("UpdateStatus") or {}).get("State", "")
         if state.endswith("paused") and actions.get(name) == "keep":
             command = "resume" if service["UpdateStatus"].get("PausedByUser") else "update"
             warn(
@@ -352,7 +357,8 @@ def _pin_images(
     lookups: dict[tuple[str, str], list[Spec]] = {}
     kept: set[str] = set()
     for spec in services:
-        image, old = _container_spec(spec)["Image"], deployed.get(spec["Name"], {})
+        image = _container_spec(spec)["Image"]
+        old = deployed.get(spec["Name"], {})
         if image_registry.with_default_tag(image) in built:
             continue
         same_in_file = old.get("Labels", {}).get(IMAGE_LABEL) == image

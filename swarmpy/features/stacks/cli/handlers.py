@@ -39,7 +39,8 @@ def check_may_change(client: Client, names: Iterable[str]) -> None:
     if not is_tcp(client.host):
         return
     allowed = client.get("/swarmpy/v1/permissions")
-    user, stacks = allowed["user"], allowed["stacks"]
+    user = allowed["user"]
+    stacks = allowed["stacks"]
     if "deploy" not in allowed["actions"]:
         raise CommandError(
             f"user {user} is a {allowed['role']}, and changing a stack needs the role deployer"
@@ -77,7 +78,8 @@ def ls(parsed: ParsedArgs) -> int:
 
 def ps(parsed: ParsedArgs) -> int:
     """List a stack's tasks."""
-    client, name = Client(parsed.host), parsed.args[0]
+    client = Client(parsed.host)
+    name = parsed.args[0]
     if not (tasks := list_stack_objects(client, name, "/tasks", parsed.get_list("filter"))):
         raise CommandError(f"nothing found in stack: {name}")
     print_tasks(client, tasks, parsed)
@@ -98,7 +100,8 @@ def services(parsed: ParsedArgs) -> int:
 
 def remove(parsed: ParsedArgs) -> int:
     """Remove stacks, continuing after failures, and wait until their tasks have stopped."""
-    client, names = Client(parsed.host), list(map(validate_stack_name, parsed.args))
+    client = Client(parsed.host)
+    names = list(map(validate_stack_name, parsed.args))
     check_may_change(client, names)
     failures: list[str] = []
     for name in names:

@@ -85,7 +85,9 @@ def _row(release: Release, *, full: bool) -> dict[str, str]:
 
 def diff(parsed: ParsedArgs) -> int:
     """Show what the latest release changed, what release N changed, or how N and M differ."""
-    client, name, numbers = Client(parsed.host), validate_stack_name(parsed.args[0]), parsed.args[1:]
+    client = Client(parsed.host)
+    name = validate_stack_name(parsed.args[0])
+    numbers = parsed.args[1:]
     _releases(client, name)
     query = dict(zip(("to", "from"), reversed(numbers), strict=False))
     reply = client.get(f"/swarmpy/v1/stacks/{name}/diff", **query)
@@ -97,7 +99,9 @@ def diff(parsed: ParsedArgs) -> int:
 
 def rollback(parsed: ParsedArgs) -> int:
     """Return a stack to an earlier release, or with --plan print the changes without applying them."""
-    client, name, plan = Client(parsed.host), validate_stack_name(parsed.args[0]), parsed.get_bool("plan")
+    client = Client(parsed.host)
+    name = validate_stack_name(parsed.args[0])
+    plan = parsed.get_bool("plan")
     releases = _releases(client, name)
     request = {
         "To": parsed.values["to"] if parsed.has("to") else None,
@@ -112,7 +116,8 @@ def rollback(parsed: ParsedArgs) -> int:
             raise
         advice = f"The rollback may have started: see 'swarmpy stack history {name}' before you try again."
         raise CommandError(f"{escape_control(error.text)}\n{advice}") from None
-    steps, target = [*reply["steps"], *reply["leftovers"]], reply["target"]
+    steps = [*reply["steps"], *reply["leftovers"]]
+    target = reply["target"]
     _warn_of_target(target, releases)
     report.print_warnings(None, steps, WarningLog())
     if plan or reply["release"]:

@@ -31,7 +31,8 @@ class Acceptor:
     """
 
     def __init__(self, settings: ListenerSettings, serve: Callable[[socket.socket, str], None]) -> None:
-        self._settings, self._serve = settings, serve
+        self._settings = settings
+        self._serve = serve
         self._waiting: dict[str, deque[tuple[socket.socket, str]]] = {}
         """By source, in the order of their turns."""
         self._count = 0
@@ -64,7 +65,8 @@ class Acceptor:
             await asyncio.sleep(0)  # a full backlog must not keep the event loop
 
     async def _dispatch(self) -> None:
-        loop, interval = asyncio.get_running_loop(), 1 / self._settings.handshakes_per_second
+        loop = asyncio.get_running_loop()
+        interval = 1 / self._settings.handshakes_per_second
         due = 0.0
         while await self._arrived.wait():
             self._arrived.clear()

@@ -53,7 +53,9 @@ class Authenticator:
     """Checks credentials against the leader's state. `leader_seconds` is how long that may take."""
 
     def __init__(self, control: ControlPlane, clock: Clock, leader_seconds: float) -> None:
-        self._control, self._clock, self._leader_seconds = control, clock, leader_seconds
+        self._control = control
+        self._clock = clock
+        self._leader_seconds = leader_seconds
         self._failures = RateLimiter(FAILURES_PER_SOURCE, FAILURES_IN_TOTAL)
         self._suppressed = 0
 
@@ -82,7 +84,8 @@ class Authenticator:
         user, refusal = check(read[0], digest, self._clock.now())
         if user is not None and not refusal:
             return user, read
-        suppressed, self._suppressed = self._suppressed, 0
+        suppressed = self._suppressed
+        self._suppressed = 0
         fields = {"address": address, "reason": refusal, "user": user.name if user else None}
         log_audit("login failed", {**fields, "suppressed": suppressed or None}, logging.WARNING)
         raise HttpError(401, _MESSAGES[refusal])

@@ -71,7 +71,9 @@ class Connections:
     def __init__(
         self, context: ApiContext, control: ControlPlane, backend: Backend, settings: ListenerSettings
     ) -> None:
-        self._context, self._backend, self._settings = context, backend, settings
+        self._context = context
+        self._backend = backend
+        self._settings = settings
         self._authenticator = Authenticator(control, context.clock, settings.leader_seconds)
         self._anonymous: dict[_Connection, str] = {}
         """The source of each, oldest first."""
@@ -97,7 +99,8 @@ class Connections:
         now = self._context.clock.now()
         for connection in self._authenticated:
             if state is None or not _is_listening(state):
-                user, refusal = None, "off"
+                user = None
+                refusal = "off"
             else:
                 user, refusal = check(state, connection.digest, now)
             if (refusal or _access(user) != _access(connection.user)) and not connection.spared:
@@ -126,12 +129,14 @@ class Connections:
 
     def _has_stalled(self, connection: _Connection) -> bool:
         """A body that waits for its handler, which has paused the transport, has not stalled."""
-        request, now = connection.request, asyncio.get_running_loop().time()
+        request = connection.request
+        now = asyncio.get_running_loop().time()
         if request is None or request.content.is_eof() or request.transport is None:
             return False
         size, since = connection.body_progress or (-1, now)
         if size != request.content.total_bytes or not request.transport.is_reading():
-            connection.body_progress, since = (request.content.total_bytes, now), now
+            connection.body_progress = (request.content.total_bytes, now)
+            since = now
         return now - since >= self._settings.idle_seconds
 
     async def _run(self, connection: _Connection) -> None:
@@ -158,7 +163,9 @@ class Connections:
     def _read_head(self, connection: _Connection) -> bytes:
         """Shake hands, and return what has arrived once that includes a request's head. Blocks."""
         connection.certificate = connection.tls.handshake()
-        received, scanned, limit = bytearray(), 0, self._settings.max_head
+        received = bytearray()
+        scanned = 0
+        limit = self._settings.max_head
         while received.find(b"\r\n\r\n", scanned, limit) < 0:
             if len(received) >= limit:
                 raise HttpError(431, f"request headers exceed {limit} bytes")
@@ -179,14 +186,16 @@ class Connections:
             raise NotServedError(f"user {user.name} has {own} connections to this manager: close some")
         if len(self._authenticated) >= self._settings.max_connections and user.role != "admin":
             raise NotServedError("this manager has too many connections: try again, or use another manager")
-        connection.user, connection.digest = user, digest
+        connection.user = user
+        connection.digest = digest
         self._anonymous.pop(connection, None)
         self._authenticated.add(connection)
         return user
 
     async def _relay(self, connection: _Connection, user: User, received: bytes) -> None:
         """An admin's connection is routed like one to the socket: one request, perhaps for the Engine."""
-        loop, http = asyncio.get_running_loop(), self._http_server(connection)
+        loop = asyncio.get_running_loop()
+        http = self._http_server(connection)
         router = ConnectionRouter(self._context.engine.path, http, self._backend.claims)
         if user.role == "admin":
             self._audit_engine_request(connection, user, received)
@@ -230,7 +239,8 @@ class Connections:
         current_caller.set(self._caller(connection, user))
         spare_connection.set(connection.spare)
         unused_read.set(reads := [read] if request.method == "GET" else [])
-        connection.request, connection.body_progress = request, None
+        connection.request = request
+        connection.body_progress = None
         try:
             return await self._backend.serve(request)
         finally:

@@ -25,7 +25,8 @@ class Listener:
     def __init__(
         self, context: ApiContext, control: ControlPlane, backend: Backend, settings: ListenerSettings
     ) -> None:
-        self._context, self._settings = context, settings
+        self._context = context
+        self._settings = settings
         self._connections = Connections(context, control, backend, settings)
         self.port = 0
         """The port on which it listens, or 0."""

@@ -20,7 +20,8 @@ async def relay(tls: TlsConnection, plain: socket.socket, received: bytes) -> No
 
     Once `plain` is closed the client may still send briefly, so that a refused upload gets to read why.
     """
-    loop, tls.plain = asyncio.get_running_loop(), plain
+    loop = asyncio.get_running_loop()
+    tls.plain = plain
     tls.sock.setblocking(False)
     plain.setblocking(False)
     async with running(_copy_in(tls, plain, received)) as inbound:

@@ -20,10 +20,13 @@ class ListenerSupervisor:
     """Follows the node's control plane."""
 
     def __init__(self, context: ApiContext, backend: Backend, settings: ListenerSettings) -> None:
-        self._context, self._backend, self._settings = context, backend, settings
+        self._context = context
+        self._backend = backend
+        self._settings = settings
         self._task: asyncio.Task[None] | None = None
         self._listener: Listener | None = None
-        self._wake, self._lock = asyncio.Event(), asyncio.Lock()
+        self._wake = asyncio.Event()
+        self._lock = asyncio.Lock()
 
     def follow(self) -> None:
         """Call this whenever the node may have become a manager, or ceased to be one."""

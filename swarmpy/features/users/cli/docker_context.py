@@ -27,5 +27,6 @@ def write_context(file: BinaryIO, user: str, address: Address, tls: Mapping[str,
     with tarfile.open(fileobj=file, mode="w|") as archive:
         for name, text in members.items():
             member, data = tarfile.TarInfo(name), text.encode()
-            member.size, member.mode = len(data), 0o600
+            member.size = len(data)
+            member.mode = 0o600
             archive.addfile(member, io.BytesIO(data))

@@ -54,7 +54,8 @@ def rotate(parsed: ParsedArgs) -> int:
 
 def _issue(parsed: ParsedArgs, path: str, body: Json) -> int:
     """Request credentials. The file is opened first, so that a bad path changes nothing."""
-    client, target = Client(parsed.host), parsed.get_str("docker-context")
+    client = Client(parsed.host)
+    target = parsed.get_str("docker-context")
     if not parsed.has("docker-context"):
         if parsed.has("docker-host"):
             raise CommandError("--docker-host needs --docker-context")

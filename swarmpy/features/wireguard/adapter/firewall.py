@@ -34,8 +34,11 @@ _RECEIVE_RULE, _RELAY_RULE = ("INPUT", "-i", DEVICE), ("FORWARD", "-i", DEVICE, 
 
 def render(config: TunnelConfig) -> str:
     """Render commands that atomically replace the table."""
-    subnet, port = addressing.parse(config.settings.subnet), config.data_path_port
-    vxlan, tunnel, outside = f"{port}, {encrypted_port(port)}", f'"{DEVICE}"', f'!= {{ "{DEVICE}", "lo" }}'
+    subnet = addressing.parse(config.settings.subnet)
+    port = config.data_path_port
+    vxlan = f"{port}, {encrypted_port(port)}"
+    tunnel = f'"{DEVICE}"'
+    outside = f'!= {{ "{DEVICE}", "lo" }}'
     active = config.settings.active
     chains: dict[tuple[str, str], list[str | bool]] = {
         ("entering", "prerouting"): [
@@ -64,16 +67,24 @@ def render(config: TunnelConfig) -> str:
             f"udp sport != {{ {config.settings.port}, {PROBE_PORT} }} drop",
         ],
     }
-    return "\n".join([
-        f"table {TABLE}", f"delete table {TABLE}", f"table {TABLE} {{",
-        f" chain admitted {{ ip daddr != {subnet} drop; ip frag-off & 0x1fff != 0 accept;"
-        f" udp dport {{ {vxlan}, {PROBE_PORT} }} accept; ip protocol esp accept;"
-        " icmp type { echo-request, echo-reply, destination-unreachable } accept;"
-        " tcp flags & (syn | ack) == syn notrack accept; tcp flags & rst == rst accept; drop; }",
-        *(f" chain {name} {{ type filter hook {hook} priority {_PRIORITY};"
-          f" {' '.join(f'{rule};' for rule in rules if rule)} }}" for (name, hook), rules in chains.items()),
-        "}", "",
-    ])  # fmt: skip
+    return "\n".join(
+        [
+            f"table {TABLE}",
+            f"delete table {TABLE}",
+            f"table {TABLE} {{",
+            f" chain admitted {{ ip daddr != {subnet} drop; ip frag-off & 0x1fff != 0 accept;"
+            f" udp dport {{ {vxlan}, {PROBE_PORT} }} accept; ip protocol esp accept;"
+            " icmp type { echo-request, echo-reply, destination-unreachable } accept;"
+            " tcp flags & (syn | ack) == syn notrack accept; tcp flags & rst == rst accept; drop; }",
+            *(
+                f" chain {name} {{ type filter hook {hook} priority {_PRIORITY};"
+                f" {' '.join(f'{rule};' for rule in rules if rule)} }}"
+                for (name, hook), rules in chains.items()
+            ),
+            "}",
+            "",
+        ]
+    )
 
 
 def ensure(config: TunnelConfig) -> None:

@@ -70,7 +70,8 @@ class KernelBackend:
 
 
 def _merge(known: ObservedPeer, entry: Any) -> ObservedPeer:
-    endpoint, handshake = entry.get_attr("WGPEER_A_ENDPOINT"), entry.get_attr("WGPEER_A_LAST_HANDSHAKE_TIME")
+    endpoint = entry.get_attr("WGPEER_A_ENDPOINT")
+    handshake = entry.get_attr("WGPEER_A_LAST_HANDSHAKE_TIME")
     allowed = {item["addr"].removesuffix("/32") for item in entry.get_attr("WGPEER_A_ALLOWEDIPS") or ()}
     return ObservedPeer(
         endpoint=join_endpoint(endpoint["addr"], endpoint["port"]) if endpoint else known.endpoint,

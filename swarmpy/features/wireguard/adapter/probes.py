@@ -72,7 +72,8 @@ class PlainTest:
     """A socket on the probe port of the node's own address. The firewall also leads VXLAN's tests to it."""
 
     def __init__(self, local: str) -> None:
-        self.local, self._arrived = local, set[tuple[str, bytes]]()
+        self.local = local
+        self._arrived = set[tuple[str, bytes]]()
         family = socket.AF_INET6 if ":" in local else socket.AF_INET
         self._socket = socket.socket(family, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
         try:

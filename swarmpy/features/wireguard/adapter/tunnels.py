@@ -126,7 +126,8 @@ class WireGuardTunnels:
         _delete_link()
 
     def _apply(self, table: TunnelTable) -> ObservedTunnel:
-        config, port = table.config, table.config.settings.port
+        config = table.config
+        port = table.config.settings.port
         firewall.ensure(config)
         backend, state = self._find() or self._create()
         if (state.private_key, state.port) != (table.private_key, port):
@@ -145,7 +146,8 @@ class WireGuardTunnels:
         return ObservedTunnel(backend.name, state.peers)
 
     def _ensure_link(self, config: TunnelConfig) -> None:
-        index, own = _index(), (config.address, config.probe_address)
+        index = _index()
+        own = (config.address, config.probe_address)
         low, high = map(str, addressing.parse(config.settings.subnet).subnets())
         wanted = (index, own, low, config.mtu)
         routed = {(one.destination, one.source) for one in ip_config.routes() if one.link == index}
@@ -231,7 +233,8 @@ def _peer_changes(current: Mapping[str, ObservedPeer], wanted: Sequence[DevicePe
     assigned = {address for peer in wanted for address in peer.addresses}
     for peer in wanted:
         seen = current.get(peer.public_key, ObservedPeer())
-        endpoint, has_surplus = "" if seen.endpoint else peer.endpoint, bool(seen.addresses - assigned)
+        endpoint = "" if seen.endpoint else peer.endpoint
+        has_surplus = bool(seen.addresses - assigned)
         if endpoint or has_surplus or peer.addresses - seen.addresses:
             yield PeerChange(peer.public_key, endpoint, peer.addresses, replace=has_surplus)
     for key in sorted(current.keys() - {peer.public_key for peer in wanted}):

@@ -28,7 +28,9 @@ class UserspaceBackend:
     name = "wireguard-go"
 
     def __init__(self, device: str, directory: Path = SOCKET_DIRECTORY, prefix: Sequence[str] = ()) -> None:
-        self._device, self._socket, self._prefix = device, directory / f"{device}.sock", prefix
+        self._device = device
+        self._socket = directory / f"{device}.sock"
+        self._prefix = prefix
 
     def create(self) -> bool:
         """Start the program. Its socket exists when the first process has ended."""
@@ -37,10 +39,18 @@ class UserspaceBackend:
             return False
         try:
             result = subprocess.run(
-                [*self._prefix, program, self._device], stdin=subprocess.DEVNULL, stdout=subprocess.PIPE,
-                stderr=subprocess.STDOUT, text=True, errors="replace", env={"PATH": SEARCH_PATH}, cwd="/",
-                start_new_session=True, timeout=TIMEOUT, check=False,
-            )  # fmt: skip
+                [*self._prefix, program, self._device],
+                stdin=subprocess.DEVNULL,
+                stdout=subprocess.PIPE,
+                stderr=subprocess.STDOUT,
+                text=True,
+                errors="replace",
+                env={"PATH": SEARCH_PATH},
+                cwd="/",
+                start_new_session=True,
+                timeout=TIMEOUT,
+                check=False,
+            )
         except subprocess.TimeoutExpired:
             raise OSError(f"wireguard-go did not start within {TIMEOUT:g} s") from None
         if result.returncode:
@@ -99,7 +109,8 @@ def _peer_lines(change: PeerChange) -> Iterator[str]:
 
 def parse_state(lines: Iterable[str]) -> DeviceState:
     """Parse the reply to `get`, in which each `public_key` begins a peer. Raises ValueError."""
-    state, key = DeviceState(), ""
+    state = DeviceState()
+    key = ""
     peers = state.peers
     for name, _, value in (line.partition("=") for line in lines):
         if name == "private_key":

@@ -50,8 +50,12 @@ class TunnelReconciler:
         entropy: Entropy,
         on_report: Callable[[TunnelReport | None], None],
     ) -> None:
-        self._port, self._disk, self._clock, self._entropy = port, disk, clock, entropy
-        self._on_report, self._report = on_report, TunnelReport()
+        self._port = port
+        self._disk = disk
+        self._clock = clock
+        self._entropy = entropy
+        self._on_report = on_report
+        self._report = TunnelReport()
         self.config: TunnelConfig | None = None
         self.persists_keys = True
         """False with autolock. The key then lives only in the device, and a reboot makes a new one."""
@@ -61,10 +65,14 @@ class TunnelReconciler:
         self._paths: dict[str, p.Path] = {}
         self._ceilings: dict[str, int] = {}
         """By node ID, the MTU ceiling of each peer that was probed in the last round."""
-        self._observed, self._problem, self._heard = ObservedTunnel(), "", set[str]()
-        self._backoff, self._wake = Backoff(logger), asyncio.Event()
+        self._observed = ObservedTunnel()
+        self._problem = ""
+        self._heard = set[str]()
+        self._backoff = Backoff(logger)
+        self._wake = asyncio.Event()
         self._checks = drift_throttle(30.0)
-        self._is_removed, self._apply_at = False, inf
+        self._is_removed = False
+        self._apply_at = inf
 
     async def restore(self) -> None:
         """Bring the saved tunnel up, and with it the firewall, before any overlay is set up."""
@@ -83,7 +91,9 @@ class TunnelReconciler:
             self._port.end_plain_test()  # now, because the peer monitor is about to need its port
             self._heard = set()
         if config != self.config:
-            known, self._paths, self.config = self._paths, {}, config
+            known = self._paths
+            self._paths = {}
+            self.config = config
             for peer in config.peers if config else ():
                 path = known.get(peer.node_id) or p.new_path(peer, "")
                 self._paths[peer.node_id] = p.with_keys(
@@ -94,7 +104,8 @@ class TunnelReconciler:
 
     async def run(self) -> None:
         """Reconcile until cancelled. The tunnel is left in place."""
-        rounds, due = 0, _now()
+        rounds = 0
+        due = _now()
         try:
             while True:
                 self._wake.clear()
@@ -123,7 +134,10 @@ class TunnelReconciler:
         except (NetworkError, OSError) as error:
             self._backoff.record_failure("tunnel", f"cannot remove the WireGuard tunnel: {error}")
             return
-        self._keys, self._saved, self._ceilings, self._is_removed = {}, None, {}, True
+        self._keys = {}
+        self._saved = None
+        self._ceilings = {}
+        self._is_removed = True
         logger.info("WireGuard tunnel removed")
 
     # ------------------------------------------------------------ device
@@ -133,7 +147,8 @@ class TunnelReconciler:
         await self._save(config)
 
     async def _apply(self, config: TunnelConfig) -> None:
-        now, self._is_removed = _now(), False
+        now = _now()
+        self._is_removed = False
         peers = p.device_peers(config, self._paths, now)
         self._apply_at = min(
             (one.held_until for one in self._paths.values() if one.held_until > now), default=inf
@@ -197,7 +212,8 @@ class TunnelReconciler:
         if verify or self._problem or self._apply_at <= _now():
             with self._checks.run():
                 await self._reconcile(config)
-        self._ceilings, echoes = {}, []
+        self._ceilings = {}
+        echoes = []
         for peer, path in self._known(config):
             ceiling = self._ceilings[peer.node_id] = p.mtu_ceiling(self._port.link_mtu(path.endpoint))
             echoes += p.echoes(path, peer, ceiling)

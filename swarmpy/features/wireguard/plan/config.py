@@ -31,10 +31,12 @@ def relay_of(one: Node, other: Node) -> str:
 
 def build(state: ClusterState, node: Node) -> TunnelConfig | None:
     """Return the node's configuration, or None if it is to have no tunnel."""
-    cluster, own = state.cluster, node.tunnel
+    cluster = state.cluster
+    own = node.tunnel
     if cluster is None or (settings := cluster.wireguard) is None or own is None:
         return None
-    change, everyone = cluster.underlay_change, members(state)
+    change = cluster.underlay_change
+    everyone = members(state)
     tests_plain = change is not None and change.target == "plain" and not change.errors
     keyed = {peer.id: (peer, tunnel) for peer, tunnel in everyone if tunnel.public_key and peer.id != node.id}
     peers = tuple(

@@ -72,7 +72,8 @@ class MtuSearch:
         """Account for a round in which the path worked, and carried at most `largest` bytes."""
         if self.wait:
             return replace(self, wait=self.wait - 1)
-        idle, largest = 0 if largest > self.largest else self.idle + 1, max(largest, self.largest)
+        idle = 0 if largest > self.largest else self.idle + 1
+        largest = max(largest, self.largest)
         if largest >= ceiling or idle >= MTU_IDLE_ROUNDS:
             return MtuSearch(result=largest, wait=MTU_RECHECK_ROUNDS)
         return replace(self, largest=largest, idle=idle)
@@ -154,7 +155,8 @@ def with_next_endpoint(path: Path, peer: TunnelPeer) -> Path:
     """
     if path.direct.up and not path.direct.streak:
         return path
-    known, path = path.candidates, replace(path, candidates=peer.candidates)
+    known = path.candidates
+    path = replace(path, candidates=peer.candidates)
     order = list(dict.fromkeys(filter(None, (*peer.candidates, path.last_working))))
     if not order or path.direct.streak:
         return path

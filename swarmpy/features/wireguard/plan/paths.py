@@ -132,8 +132,12 @@ class Connectivity:
 
     def mtu(self, node: Node, tunnel: Tunnel) -> int:
         """Return the smallest MTU of the node's direct paths. It rises only once all are measured."""
-        sizes = [seen.mtu if seen else 0 for key in self._nodes if key != node.id
-                 if (seen := self.seen(node.id, key)) is None or seen.direct]  # fmt: skip
+        sizes = [
+            seen.mtu if seen else 0
+            for key in self._nodes
+            if key != node.id
+            if (seen := self.seen(node.id, key)) is None or seen.direct
+        ]
         measured = [min(max(size, MIN_MTU), DEFAULT_MTU) for size in sizes if size]
         if tunnel.mtu and len(measured) < len(sizes):
             measured.append(tunnel.mtu)

@@ -40,7 +40,8 @@ def pairs(state: ClusterState, reports: Reports) -> list[Pair]:
 
 
 def _pair(state: ClusterState, view: Connectivity, node: Node, peer: Node) -> Pair:
-    relay, own = state.nodes.get(relay_of(node, peer)), view.seen(node.id, peer.id)
+    relay = state.nodes.get(relay_of(node, peer))
+    own = view.seen(node.id, peer.id)
     ends = [end for end in (own, view.seen(peer.id, node.id)) if end]
     if not ends:
         return Pair(node, peer, "unknown", relay)
@@ -88,25 +89,34 @@ def _blocked_findings(nodes: list[Node], blocked: dict[str, list[Node]], port: i
     closed = [node for node in managers if 0 < len(blocked[node.id]) == len(nodes) - 1]
     for manager in closed:
         yield Finding(
-            PROBLEM, manager.hostname, "", f"UDP port {port} is blocked: no node reaches this manager on it",
+            PROBLEM,
+            manager.hostname,
+            "",
+            f"UDP port {port} is blocked: no node reaches this manager on it",
             f"allow {port}/udp to {manager.status.address} in its firewall, security group or router, and "
             "from the other nodes",
-        )  # fmt: skip
+        )
     has_manager = {node.id for node in nodes if any(one not in blocked[node.id] for one in managers)}
     for node in nodes:
         missed = [one for one in blocked[node.id] if one not in closed and node not in closed]
         if names := _names([one for one in missed if one in managers]):
             yield Finding(
-                PROBLEM, node.hostname, "", f"UDP port {port} is blocked between this node and {names}",
+                PROBLEM,
+                node.hostname,
+                "",
+                f"UDP port {port} is blocked between this node and {names}",
                 f"allow UDP from this node to port {port} of every manager, and the replies",
-            )  # fmt: skip
+            )
         relayed = [one for one in missed if one not in managers and {node.id, one.id} <= has_manager]
         # Behind NAT, a worker is not expected to open a port.
         if relayed and node not in managers and not is_behind_nat(node, node.host_usage):
             yield Finding(
-                NOTE, node.hostname, "", f"no direct path to {_names(relayed)}: a manager relays the traffic",
+                NOTE,
+                node.hostname,
+                "",
+                f"no direct path to {_names(relayed)}: a manager relays the traffic",
                 f"for a direct path, allow {port}/udp to this node",
-            )  # fmt: skip
+            )
 
 
 def _names(nodes: list[Node]) -> str:

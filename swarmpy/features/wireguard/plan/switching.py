@@ -97,7 +97,8 @@ def plan(now: int, state: ClusterState, reports: Reports) -> list[Change]:
 def _failures(
     state: ClusterState, cluster: Cluster, change: UnderlayChange, reports: Reports
 ) -> Iterator[str]:
-    view, working = Connectivity(state, reports), []
+    view = Connectivity(state, reports)
+    working = []
     for node, tunnel in view.members:
         if node.id not in reports:
             yield f"node {node.hostname} does not report: check its daemon"

@@ -57,7 +57,8 @@ def check(
     ]
     if not found or _undoes_failure(state, old, new, {item.path for item in found}):
         return
-    first, names = found[0], ",".join(sorted({item.names[0] for item in found}))
+    first = found[0]
+    names = ",".join(sorted({item.names[0] for item in found}))
     carry_over = (
         ". To take the data along, first scale the service to 0 and run 'swarmpy volume export' and 'import'"
     )

@@ -67,7 +67,8 @@ def _local_names(service: Service | None) -> list[str]:
 
 def _unpinned(state: ClusterState, old: Service | None, new: Service) -> Iterator[str]:
     """Name the flag once, when a single replica that could move gets its first local volume."""
-    names, mode = _local_names(new), mode_of(new)
+    names = _local_names(new)
+    mode = mode_of(new)
     if not names or _local_names(old) or not mode.rolling or mode.replicas(new) != 1:
         return
     if LABEL in new.view.labels or affinity.affinity_of(state, new) != PREFERRED:
@@ -83,7 +84,8 @@ def _unpinned(state: ClusterState, old: Service | None, new: Service) -> Iterato
 
 def _parted_from_data(state: ClusterState, new: Service) -> Iterator[str]:
     """Warn about the slots that get a new task which the node with their data cannot take."""
-    mode, strength = mode_of(new), affinity.affinity_of(state, new)
+    mode = mode_of(new)
+    strength = affinity.affinity_of(state, new)
     if mode.per_node or strength == NONE:
         return
     wanted = (mode.replicas(new) or 0) if mode.rolling else 1
@@ -96,10 +98,8 @@ def _parted_from_data(state: ClusterState, new: Service) -> Iterator[str]:
         home = find_home(state, task, new)
         pinned = is_pinned(state, new, task)
         if home is not None and home.elsewhere and pinned:
-            where, other = (
-                located(state, (item.name for item in home.volumes), home.node_id),
-                home.elsewhere[0],
-            )
+            where = located(state, (item.name for item in home.volumes), home.node_id)
+            other = home.elsewhere[0]
             wait = for_reunion(state, where, home.node_id, other.name, other.node_id)
             yield f"{user_of(task).name} will be {wait.reason}"
         if home is None or not (obstacle := obstacle_at_home(state, task, home.node_id)):

@@ -82,7 +82,8 @@ def parse_standalone(
     standalone_id = ""
     attachments: dict[str, Attachment] = {}
     for network, opts in sorted(options.items()):
-        owner, network_id = opts.get(OPTION_PREFIX + "task", ""), opts.get(OPTION_PREFIX + "network", "")
+        owner = opts.get(OPTION_PREFIX + "task", "")
+        network_id = opts.get(OPTION_PREFIX + "network", "")
         if owner and network_id and standalone_id in ("", owner):
             standalone_id = owner
             attachments[network] = Attachment(
@@ -110,13 +111,15 @@ def plan(now: float, state: AttachmentState) -> AttachmentPlan:
         for attachment in standalone.attachments.values()
     }
     unregistered = {
-        one.id: one for key, one in sorted(observed.items())
+        one.id: one
+        for key, one in sorted(observed.items())
         if key not in registered or not _is_current(registered[key], one)
-    }  # fmt: skip
+    }
     missing = {
-        key: state.missing_since.get(key, now) for key in sorted(registered)
+        key: state.missing_since.get(key, now)
+        for key in sorted(registered)
         if key not in observed and key[0] not in state.expected
-    }  # fmt: skip
+    }
     remaining = {key: since + RELEASE_DELAY - now for key, since in missing.items()}
     expired: dict[str, list[str]] = {}
     for (owner_id, network_id), seconds in remaining.items():

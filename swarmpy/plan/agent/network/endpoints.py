@@ -55,7 +55,8 @@ class Connection:
 
 def node_connection(network: NodeNetwork) -> Connection:
     """Return the connection to a node-local network. The Engine assigns the address."""
-    raw, spec = parse_spec(network.spec), network_view(network.spec)
+    raw = parse_spec(network.spec)
+    spec = network_view(network.spec)
     config: dict[str, Any] = {"Driver": spec.driver}
     if spec.config_from is not None and spec.config_from.network:
         config["ConfigFrom"] = raw["ConfigFrom"]

@@ -61,16 +61,18 @@ def desired_ipsec(tables: Mapping[str, NetworkTable], local: str) -> IpsecTable 
         return None
     newest = max(encrypted, key=lambda table: table.sending)
     return IpsecTable(
-        local, encrypted_port(newest.port),
+        local,
+        encrypted_port(newest.port),
         peers=tuple(sorted({peer for table in encrypted for peer in table.peers} - {local})),
         sending=newest.sending,
         secrets=tuple(IpsecKey(key.number, bytes.fromhex(key.secret)) for key in newest.keys),
-    )  # fmt: skip
+    )
 
 
 def setup_actions(tables: Mapping[str, NetworkTable], local: str, current: SecurityState) -> Iterable[Action]:
     """Yield the actions that must precede any new overlay traffic."""
-    firewall, ipsec = desired_firewall(tables, local), desired_ipsec(tables, local)
+    firewall = desired_firewall(tables, local)
+    ipsec = desired_ipsec(tables, local)
     if firewall is not None and not _covers(current.firewall, firewall):
         yield SetFirewall(_merge(current.firewall, firewall))
     if ipsec is not None and ipsec != current.ipsec:
@@ -81,7 +83,8 @@ def teardown_actions(
     tables: Mapping[str, NetworkTable], local: str, current: SecurityState, *, complete: bool
 ) -> Iterable[Action]:
     """Yield the actions that must wait until the old traffic has stopped."""
-    firewall, ipsec = desired_firewall(tables, local), desired_ipsec(tables, local)
+    firewall = desired_firewall(tables, local)
+    ipsec = desired_ipsec(tables, local)
     if firewall is None:
         if complete and (current.firewall is not None or current.firewall_leftover):
             yield SetFirewall(None)

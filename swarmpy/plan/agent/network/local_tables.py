@@ -45,18 +45,24 @@ def desired_link(table: NetworkTable, node_id: str, local: str, veths: Iterable[
     """
     node = _ingress_node(table, node_id)
     if not table.ingress:
-        gateways, mac = table.gateways, ""
+        gateways = table.gateways
+        mac = ""
     elif node is None:
-        gateways, mac = (), ""
+        gateways = ()
+        mac = ""
     else:
         lengths = {":" in cidr: cidr.partition("/")[2] for cidr in table.subnets}
         gateways = tuple(f"{address}/{lengths[':' in address]}" for address in node.addresses)
         mac = node.mac
     return Link(
-        network_id=table.id, vni=table.vni, mtu=max([table.mtu, *(veth.mtu for veth in veths)]), local=local,
+        network_id=table.id,
+        vni=table.vni,
+        mtu=max([table.mtu, *(veth.mtu for veth in veths)]),
+        local=local,
         port=encrypted_port(table.port) if table.encrypted else table.port,
-        gateways=gateways, bridge_mac=mac,
-    )  # fmt: skip
+        gateways=gateways,
+        bridge_mac=mac,
+    )
 
 
 def _ingress_node(table: NetworkTable, node_id: str) -> IngressNode | None:
@@ -218,10 +224,8 @@ class SandboxTables:
         peers: tuple[str, ...] = ()
         for table, endpoint in attachments:
             if table.ingress:
-                address, address6 = (
-                    _first_address(4, endpoint.addresses),
-                    _first_address(6, endpoint.addresses),
-                )
+                address = _first_address(4, endpoint.addresses)
+                address6 = _first_address(6, endpoint.addresses)
                 returns = self._cached_return_routes(table, ipv6=bool(address6))
                 peers = tuple(item.mac for item in returns) if table.isolated else ()
         return SandboxTable(
@@ -274,9 +278,10 @@ def desired_mesh(
     udp = {PROBE_PORT, table.port, encrypted_port(table.port)}
     reserved = {"tcp": reserved_ports, "udp": udp}
     ports = [
-        port for port in (*table.ports, *_proxy_ports(table))
+        port
+        for port in (*table.ports, *_proxy_ports(table))
         if port.published not in reserved.get(port.protocol, ())
-    ]  # fmt: skip
+    ]
     return MeshTable(
         network_id=table.id,
         addresses=node.addresses,
@@ -312,9 +317,15 @@ def _mesh_port(port: PublishedPort, backends: _Backends, node_id: str, *, ipv6: 
     split = backends.split(addresses)
     elsewhere = tuple((one, target_overrides[one]) for one in split.backends if one in target_overrides)
     return MeshPort(
-        port.protocol, port.published, port.target, split.backends, port.source == "snat", elsewhere,
-        split.canaries, split.percent,
-    )  # fmt: skip
+        port.protocol,
+        port.published,
+        port.target,
+        split.backends,
+        port.source == "snat",
+        elsewhere,
+        split.canaries,
+        split.percent,
+    )
 
 
 def _target_port(port: PublishedPort, endpoint: Endpoint) -> int:

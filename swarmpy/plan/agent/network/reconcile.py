@@ -138,7 +138,8 @@ def plan(state: NetworkState) -> tuple[Action, ...]:
     for network_id, table in sorted(state.tables.items()):
         observed = links.get(network_id)
         link = desired_link(table, state.node_id, state.local, observed.plugs.values() if observed else ())
-        served, addresses = state.dns_addresses.get(network_id, ()), dns_addresses(table)
+        served = state.dns_addresses.get(network_id, ())
+        addresses = dns_addresses(table)
         intact = observed is not None and observed.link is not None
         if served and not intact:
             # Deleting a namespace only unlinks its name: open sockets keep it, and its VNI, alive.

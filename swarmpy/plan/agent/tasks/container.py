@@ -385,7 +385,8 @@ def _tmpfs_options(mount: Mount) -> dict[str, Any]:
 
 def _security_opts(privileges: Privileges) -> list[str]:
     """Return the values for Docker's --security-opt."""
-    selinux, seccomp = privileges.selinux_context, privileges.seccomp
+    selinux = privileges.selinux_context
+    seccomp = privileges.seccomp
     labels = {"user": selinux.user, "role": selinux.role, "type": selinux.type, "level": selinux.level}
     options = ["label=disable"] if selinux.disable else []
     options += [f"label={key}:{value}" for key, value in labels.items() if value]

@@ -39,10 +39,12 @@ def removal(local: LocalTask | None, container: Container) -> Remove:
     """Return the removal of a task's container. If nothing is known of the task, its image volumes stay."""
     volumes = dict(container.anonymous_volumes)
     if local is None:
-        key, paths = container.id, set(container.image_volumes if container.started_at else ())
+        key = container.id
+        paths = set(container.image_volumes if container.started_at else ())
     else:
         mounts = template_view(local.assigned.template).container.mounts
-        key, paths = local.id, {item.target for item in mounts if item.source == volumes.get(item.target)}
+        key = local.id
+        paths = {item.target for item in mounts if item.source == volumes.get(item.target)}
     mark = Mark(at=0, node=container.labels.get(NODE_LABEL, ""))
     kept = tuple(MarkParams(name=name, mark=mark) for path, name in volumes.items() if path in paths)
     discarded = tuple(name for path, name in volumes.items() if kept and path not in paths)

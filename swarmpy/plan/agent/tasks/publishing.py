@@ -19,8 +19,10 @@ def named_interfaces(config: Mapping[str, Any]) -> frozenset[str]:
 def bind_to_addresses(config: Mapping[str, Any], addresses: Mapping[str, tuple[str, ...]]) -> dict[str, Any]:
     """Return the create request with interface names replaced by their addresses. Raises ContainerError."""
     host = config["HostConfig"]
-    bindings = {port: [new for item in group for new in _bind_to_addresses(port, item, addresses)]
-                for port, group in host["PortBindings"].items()}  # fmt: skip
+    bindings = {
+        port: [new for item in group for new in _bind_to_addresses(port, item, addresses)]
+        for port, group in host["PortBindings"].items()
+    }
     return {**config, "HostConfig": {**host, "PortBindings": bindings}}
 
 

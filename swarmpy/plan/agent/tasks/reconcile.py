@@ -228,7 +228,8 @@ def _next_status(
     now: int, local: LocalTask, state: TaskState, message: str, container: Container | None, err: str = ""
 ) -> TaskStatus:
     """Return the next status, with details from `container` or else from the previous status."""
-    old, err = local.status, _shorten(err, MAX_ERROR_LENGTH)
+    old = local.status
+    err = _shorten(err, MAX_ERROR_LENGTH)
     if container is None:
         return msgspec.structs.replace(old, state=state, at=now, message=message, err=err, pid=0, ports=())
     ended = not container.alive and container.state != "created"
@@ -285,9 +286,10 @@ def _report_error(now: int, local: LocalTask, err: str, container: Container | N
 def finite_task_ids(tasks: Mapping[str, LocalTask]) -> frozenset[str]:
     """Return the IDs of the tasks that are not restarted after they succeed."""
     return frozenset(
-        key for key, one in tasks.items()
+        key
+        for key, one in tasks.items()
         if one.assigned.job or template_view(one.assigned.template).restart_policy.condition == "on-failure"
-    )  # fmt: skip
+    )
 
 
 def report_lost_exit(now: int, local: LocalTask) -> Report:
@@ -320,7 +322,8 @@ def _plan_missing(now: int, node_state: WorkerState, local: LocalTask) -> tuple[
     except ValueError as error:
         rejected = _next_status(now, local, TaskState.REJECTED, "preparing", None, str(error))
         return (*reports, Report(local.id, rejected))
-    task, devices = local.assigned, _device_request(local)
+    task = local.assigned
+    devices = _device_request(local)
     if not local.prepared:
         key = image_copy_key(task.service_id, task.template)
         return (*reports, Pull(local.id, str(body["Image"]), task.auth, key))
@@ -346,8 +349,11 @@ def _mounts(node_state: WorkerState, local: LocalTask) -> Mounts | None:
 
 
 def _is_connected(local: LocalTask, node_state: WorkerState, container: Container) -> bool:
-    names = {node_state.networks[network.network_id].name for network in local.assigned.networks
-             if network.network_id in node_state.networks}  # fmt: skip
+    names = {
+        node_state.networks[network.network_id].name
+        for network in local.assigned.networks
+        if network.network_id in node_state.networks
+    }
     names.update(network_view(network.spec).name for network in local.assigned.node_networks)
     return names <= set(container.networks)
 

@@ -32,10 +32,14 @@ def reconcile_node(now: int, state: ClusterState, service: Service, node_id: str
     earlier = (*slot.removing, *slot.tasks) if slot is not None else ()
     must_wait = any(not is_stopped(state, task) for task in earlier)
     task = new_task(
-        now, state, service, slot if slot and slot.tasks else node.id, origin="global",
+        now,
+        state,
+        service,
+        slot if slot and slot.tasks else node.id,
+        origin="global",
         replaces=earlier[-1].id if must_wait else "",
         desired=TaskState.READY if must_wait else TaskState.RUNNING,
-    )  # fmt: skip
+    )
     return Plan((Put(task, f"global service {service.name} had no task on node {node.hostname}"),))
 
 

@@ -24,10 +24,12 @@ holds no more, and computing tens of thousands would block the leader for too lo
 
 def remove_tasks(now: int, slot: Slot) -> Plan:
     """Mark the tasks in one slot of a removed service for removal."""
-    return Plan(tuple(
-        Put(retire(task, now, TaskState.REMOVE), f"service {task.service_name} was removed")
-        for task in slot.tasks
-    ))  # fmt: skip
+    return Plan(
+        tuple(
+            Put(retire(task, now, TaskState.REMOVE), f"service {task.service_name} was removed")
+            for task in slot.tasks
+        )
+    )
 
 
 def scale(
@@ -79,10 +81,12 @@ def _add_slots(
     unused = [number for number in numbers if number not in slot_index.slots]
     created = dict(zip(unused, new_tasks(now, state, service, unused, origin="replicas"), strict=True))
     return [
-        Put(created.get(number) or _refill_slot(now, state, service, slot_index.slots[number]),
-            f"{reason}: slot {number} was free")
+        Put(
+            created.get(number) or _refill_slot(now, state, service, slot_index.slots[number]),
+            f"{reason}: slot {number} was free",
+        )
         for number in numbers
-    ]  # fmt: skip
+    ]
 
 
 def _refill_slot(now: int, state: ClusterState, service: Service, slot: Slot) -> Task:
@@ -94,9 +98,14 @@ def _refill_slot(now: int, state: ClusterState, service: Service, slot: Slot) ->
     if old is not None and any(not is_stopped(state, task) for task in old.tasks):
         waits_for = old.newest.id
     return new_task(
-        now, state, service, old or slot.slot_key, origin="replicas", replaces=waits_for,
+        now,
+        state,
+        service,
+        old or slot.slot_key,
+        origin="replicas",
+        replaces=waits_for,
         desired=TaskState.READY if waits_for else TaskState.RUNNING,
-    )  # fmt: skip
+    )
 
 
 def _remove_slot(now: int, slot: Slot, reason: str) -> list[Change]:
@@ -134,7 +143,9 @@ def _slots_by_copy_count(locations: SlotLocations, count: int) -> dict[int, list
     healthier replicas on the same node.
     """
     sizes = Counter(map(len, locations.by_node.values()))
-    threshold, node_count, slot_count = max(sizes, default=0), 0, 0
+    threshold = max(sizes, default=0)
+    node_count = 0
+    slot_count = 0
     while threshold > 0 and slot_count < count:
         node_count += sizes[threshold]  # nodes with at least `threshold` replicas
         slot_count += node_count

@@ -145,7 +145,8 @@ def _reservations_fit(state: ClusterState) -> Iterator[str]:
             if holds_resources(task.status.state):
                 if task.status.message != MESSAGE_ENFORCED:  # being evicted because the node shrank
                     reserved = task.view.resources.reservations
-                    cpus, memory = cpus + reserved.nano_cpus, memory + reserved.memory_bytes
+                    cpus = cpus + reserved.nano_cpus
+                    memory = memory + reserved.memory_bytes
                 names += [(item.kind, name) for item in task.generic for name in item.names]
         if len(set(names)) < len(names):
             yield f"node {node.hostname}: tasks share generic resources: {sorted(names)}"
@@ -237,8 +238,12 @@ def _task_immutable(old: ClusterState, new: ClusterState) -> Iterator[str]:
         # A task gets mounts for the volumes that its container already has.
         template = after.template if after.status.reusable_volumes else before.template
         if (before.service_id, before.slot, template, before.spec_version, before.created_at) != (
-            after.service_id, after.slot, after.template, after.spec_version, after.created_at,
-        ):  # fmt: skip
+            after.service_id,
+            after.slot,
+            after.template,
+            after.spec_version,
+            after.created_at,
+        ):
             yield f"task {after.id} changed an immutable field"
         if before.node_id and after.node_id != before.node_id:
             yield f"task {after.id} moved from node {before.node_id} to {after.node_id or 'none'}"

@@ -26,7 +26,9 @@ class Feature(Checker):
     """What the cluster is to be initialized with."""
 
     def __init__(self, operator: Operator) -> None:
-        self.operator, self.cluster, self.sim = operator, operator.cluster, operator.sim
+        self.operator = operator
+        self.cluster = operator.cluster
+        self.sim = operator.sim
         self.rng = self.sim.make_rng(type(self).__name__)
         self.completed = 0
         """The number of operations that succeeded."""

@@ -39,7 +39,8 @@ class Databases(Feature):
 
     def __init__(self, operator: Operator) -> None:
         super().__init__(operator)
-        self._volumes, self._version = VolumeChecker(self.sim), 0
+        self._volumes = VolumeChecker(self.sim)
+        self._version = 0
         self._requests: dict[str, tuple[bytes, set[str]]] = {}
         """By snapshot ID, the rows that it must have, unless one of the nodes is removed meanwhile."""
 
@@ -127,7 +128,8 @@ class Databases(Feature):
 
     async def finish(self) -> None:
         """Check that a snapshot completes now."""
-        known, deadline = set(self._requests), self.sim.loop.now + SNAPSHOT_TIMEOUT
+        known = set(self._requests)
+        deadline = self.sim.loop.now + SNAPSHOT_TIMEOUT
         await self.attempt(self._take_snapshot)
         while True:
             await asyncio.sleep(0.2)

@@ -31,7 +31,9 @@ class Routes(Feature):
         return [] if account_of(state) else [self._configure_acme]
 
     async def _configure_acme(self, control: ControlPlane, _state: ClusterState) -> None:
-        key, email, directory = pki.new_key(), "ops@example.test", "https://ca.test"
+        key = pki.new_key()
+        email = "ops@example.test"
+        directory = "https://ca.test"
         await control.submit(
             UpdateAcme(key=key, thumbprint=pki.thumbprint(key), email=email, directory=directory)
         )
@@ -51,7 +53,8 @@ class Routes(Feature):
 
     def check_transition(self, transition: Transition) -> Iterator[CheckFailure]:
         """Check that no certificate of a route is lost or replaced. None is due for renewal within a run."""
-        old, new = transition.old, transition.new
+        old = transition.old
+        new = transition.new
         if old.certificates is new.certificates:
             return
         hosts = {item.route.host for item in cluster_routes(new)}

@@ -54,10 +54,8 @@ class Stacks(Feature):
     async def _deploy_stack(self, control: ControlPlane, state: ClusterState) -> None:
         self._version += 1
         image = "crash" if self._version > 1 and self.rng.random() < 0.3 else "web"
-        stack, key = (
-            stacks.Stack(STACK, services=(self._spec(API, 0, "web"), self._spec(WEB, 2, image))),
-            self.new_id(),
-        )
+        stack = stacks.Stack(STACK, services=(self._spec(API, 0, "web"), self._spec(WEB, 2, image)))
+        key = self.new_id()
         planned = steps.encode(steps.from_plan(stacks.plan(state.at, state, stack, key)))
         await self._start(
             control, Release(id=key, stack=STACK, atomic=self.rng.random() < 0.5, steps=planned)
@@ -66,7 +64,8 @@ class Stacks(Feature):
     async def _roll_back_stack(self, control: ControlPlane, state: ClusterState) -> None:
         if (latest := history.latest(state, STACK)) is None:
             raise InvalidArgument("there is no release")
-        key, target = self.new_id(), rollback.choose_target(state, latest, None)
+        key = self.new_id()
+        target = rollback.choose_target(state, latest, None)
         planned = steps.encode(steps.from_plan(rollback.plan(state.at, state, target, key)))
         await self._start(control, Release(id=key, stack=STACK, restores=target.number, steps=planned))
 
@@ -84,7 +83,8 @@ class Stacks(Feature):
 
     def check_transition(self, transition: Transition) -> Iterator[CheckFailure]:
         """Check the releases and the canary."""
-        old, new = transition.old, transition.new
+        old = transition.old
+        new = transition.new
         if len(running := history.running(new)) > 1:
             yield "one-release", f"releases {[item.number for item in running]} run at once"
         for before in old.releases:

@@ -43,7 +43,8 @@ class Users(Feature):
         await control.submit(c.UpdateApi(port=2376, cert=cert, key=key))
 
     async def _create_user(self, control: ControlPlane, _state: ClusterState) -> None:
-        key, digest = self.new_id(), self.new_id()
+        key = self.new_id()
+        digest = self.new_id()
         user = User(id=key, name=key, role="viewer", credentials=(Credential(digest),))
         await control.submit(c.CreateUser(user=user))
         self._valid[key] = digest
@@ -53,7 +54,9 @@ class Users(Feature):
         """Remove a user, or rotate its token without a grace period."""
         if not self._valid:
             return
-        key, new, now = self.rng.choice(sorted(self._valid)), self.new_id(), self._clock.now()
+        key = self.rng.choice(sorted(self._valid))
+        new = self.new_id()
+        now = self._clock.now()
         old = self._valid.pop(key)
         if self.rng.random() < 0.5:
             await control.submit(c.RemoveUser(id=key))

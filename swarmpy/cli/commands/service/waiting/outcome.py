@@ -98,7 +98,8 @@ class OutcomeReporter:
         if (status.get("canary") or {}).get("state") == "aborted":
             return  # `canary_end` has reported it, and no other task is to blame
         self.failures(client, status)
-        update, last = status.get("update") or {}, (status.get("failing") or {}).get("log_task")
+        update = status.get("update") or {}
+        last = (status.get("failing") or {}).get("log_task")
         if last:  # the same exit code may have had another reason
             self._report_task(client, f"service {status['name']}: its last failure", last, only_news=True)
         if update.get("error") and not self._causes:
@@ -107,7 +108,8 @@ class OutcomeReporter:
 
     def canary_end(self, client: Client, status: Status) -> None:
         """Report the last log lines of a canary's failed task, or how to go on from a step without an end."""
-        name, canary = status["name"], status.get("canary") or {}
+        name = status["name"]
+        canary = status.get("canary") or {}
         if canary.get("log_task"):
             self._report_task(client, f"service {name}: a task of its canary failed", canary["log_task"])
         elif status.get("awaits_promotion") and canary.get("active"):
@@ -167,7 +169,8 @@ def paused_update_warning(service: dict[str, Any]) -> str:
 
 def idle_rollback_warning(service: dict[str, Any]) -> str:
     """Return a warning if rolling the service back leaves its tasks as they are, or ""."""
-    spec, previous = service["Spec"], service.get("PreviousSpec")
+    spec = service["Spec"]
+    previous = service.get("PreviousSpec")
     if not previous or service.get("JobStatus"):
         return ""
     if any((spec.get(part) or {}) != (previous.get(part) or {}) for part in ("TaskTemplate", "EndpointSpec")):

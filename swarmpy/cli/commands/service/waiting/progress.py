@@ -186,7 +186,8 @@ class ServiceProgress:
         if self._manual_rollback or not (self._had_canary or state in ("running", "paused", "aborted")):
             return None
         if self._skip_hold:
-            self.held_update, self.held_by = service["ID"], "a canary"
+            self.held_update = service["ID"]
+            self.held_by = "a canary"
             return False
         status = read_status(client, service["ID"])
         try:
@@ -272,7 +273,8 @@ class ServiceProgress:
         """Process the update status. Returns True if the update is complete and only the stability check
         remains.
         """
-        state, message = status.get("State", ""), status.get("Message", "")
+        state = status.get("State", "")
+        message = status.get("Message", "")
         if state == "updating":
             self._rolling_back = False
         elif state == "completed":
@@ -387,7 +389,8 @@ class ServiceProgress:
         statuses = client.call("POST", "/swarmpy/v1/progress", {"Services": [service["ID"]]})["services"]
         if not statuses:
             raise CommandError(f"service {self.reference} was removed")
-        complete, total = statuses[0]["completed"], statuses[0]["total"]
+        complete = statuses[0]["completed"]
+        total = statuses[0]["total"]
         job = service["Spec"]["Mode"].get("ReplicatedJob")
         latest = _latest_per_slot([{"Slot": 0, **task} for task in tasks], "Slot" if job else "NodeID", None)
         active = sum(STATE_ORDER[task["Status"]["State"]] <= RUNNING for task in latest.values())
@@ -440,10 +443,8 @@ def _latest_per_slot(tasks: list[Task], key: str, nodes: set[str] | None) -> dic
     for task in sorted(
         tasks, key=lambda item: item.get(key) or 0 if key == "Slot" else str(item.get(key, ""))
     ):
-        desired, state = (
-            STATE_ORDER.get(task.get("DesiredState", "")),
-            STATE_ORDER.get(task["Status"]["State"]),
-        )
+        desired = STATE_ORDER.get(task.get("DesiredState", ""))
+        state = STATE_ORDER.get(task["Status"]["State"])
         if desired is None or state is None:
             continue
         slot_key = task.get(key)

@@ -36,7 +36,9 @@ MAX_REDRAWN_LINES = 20
 
 def describe_counts(status: dict[str, Any]) -> str:
     """Summarize a service's tasks. "Running" counts those of any spec, and none that has finished."""
-    total, finished, outdated = status["total"], status["finished"], status.get("outdated", 0)
+    total = status["total"]
+    finished = status["finished"]
+    outdated = status.get("outdated", 0)
     if status["job"]:
         return f"{status['completed']}/{total} completed"
     if finished and finished == total:
@@ -123,7 +125,8 @@ class RolloutProgress:
         if self._observe_waits(status, now):
             return
         if status.get("schedule"):  # a deployment starts no run, and does not wait for one in progress
-            self.text, self.done = status["schedule"], True
+            self.text = status["schedule"]
+            self.done = True
             return
         up = status["completed"] if status["job"] else status["running"] + status["finished"]
         self.text = describe_counts(status)
@@ -147,7 +150,8 @@ class RolloutProgress:
             self.done = bool(verified) or now - self._up_since >= status["monitor"] / 1e9
             self.text += "" if self.done else ", verifying"
         else:
-            self._up_since, self._was_down = None, True
+            self._up_since = None
+            self._was_down = True
             self._observe_unconverged(status, error, now)
 
     def _observe_unconverged(self, status: dict[str, Any], error: str, now: float) -> None:
@@ -177,12 +181,15 @@ class RolloutProgress:
             self.text += f", {pending or summary or 'last failure: ' + error}"
 
     def _fail(self, reason: str) -> None:
-        self.text, self.done, self.failed = f"failed: {reason}", True, True
+        self.text = f"failed: {reason}"
+        self.done = True
+        self.failed = True
 
 
 def _hint(status: dict[str, Any]) -> str:
     """Return what to do about a failed rollout."""
-    name, failing = status["name"], status.get("failing") or {}
+    name = status["name"]
+    failing = status.get("failing") or {}
     if (status.get("canary") or {}).get("state") == "aborted":
         return f"the stable version keeps running; see 'swarmpy explain {name}' and 'service logs {name}'"
     if status.get("held") or status["pending"]:  # tasks that have not started have no logs

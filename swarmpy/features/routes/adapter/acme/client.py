@@ -109,7 +109,9 @@ class Session:
     """One connection to the CA. See `ports.acme.Acme` for the methods."""
 
     def __init__(self, network: _Network, account: AcmeAccount, urls: dict[AcmeAccount, str]) -> None:
-        self._network, self._account, self._urls = network, account, urls
+        self._network = network
+        self._account = account
+        self._urls = urls
         self._directory = client.ClientV2.get_directory(account.directory, network)
 
     def place(self, host: str, replaces: str) -> str:

@@ -71,7 +71,8 @@ def cookie_name(backend: Backend) -> str:
 
 def render(backend: Backend, settings: Settings, directory: str) -> Iterator[str]:
     """Yield the sections of a route."""
-    route, name = backend.route, word(backend.name)
+    route = backend.route
+    name = word(backend.name)
     if route.basic_auth:
         yield f"userlist {name}"
         for user, _, password in (entry.partition(":") for entry in route.basic_auth):
@@ -99,7 +100,8 @@ def render(backend: Backend, settings: Settings, directory: str) -> Iterator[str
 
 def _restrictions(backend: Backend, settings: Settings, *, has_table: bool) -> Iterator[str]:
     """Yield the rules by which the proxy answers a request itself."""
-    route, name = backend.route, word(backend.name)
+    route = backend.route
+    name = word(backend.name)
     if route.allow:
         yield from (f" acl allowed var(txn.client) -m ip {word(network)}" for network in route.allow)
         yield " http-request deny unless allowed"
@@ -107,7 +109,8 @@ def _restrictions(backend: Backend, settings: Settings, *, has_table: bool) -> I
     if route.rate_limit:
         requests, seconds = route.rate_limit
         if has_table:
-            size, rate = MAX_RATED_CLIENTS, f"gpc0_rate({seconds:d}s)"
+            size = MAX_RATED_CLIENTS
+            rate = f"gpc0_rate({seconds:d}s)"
             yield f" stick-table type ipv6 size {size} expire {2 * seconds:d}s store {rate}"
         yield f" http-request track-sc2 var(txn.client),ipmask(32,64) table {name}"
         too_many = page(429, "Too many requests", "Please try again later.")

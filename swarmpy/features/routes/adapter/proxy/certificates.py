@@ -38,7 +38,8 @@ def store(process: MasterProcess, certificates: Certificates) -> StoredCertifica
     """Replace the files. One unusable certificate would make HAProxy refuse its whole configuration, so
     such a host keeps its previous one, if it has any. Raises OSError.
     """
-    previous, stored = load(process), StoredCertificates(thumbprint=certificates.acme_thumbprint)
+    previous = load(process)
+    stored = StoredCertificates(thumbprint=certificates.acme_thumbprint)
     for host, pem in certificates.pems.items():
         path = process.directory / f"{hashlib.sha256(pem).hexdigest()[:32]}.pem"
         if path.exists() or not (problem := _problem(process.write("candidate", pem))):

@@ -258,11 +258,13 @@ def _choose_version(backends: Sequence[Backend], directory: str) -> Iterator[str
     """
     if not backends:
         return
-    choose, share = " http-request set-var(txn.version)", "var(txn.share) -m int"
+    choose = " http-request set-var(txn.version)"
+    share = "var(txn.share) -m int"
     yield f" http-request set-var(txn.share) var(txn.route),map_str_int({directory}/{SHARES_FILE})"
     for backend in backends:
         if backend.canary and backend.route.sticky:
-            cookie, this = cookie_name(backend), f"{{ var(txn.route) -m str {word(backend.name)} }}"
+            cookie = cookie_name(backend)
+            this = f"{{ var(txn.route) -m str {word(backend.name)} }}"
             returning = f"{{ req.cook({cookie}-canary) -m str {backend.canary.version:d} }}"
             yield f"{choose} str(stable) if {this} {{ req.cook({cookie}) -m found }}"
             yield f"{choose} str(sticky) if {this} {returning} {{ {share} gt 0 }}"

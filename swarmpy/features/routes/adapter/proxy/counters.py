@@ -37,7 +37,8 @@ class RequestTotals:
     """The totals in `directory`."""
 
     def __init__(self, directory: Path) -> None:
-        self._path, self._stored = directory / "counters", _Stored()
+        self._path = directory / "counters"
+        self._stored = _Stored()
         with suppress(OSError, msgspec.DecodeError):
             self._stored = msgspec.msgpack.decode(self._path.read_bytes(), type=_Stored)
 
@@ -81,7 +82,8 @@ class RequestTotals:
         self._store(replace(self._stored, tasks=kept, servers=servers))
 
     def _store(self, stored: _Stored) -> None:
-        previous, self._stored = self._stored, stored
+        previous = self._stored
+        self._stored = stored
         if stored != previous:
             with suppress(OSError):  # the totals in memory are still right
                 temporary = self._path.with_suffix(".new")

@@ -31,7 +31,8 @@ class MasterProcess:
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
-        self.socket, self._pid_file = directory / "run/master.sock", directory / "run/pid"
+        self.socket = directory / "run/master.sock"
+        self._pid_file = directory / "run/pid"
 
     def prepare(self) -> None:
         """Create the directory. Its files inherit the proxy's group."""
@@ -86,17 +87,28 @@ class MasterProcess:
         self._run("-c")
 
     def _run(self, *arguments: str) -> None:
-        program, user = shutil.which("haproxy", path=haproxy.SEARCH_PATH), _user()
+        program = shutil.which("haproxy", path=haproxy.SEARCH_PATH)
+        user = _user()
         if program is None:
             raise ProxyError(f"this node serves no routes: install {haproxy.REQUIREMENT} (package haproxy)")
         nice = ("nice", "-n", str(max(0, -os.nice(0))))  # a flood of requests must not delay the daemon
         try:
             result = subprocess.run(
                 [*nice, program, "-f", str(self.directory / MAIN_FILE), *arguments],
-                stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True,
-                errors="replace", env={}, cwd="/", user=user.pw_uid, group=user.pw_gid, extra_groups=[],
-                start_new_session=True, timeout=START_TIMEOUT, check=False,
-            )  # fmt: skip
+                stdin=subprocess.DEVNULL,
+                stdout=subprocess.DEVNULL,
+                stderr=subprocess.PIPE,
+                text=True,
+                errors="replace",
+                env={},
+                cwd="/",
+                user=user.pw_uid,
+                group=user.pw_gid,
+                extra_groups=[],
+                start_new_session=True,
+                timeout=START_TIMEOUT,
+                check=False,
+            )
         except subprocess.TimeoutExpired:
             raise ProxyError(f"HAProxy did not start within {START_TIMEOUT:g} s") from None
         if result.returncode:

@@ -45,7 +45,8 @@ class HAProxy:
     """Runs HAProxy with its files in `directory`, which must be on a tmpfs."""
 
     def __init__(self, directory: Path) -> None:
-        self._process, self._worker_socket = MasterProcess(directory), directory / files.WORKER_SOCKET
+        self._process = MasterProcess(directory)
+        self._worker_socket = directory / files.WORKER_SOCKET
         self._lock = asyncio.Lock()
         self._written: tuple[ProxyConfig, str, certificates.StoredCertificates] | None = None
         """What the files hold, with its generation."""
@@ -101,7 +102,9 @@ class HAProxy:
 
     async def _start(self, namespace: str, generation: str) -> None:
         await _in_thread(self._process.kill)  # a leftover would keep its ports or its namespace
-        self._synced, self._retired, self._silent_since = None, {}, None
+        self._synced = None
+        self._retired = {}
+        self._silent_since = None
         await _in_thread(lambda: self._process.start(namespace))
         await self._wait_loaded(generation)
         logger.info("started HAProxy: pid=%d", self._process.pid())
@@ -169,7 +172,9 @@ class HAProxy:
     async def stop(self) -> None:
         """See `Proxy.stop`."""
         async with self._lock:
-            self._written, self._synced, self._retired = None, None, {}
+            self._written = None
+            self._synced = None
+            self._retired = {}
             self._earlier_log.clear()
             await _in_thread(self._process.remove)
             self._totals = RequestTotals(self._process.directory)
@@ -183,14 +188,17 @@ class HAProxy:
         self._synced = None
         wanted = {
             (pool, backends.server_name(server)): (backend, server)
-            for backend in config.backends for pool, servers in backend.pools.items() for server in servers
-        }  # fmt: skip
+            for backend in config.backends
+            for pool, servers in backend.pools.items()
+            for server in servers
+        }
         retired = {current: await self._set_servers(current, wanted, files.shares(config))}
         for pid in await self._workers():
             if pid != current:
                 retired[pid] = await self._busy_servers(pid) - wanted.keys()
         await self._sessions.end_streams(config, retired)
-        self._synced, self._retired = (config, current), retired
+        self._synced = (config, current)
+        self._retired = retired
 
     async def _set_servers(
         self, pid: int, wanted: Mapping[runtime.ServerKey, tuple[Backend, Server]], shares: Mapping[str, int]

@@ -52,7 +52,8 @@ class ServerStats(NamedTuple):
 async def read_servers(worker: int, ask: Callable[[str], Awaitable[list[str]]]) -> list[ServerReading]:
     """Read the servers of the worker that `ask` sends commands to. Raises ProxyError."""
     first = last = parse_stats(await ask(_SHOW_SERVERS))
-    pending, waiting = Counter[str](), Counter[str]()
+    pending = Counter[str]()
+    waiting = Counter[str]()
     if any(row.sessions and row.sent > row.answered for row in first.values()):
         pending, waiting = parse_pending(await ask("show sess"))
         last = parse_stats(await ask(_SHOW_SERVERS))  # a request may have been answered in between
@@ -93,7 +94,8 @@ def _sum(row: dict[str, str], *columns: str) -> int:
 
 def parse_pending(lines: Sequence[str]) -> tuple[Counter[str], Counter[str]]:
     """Parse `show sess` into each server's requests without response headers, and those aged 1 s or more."""
-    pending, waiting = Counter[str](), Counter[str]()
+    pending = Counter[str]()
+    waiting = Counter[str]()
     for match in filter(None, map(_SESSION.search, lines)):
         backend, server, age, request, response = match.groups()
         is_connecting = int(request, 16) and not int(response, 16)

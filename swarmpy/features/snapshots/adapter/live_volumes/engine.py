@@ -108,7 +108,10 @@ class _Freeze:
     def __init__(
         self, owner: EngineLiveVolumes, copier: Process, containers: list[str], limit: float
     ) -> None:
-        self._owner, self._copier, self._containers, self._limit = owner, copier, containers, limit
+        self._owner = owner
+        self._copier = copier
+        self._containers = containers
+        self._limit = limit
         self._freezer: Process | None = None
         self._began = 0.0
 
@@ -171,11 +174,14 @@ class EngineLiveVolumes:
     """Implements `LiveVolumes` for the Engine at `socket`, which `client` is connected to."""
 
     def __init__(self, client: DockerClient, socket: str, state_dir: Path) -> None:
-        self._client, self.socket, self.record = client, socket, state_dir / FROZEN_FILE
+        self._client = client
+        self.socket = socket
+        self.record = state_dir / FROZEN_FILE
 
     async def writers(self, names: Collection[str]) -> list[Writer]:
         """Return the running containers that mount any of the volumes read-write."""
-        found, filters = [], json.dumps({"volume": sorted(names)})
+        found = []
+        filters = json.dumps({"volume": sorted(names)})
         for item in await self._client.request("GET", "/containers/json", query={"filters": filters}):
             written = frozenset(one.get("Name", "") for one in item.get("Mounts") or () if one.get("RW"))
             if written.isdisjoint(names):
@@ -186,7 +192,8 @@ class EngineLiveVolumes:
                 if error.missing:
                     continue
                 raise
-            state, service = details["State"], (item.get("Labels") or {}).get(SERVICE_LABEL, "")
+            state = details["State"]
+            service = (item.get("Labels") or {}).get(SERVICE_LABEL, "")
             name = details["Name"].lstrip("/")
             found.append(Writer(item["Id"], name, service, written, state["StartedAt"], state["Paused"]))
         return sorted(found, key=lambda writer: writer.id)
@@ -195,12 +202,14 @@ class EngineLiveVolumes:
         """Run a command with /bin/sh. The Engine cannot stop one, so an interrupted snapshot leaves it
         running.
         """
-        path, arguments = f"/containers/{writer.id}", ["-c", command]
+        path = f"/containers/{writer.id}"
+        arguments = ["-c", command]
         for key in (await self._client.request("GET", f"{path}/json")).get("ExecIDs") or ():
             with suppress(EngineError):  # it has ended
                 await self._exit_code(key, arguments)
         body = {"Cmd": ["/bin/sh", *arguments], "AttachStderr": True}
-        key, output = (await self._client.request("POST", f"{path}/exec", body=body))["Id"], b""
+        key = (await self._client.request("POST", f"{path}/exec", body=body))["Id"]
+        output = b""
         async with self._client.stream("POST", f"/exec/{key}/start", body={}) as response:
             async for data in response.content.iter_any():
                 output = _FRAME_HEADER.sub(b"", output + data)[-MAX_OUTPUT_BYTES:]

@@ -40,10 +40,13 @@ class Container:
     """A container of the Engine at the socket `engine`."""
 
     def __init__(self, engine: str, key: str) -> None:
-        self._engine, self._key = engine, key
+        self._engine = engine
+        self._key = key
         self._switch: Path | None = None
         """The file that freezes its cgroup."""
-        self.pausing, self.paused_at, self.paused_for = False, 0.0, 0.0
+        self.pausing = False
+        self.paused_at = 0.0
+        self.paused_for = 0.0
 
     def _request(self, method: str, path: str, timeout: float | None = None) -> tuple[int, bytes]:
         """Return the status and the body, or 0 if the Engine did not answer."""
@@ -103,7 +106,8 @@ class Container:
 
     def unpause(self) -> None:
         """Let it continue at once, and keep trying until the Engine knows that too."""
-        deadline, backoff = time.monotonic() + RETRY_PERIOD, ANSWER_TIMEOUT / 2
+        deadline = time.monotonic() + RETRY_PERIOD
+        backoff = ANSWER_TIMEOUT / 2
         while time.monotonic() < deadline:
             fallback = threading.Timer(backoff, self.set_frozen, kwargs={"frozen": False})
             fallback.start()
@@ -131,7 +135,8 @@ class _Freeze:
     """Has a thread for each container, so that a request that hangs keeps no other container paused."""
 
     def __init__(self, count: int) -> None:
-        self._left, self._lock = count, threading.Lock()
+        self._left = count
+        self._lock = threading.Lock()
         self.failed = False
         self.over = threading.Event()
 
@@ -163,7 +168,8 @@ def main(engine: str, seconds: str, *keys: str) -> int:
     events = select.poll()
     for source in (sys.stdin, signals):
         events.register(source, select.POLLIN)
-    freeze, containers = _Freeze(len(keys)), [Container(engine, key) for key in keys]
+    freeze = _Freeze(len(keys))
+    containers = [Container(engine, key) for key in keys]
     threads = [threading.Thread(target=freeze.hold, args=(container,)) for container in containers]
     try:
         for thread in threads:

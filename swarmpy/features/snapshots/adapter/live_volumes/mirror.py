@@ -219,18 +219,20 @@ class Mirror:
     """
 
     def __init__(self, source: Path, target: Path, *, final: bool) -> None:
-        self._source, self._target, self._final = source, target, final
-        self._index, self._boot = (
-            target.with_name("index"),
-            Path("/proc/sys/kernel/random/boot_id").read_text(),
-        )
+        self._source = source
+        self._target = target
+        self._final = final
+        self._index = target.with_name("index")
+        self._boot = Path("/proc/sys/kernel/random/boot_id").read_text()
         self._known: dict[str, Signature] = {}
         self._settled: dict[str, Signature] = {}
         self._first_names: dict[int, str] = {}
         """For each source inode with several names, the path of its copy."""
         self._taken: set[int] = set()
         """The target's inodes with several names that are the copy of some file."""
-        self._may_settle, self._grown, self._size = False, 0, 0
+        self._may_settle = False
+        self._grown = 0
+        self._size = 0
         self._next_report = time.monotonic() + REPORT_INTERVAL
         target.parent.mkdir(mode=0o700, exist_ok=True)
         target.mkdir(exist_ok=True)
@@ -255,7 +257,8 @@ class Mirror:
         self._index.write_text(json.dumps({self._boot: self._settled}))
 
     def _directory(self, source: int, target: int, prefix: str) -> None:
-        names, present = os.listdir(source), set(os.listdir(target))
+        names = os.listdir(source)
+        present = set(os.listdir(target))
         for name in present.difference(names):
             _remove(target, name)
         for name in names:
@@ -338,7 +341,9 @@ class Mirror:
 
     def _content(self, origin: int, copy: int, info: os.stat_result) -> None:
         """Write the blocks that differ. The copy has a hole wherever the file has one."""
-        size, old_size, offset = info.st_size, os.fstat(copy).st_size, 0
+        size = info.st_size
+        old_size = os.fstat(copy).st_size
+        offset = 0
         if old_size != size:
             os.ftruncate(copy, size)
         sparse = info.st_blocks * 512 < size

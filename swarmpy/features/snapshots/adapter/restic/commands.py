@@ -137,7 +137,9 @@ async def _follow_backup(
     restic: Process, progress: Callable[[int], None] | None = None, *, live: bool = False
 ) -> Saved:
     """Read the reports of a backup until it ends."""
-    summary, done, loop = None, (0, 0), asyncio.get_running_loop()
+    summary = None
+    done = (0, 0)
+    loop = asyncio.get_running_loop()
     try:
         async with asyncio.timeout(STALL_TIMEOUT) as stall:
             while line := await read_line(restic.stdout):
@@ -281,7 +283,8 @@ class ResticCommands:
 
     async def restore(self, repository: Repository, snapshot: str, target: str) -> None:
         """Write a volume's files into `target`. It takes no lock, so it needs no write access."""
-        root, failure = f"{target}/{DATA_DIRECTORY}", "cannot restore the volume's files exactly"
+        root = f"{target}/{DATA_DIRECTORY}"
+        failure = "cannot restore the volume's files exactly"
         command = ("restore", "--no-lock", "--quiet", f"--target={target}")
         if (found := await self._extras(repository, snapshot)) is None:
             await self._output(repository, *command, "--", snapshot)
@@ -325,9 +328,16 @@ class ResticCommands:
     ) -> list[str]:
         """Return the snapshots that the policy does not keep. If restic skips some, it only keeps more."""
         output = await self._locking(
-            repository, "forget", "--dry-run", "--no-lock", "--json", "--group-by=host", f"--host={host}",
-            f"--tag={TAG},{tag}", *(f"--keep-{rule}={count}" for rule, count in policy.items()),
-        )  # fmt: skip
+            repository,
+            "forget",
+            "--dry-run",
+            "--no-lock",
+            "--json",
+            "--group-by=host",
+            f"--host={host}",
+            f"--tag={TAG},{tag}",
+            *(f"--keep-{rule}={count}" for rule, count in policy.items()),
+        )
         groups = _decode(output.strip() or b"null", list[_Group] | None)
         return [item.id for group in groups or () for item in group.remove or ()]
 
@@ -440,7 +450,8 @@ class ResticCommands:
         self, repository: Repository, command: list[str], progress: Callable[[str], None] = lambda _: None
     ) -> None:
         """Run a command at low priority. Give up if its reports differ only in the elapsed time."""
-        last, loop = b"", asyncio.get_running_loop()
+        last = b""
+        loop = asyncio.get_running_loop()
         async with self._run(repository, command, background=True) as restic:
             try:
                 async with asyncio.timeout(STALL_TIMEOUT) as stall:
@@ -491,7 +502,8 @@ class _Replayable:
     """A stream whose beginning can be written again."""
 
     def __init__(self, chunks: AsyncIterator[bytes]) -> None:
-        self._chunks, self._size = chunks, 0
+        self._chunks = chunks
+        self._size = 0
         self._beginning: list[bytes] = []
         self._reading = False
         """Whether a chunk is awaited. If that is cancelled, the stream ends early without an error."""

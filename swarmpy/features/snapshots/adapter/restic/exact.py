@@ -29,7 +29,8 @@ LARGE_HOLE_BYTES = 256 << 20
 
 async def run_script(failure: str, *arguments: str, stdin: bytes = b"") -> bytes:
     """Run extras.py at low priority and return its output. Raises ResticError, beginning with `failure`."""
-    pipe, prefix = asyncio.subprocess.PIPE, await asyncio.to_thread(launcher)
+    pipe = asyncio.subprocess.PIPE
+    prefix = await asyncio.to_thread(launcher)
     try:
         process = await asyncio.create_subprocess_exec(
             *prefix, *SCRIPT, *arguments, stdin=pipe, stdout=pipe, stderr=pipe, start_new_session=True
@@ -68,7 +69,8 @@ def written_separately(found: Extras, free: int) -> list[Entry]:
     dug again afterwards, but must fit meanwhile. Each file that is written separately takes a process.
     """
     sparse = [entry for entry in found.entries if entry.holes and entry.paths and stat.S_ISREG(entry.mode)]
-    room, chosen = (free - found.data) // 2, []
+    room = (free - found.data) // 2
+    chosen = []
     for entry in sorted(sparse, key=lambda entry: entry.holes):
         if entry.holes > room or entry.holes > max(LARGE_HOLE_BYTES, entry.data):
             chosen.append(entry)

@@ -55,7 +55,8 @@ class RcloneGateway:
     """Implements `Gateway`. `cache` is a directory for temporary files."""
 
     def __init__(self, restic: Restic, cache: Path) -> None:
-        self._restic, self._cache = restic, cache
+        self._restic = restic
+        self._cache = cache
         self._servers = defaultdict[bytes, _Shared](_Shared)
         self._keys: dict[bytes, MasterKey] = {}
         """By the content of the repository's `config`, which is encrypted and therefore unique."""
@@ -70,7 +71,8 @@ class RcloneGateway:
 
     async def repositories(self, storage: Repository, cluster_id: str) -> Mapping[str, Contents]:
         """List the files of all repositories at once, except their data."""
-        root, found = cluster_directory(cluster_id), defaultdict[str, Contents](Contents)
+        root = cluster_directory(cluster_id)
+        found = defaultdict[str, Contents](Contents)
         patterns = (f"--include=/*/*/{name}" for name in ("config", "snapshots/*", "locks/*"))
         command = ("lsjson", "--recursive", "--max-depth=4", "--files-only", "--no-mimetype", *patterns)
         if (output := await rclone.output(storage, root, *command)) is None:
@@ -178,7 +180,8 @@ class RcloneGateway:
                 await shared.stack.aclose()
 
     async def _master_key(self, server: rclone.Server, grant: Grant) -> MasterKey:
-        path, repository = f"{grant.directory}/config", within(grant.storage, grant.directory)
+        path = f"{grant.directory}/config"
+        repository = within(grant.storage, grant.directory)
         if (config := await server.read(path)) is None and not grant.restore:
             await self._create(grant)
             config = await server.read(path)

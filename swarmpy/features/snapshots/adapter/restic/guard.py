@@ -75,7 +75,8 @@ class Guard:
         open_repository: Callable[[Grant], Awaitable[tuple[Server, MasterKey]]],
     ) -> None:
         self.access = Access(Repository(location=location, password=secrets.token_hex()))
-        self._grant, self._open_repository = grant, open_repository
+        self._grant = grant
+        self._open_repository = open_repository
         self._opening = asyncio.Lock()
         self._opened: tuple[Server, MasterKey] | None = None
         self._has_tried = False
@@ -92,8 +93,10 @@ class Guard:
         if found is None or not _RANGE.fullmatch(byte_range) or (opened := await self._open()) is None:
             yield FORBIDDEN
             return
-        server, stored = opened[0], f"{self._grant.directory}/{path}"
-        kind, name = found["kind"] or path, found["name"] or ""
+        server = opened[0]
+        stored = f"{self._grant.directory}/{path}"
+        kind = found["kind"] or path
+        name = found["name"] or ""
         if method not in ("GET", "HEAD"):
             yield await self._change(server, method, kind, name, upload)
         elif reply := await self._instead_of_reading(*opened, method, kind, name):

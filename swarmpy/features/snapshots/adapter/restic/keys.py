@@ -39,9 +39,12 @@ class MasterKey:
 
     def key_file(self, password: str) -> bytes:
         """Return a key file with which a random `password` opens the repository."""
-        salt, nonce = os.urandom(_SALT_BYTES), os.urandom(NONCE_BYTES)
+        salt = os.urandom(_SALT_BYTES)
+        nonce = os.urandom(NONCE_BYTES)
         derived = hashlib.scrypt(password.encode(), salt=salt, n=_SCRYPT["N"], r=1, p=1, dklen=64)
-        cipher_key, mac_k, mac_r = derived[:32], derived[32:48], derived[48:]
+        cipher_key = derived[:32]
+        mac_k = derived[32:48]
+        mac_r = derived[48:]
         sealed = _aes_ctr(cipher_key, nonce, self.text)
         encrypted_nonce = _aes_ctr(mac_k, nonce, bytes(NONCE_BYTES))  # Poly1305-AES
         tag = Poly1305.generate_tag(mac_r + encrypted_nonce, sealed)

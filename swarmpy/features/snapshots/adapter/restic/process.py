@@ -71,8 +71,11 @@ class Process:
     def __init__(self, process: asyncio.subprocess.Process, repository: Repository, ssh_log: Path) -> None:
         assert process.stdin is not None
         assert process.stdout is not None
-        self._process, self._repository, self._ssh_log = process, repository, ssh_log
-        self.stdin, self.stdout = process.stdin, process.stdout
+        self._process = process
+        self._repository = repository
+        self._ssh_log = ssh_log
+        self.stdin = process.stdin
+        self.stdout = process.stdout
         self._errors: list[str] = []
         self._unreadable: set[str] = set()
         """The files that a backup left out, unless restic said that they had vanished."""
@@ -113,7 +116,8 @@ class Process:
         """Return the error that the output so far describes."""
         ssh_error = self._ssh_log.read_text(errors="replace").splitlines()[-1:]
         errors = ssh_error or self._errors
-        location, text = self._repository.location, "\n".join(errors)
+        location = self._repository.location
+        text = "\n".join(errors)
         if "repository is already locked" in text:
             holder = re.search(r"by PID \d+ on \S+", text)
             return LockedError(
@@ -261,9 +265,18 @@ async def run(
             ssh_log = memory_file(files, "")  # restic may exit before it has passed on ssh's error
             options = ("--cache-dir", str(cache), *_repository_options(files, repository, ssh_log))
             started = await asyncio.create_subprocess_exec(
-                *prefix, program, *options, *arguments, stdin=pipe, stdout=pipe, stderr=pipe,
-                env=repository.env | env, cwd=directory, limit=MAX_CHUNK_BYTES, start_new_session=True,
-            )  # fmt: skip
+                *prefix,
+                program,
+                *options,
+                *arguments,
+                stdin=pipe,
+                stdout=pipe,
+                stderr=pipe,
+                env=repository.env | env,
+                cwd=directory,
+                limit=MAX_CHUNK_BYTES,
+                start_new_session=True,
+            )
         except (OSError, ValueError) as error:
             raise ResticError(f"cannot start restic: {error}") from error
         process = Process(started, repository, Path(ssh_log))

@@ -72,7 +72,8 @@ def _s3(repository: Repository) -> tuple[str, dict[str, str]]:
 
 
 def _sftp(files: ExitStack, repository: Repository) -> tuple[str, dict[str, str]]:
-    server, location = sftp_server(repository.location), repository.location
+    server = sftp_server(repository.location)
+    location = repository.location
     assert server is not None
     options = {
         "HOST": f"[{server.host}]" if ":" in server.host else server.host,
@@ -92,7 +93,8 @@ def _sftp(files: ExitStack, repository: Repository) -> tuple[str, dict[str, str]
 
 def configure(files: ExitStack, repository: Repository) -> tuple[str, dict[str, str]]:
     """Return rclone's name for the repository's location, and the environment in which it can open that."""
-    remote, env = repository.location, dict[str, str]()
+    remote = repository.location
+    env = dict[str, str]()
     if remote.startswith("s3:"):
         remote, env = _s3(repository)
     elif remote.startswith("sftp:"):
@@ -162,9 +164,11 @@ class Server:
     """A running `rclone serve restic`, which only this process has the password for."""
 
     def __init__(self, repository: Repository, session: aiohttp.ClientSession) -> None:
-        self._repository, self._session = repository, session
+        self._repository = repository
+        self._session = session
         self._uploads = asyncio.Semaphore(MAX_UPLOADS)
-        self._url, self._log = "", ""
+        self._url = ""
+        self._log = ""
         self._known = asyncio.Event()
         self.ended = False
 

@@ -22,7 +22,8 @@ class _Relay:
     def __init__(self, channel: Channel) -> None:
         self.password = secrets.token_hex()
         """Keeps the host's other users and containers out."""
-        self._channel, self._ids = channel, count()
+        self._channel = channel
+        self._ids = count()
         self._sending = asyncio.Lock()
         self._replies: dict[int, asyncio.Queue[Body]] = {}
         """Unbounded, so that no reply holds up another. restic asks for a few packs at a time."""

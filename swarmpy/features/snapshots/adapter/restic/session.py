@@ -32,8 +32,11 @@ class Session:
     """`guards` are keyed by the first part of a request's path. Uploads wait in unnamed files in `spool`."""
 
     def __init__(self, stream: Stream, guards: Mapping[str, Guard], spool: Path) -> None:
-        self._stream, self._guards, self._spool = stream, guards, spool
-        self._slots, self._sending = asyncio.Semaphore(MAX_REQUESTS), asyncio.Lock()
+        self._stream = stream
+        self._guards = guards
+        self._spool = spool
+        self._slots = asyncio.Semaphore(MAX_REQUESTS)
+        self._sending = asyncio.Lock()
         self._answers: dict[asyncio.Task[None], str] = {}
         """The requests in progress, with their methods."""
 

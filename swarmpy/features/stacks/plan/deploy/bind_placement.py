@@ -89,14 +89,18 @@ class ServiceBinds:
         optional: OptionalKeys,
     ) -> None:
         self._optional = optional
-        self._state, self._binds, self._survey, self._homes = state, binds, survey, homes
+        self._state = state
+        self._binds = binds
+        self._survey = survey
+        self._homes = homes
         self._own = spec.task_template.placement.constraints
         self._per_node = spec.mode.api_name.startswith("global")
         self._single = not self._per_node and (spec.mode.job_counts[0] if spec.is_job else spec.replicas) <= 1
         self._warnings: list[str] = []
         self._awaited: set[str] = set()
         """The sources without which the service is deployed. Its tasks are rejected until a node has them."""
-        self.spec, self.mounts = spec, checked_mounts(spec)
+        self.spec = spec
+        self.mounts = checked_mounts(spec)
         self.old: Service | None = old.requested if (old := state.service_named(spec.name)) else None
         self.nodes = {node.id for node in state.nodes if constraints.node_matches(self._own, node)}
         """The IDs of the nodes that the file allows."""
@@ -166,7 +170,8 @@ class ServiceBinds:
 
     def _usable(self, mount: Mount) -> set[str]:
         """Return the nodes on which the mount is right. Raises StackError if there is none."""
-        having, unchecked = self._having(mount), self._unchecked(mount)
+        having = self._having(mount)
+        unchecked = self._unchecked(mount)
         if unchecked:
             self._warnings.append(f"bind source {mount.source} was not checked: {self._problems(unchecked)}")
         if self._holds_data(mount) and (holders := self._holders(mount)):
@@ -197,7 +202,8 @@ class ServiceBinds:
 
     def _holders(self, mount: Mount) -> set[str]:
         """Return the nodes that have the mount's data, or none if there is no data yet. Raises StackError."""
-        path, before = mount.source, self._used_on(mount)
+        path = mount.source
+        before = self._used_on(mount)
         filled = {key for key in self._having(mount) if not self._known(key, mount).empty}
         if kept := {key for key in before & self.nodes if self.source(key, mount) != Source()}:
             spare = {key for key in self._unchecked(mount) if self.allowed_before(key, mount)}

@@ -60,7 +60,8 @@ def paths_to_inspect(stack: Stack) -> dict[str, bool]:
 def resolve(state: ClusterState, stack: Stack, survey: Survey) -> Resolution:
     """Decide about the bind mounts of all services. Raises StackError."""
     sources = {node.id: dict(survey.sources.get(node.id, {})) for node in state.nodes}
-    survey, homes = replace(survey, sources=sources), dict[str, str]()
+    survey = replace(survey, sources=sources)
+    homes = dict[str, str]()
     texts = {service_view(text).name: text for text, _ in stack.services}
     services = [
         ServiceBinds(state, view, stack.binds, survey, homes, stack.optional.get(view.name, OptionalKeys()))
@@ -95,7 +96,8 @@ def ship(stack: Stack, wanted: Callable[[ServiceSpec, Mount, str], bool]) -> Sta
     files: dict[str, File] = {}
     services = []
     for text, auth in stack.services:
-        spec, view = parse_spec(text), service_view(text)
+        spec = parse_spec(text)
+        view = service_view(text)
         if mounts := checked_mounts(view):
             _ship_files(stack, mounts, partial(wanted, view), spec["TaskTemplate"]["ContainerSpec"], files)
         services.append((compact_json(spec), auth))

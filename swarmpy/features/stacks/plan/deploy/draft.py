@@ -23,7 +23,10 @@ class Draft:
     """Admits commands on `state` and collects them as `steps`."""
 
     def __init__(self, now: int, state: ClusterState, stack: Stack, seed: str) -> None:
-        self.now, self.state, self.stack, self._seed = now, state, stack, seed
+        self.now = now
+        self.state = state
+        self.stack = stack
+        self._seed = seed
         self.steps: list[Step] = []
         self.stage = 0
         """The stage of the next steps."""
@@ -38,9 +41,11 @@ class Draft:
         except ClusterError as error:
             raise StackError(kind, name, error) from None
         self.state = before.with_changes(changes, at=self.now)
-        old, new = before.named(REGISTRY[kind], name), self.state.named(REGISTRY[kind], name)
+        old = before.named(REGISTRY[kind], name)
+        new = self.state.named(REGISTRY[kind], name)
         if isinstance(old, Service) and isinstance(new, Service):
-            old, new = old.requested, new.requested
+            old = old.requested
+            new = new.requested
         diff = tuple(differences(old.view, new.view)) if old and new else ()
         if kind != "service" and old and new and old.id != new.id:
             diff += (Difference("Revision", old.revision, new.revision),)

@@ -21,7 +21,8 @@ def ensure(draft: Draft, file: File, services: set[str]) -> None:
     update, so that one rollback undoes the whole deployment. Raises StackError.
     """
     kind, text, data = file
-    name, before = file_view(text).name, draft.state
+    name = file_view(text).name
+    before = draft.state
     key = draft.derive_id(kind, name)
     if (old := before.named(REGISTRY[kind], name)) is None:
         draft.admit(kind, name, "create", c.CreateFile(kind=kind, id=key, spec=text, data=data))

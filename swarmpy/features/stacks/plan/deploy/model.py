@@ -148,7 +148,9 @@ class StackError(Exception):
 
     def __init__(self, kind: str, name: str, error: ClusterError) -> None:
         super().__init__(f"{kind} {name}: {error.message}")
-        self.kind, self.name, self.error = kind, name, error
+        self.kind = kind
+        self.name = name
+        self.error = error
 
 
 def owned(state: ClusterState, kind: Kind[Any], namespace: str) -> list[Any]:

@@ -60,7 +60,8 @@ def deploy(draft: Draft, spec: Spec, old: Service | None, submit: Callable[[Spec
     later = [item for item in usable if not item.is_urgent] if old else []
     skipped = trial.apply_most([item for item in usable if item.is_urgent]) if later else None
     if old is None or skipped is None or _replaces_tasks(draft, old):
-        later, skipped = [], trial.apply_most(usable)
+        later = []
+        skipped = trial.apply_most(usable)
     if skipped is None:
         raise trial.error
     skipped += [(item, item.obstacle) for item in settings if item.obstacle]
@@ -76,8 +77,11 @@ class _Trial:
     """Why the last attempt failed."""
 
     def __init__(self, draft: Draft, spec: Spec, submit: Callable[[Spec], None]) -> None:
-        self._draft, self._spec, self._submit = draft, spec, submit
-        self._state, self._steps = draft.state, len(draft.steps)
+        self._draft = draft
+        self._spec = spec
+        self._submit = submit
+        self._state = draft.state
+        self._steps = len(draft.steps)
 
     def apply_most(self, settings: list[_Setting]) -> list[tuple[_Setting, str]] | None:
         """Apply the settings that are possible, and return the others with the reasons. Return None if the
@@ -91,7 +95,8 @@ class _Trial:
         else:
             self._attempt([item for item in settings if item.verify is None])
             return None
-        kept, skipped = base, []
+        kept = base
+        skipped = []
         for item in (item for item in settings if item not in base):
             wanted = [other for other in settings if other is item or other in kept]
             if reason := self._attempt(wanted):
@@ -103,7 +108,8 @@ class _Trial:
 
     def _attempt(self, settings: list[_Setting]) -> str:
         """Return why the service cannot have the settings, or ""."""
-        draft, spec = self._draft, copy.deepcopy(self._spec)
+        draft = self._draft
+        spec = copy.deepcopy(self._spec)
         self._undo()
         for item in settings:
             item.edit(spec)
@@ -162,7 +168,8 @@ def _aliases(draft: Draft, view: ServiceSpec, old: Service | None, keys: Optiona
     for alias in keys.aliases:
         if (network := draft.state.network_named(alias.network)) is None:
             continue  # the service is refused for that
-        title, edit = f"the name {alias.name}", partial(_add_alias, alias.network, alias.name)
+        title = f"the name {alias.name}"
+        edit = partial(_add_alias, alias.network, alias.name)
         if (network.id, alias.name) in present:
             yield _Setting(title, edit, is_urgent=True)
             continue
@@ -187,7 +194,8 @@ def _platform(draft: Draft, view: ServiceSpec, old: Service | None, keys: Option
     """Keep tasks on nodes whose own platform it is. Their Engines then choose that image."""
     if not keys.platform:
         return
-    title, wanted = f"platform {keys.platform}", platforms.split(keys.platform)[1]
+    title = f"platform {keys.platform}"
+    wanted = platforms.split(keys.platform)[1]
     own = view.task_template.placement.constraints
 
     def is_for_platform(text: str) -> bool:
@@ -217,7 +225,8 @@ def _add_constraint(text: str, spec: Spec) -> None:
 
 def _why_unplaceable(draft: Draft, service: Service) -> str:
     """Return why the constraints would leave tasks pending, or part them from their data, or ""."""
-    state, view = draft.state, service.view
+    state = draft.state
+    view = service.view
     if any(placement_warnings(state, None, service)):
         return "the nodes with that architecture cannot run all of its tasks now"
     slots = range(1, view.replicas + 1) if view.mode.api_name == "replicated" else ()
@@ -240,7 +249,8 @@ def _route_ports(
     for route in view.routes if keys.route_port else ():
         if route.port or route.redirect:
             continue
-        title, obstacle = f"port {keys.route_port} for route {route.address}", ""
+        title = f"port {keys.route_port} for route {route.address}"
+        obstacle = ""
         uses_image = route.address in before and not before[route.address].port
         for task in tasks if uses_image else ():
             if len(exposed := task.status.exposed_ports) == 1 and exposed[0] != keys.route_port:

@@ -74,7 +74,8 @@ def _is_stranded(draft: Draft, task: Task) -> bool:
 
 def _check_removable(draft: Draft, service: Service, survey: Survey) -> None:
     for task in draft.state.tasks_of(service.id):
-        node, problem = node_name(draft.state, task.node_id), ""
+        node = node_name(draft.state, task.node_id)
+        problem = ""
         mounts = task.view.container.mounts
         declared = [mount.target for mount in mounts if mount.type in ("", "volume") and not mount.source]
         from_image = sorted(set(survey.image_volumes.get(task.id, ())) - mounted_paths(task.template))

@@ -99,7 +99,8 @@ def _release_ports(draft: Draft, desired: ServiceSpec, waiting: list[ServiceSpec
 
 
 def _deploy_service(draft: Draft, text: str, auth: str, placement: Placement | None) -> None:
-    name, spec = service_view(text).name, parse_spec(text)
+    name = service_view(text).name
+    spec = parse_spec(text)
     if not draft.stack.exact_files:
         _resolve_files(draft, name, spec)
     _check_references(draft, service_view(compact_json(spec)))
@@ -120,7 +121,8 @@ def _deploy_service(draft: Draft, text: str, auth: str, placement: Placement | N
 
 def _canary_note(draft: Draft, old: Service | None, new: Service) -> str:
     """Return what the deployment does about canaries, or "". A rollback's steps skip them."""
-    before, after = old.active_canary if old else None, new.active_canary
+    before = old.active_canary if old else None
+    after = new.active_canary
     if after is None or draft.stack.exact_files:
         return "its running canary ends" if before and draft.steps[-1].action != "keep" else ""
     if before is not None and before.spec_version == after.spec_version:
@@ -131,7 +133,8 @@ def _canary_note(draft: Draft, old: Service | None, new: Service) -> str:
 
 def _create(draft: Draft, spec: dict[str, Any], auth: str, replaced: Service | None) -> None:
     """Create the service. A recreated one keeps the registry credentials of the one that it replaces."""
-    name, old = spec["Name"], replaced.requested if replaced else None
+    name = spec["Name"]
+    old = replaced.requested if replaced else None
     if old and not auth:  # a deployer's stay with their repository, as in an update
         images = (view.task_template.container.image for view in (old.view, service_view(compact_json(spec))))
         auth = (
@@ -157,7 +160,8 @@ def _create(draft: Draft, spec: dict[str, Any], auth: str, replaced: Service | N
 
 
 def _update(draft: Draft, old: Service, spec: dict[str, Any], auth: str, placement: Placement | None) -> None:
-    desired, before = service_view(compact_json(spec)), draft.state
+    desired = service_view(compact_json(spec))
+    before = draft.state
     if desired.mode.api_name != old.view.mode.api_name:
         message = (
             f"service mode change is not allowed ({old.view.mode.api_name} to {desired.mode.api_name}): "
@@ -178,7 +182,8 @@ def _update(draft: Draft, old: Service, spec: dict[str, Any], auth: str, placeme
             spec["TaskTemplate"].setdefault("ContainerSpec", {})["CapabilityDrop"] = dropped
     command = c.UpdateService(service=old.id, version=old.version, spec=compact_json(spec), auth=auth)
     draft.admit("service", desired.name, "update", command)
-    changed, runs_once = draft.steps[-1].differences, not mode_of(old).rolling and old.runs is None
+    changed = draft.steps[-1].differences
+    runs_once = not mode_of(old).rolling and old.runs is None
     if reason := _reason_to_update(draft, old, auth, runs_once=runs_once):
         draft.amend(notes=(reason,))
     elif not changed or (runs_once and placement and _only_follow_sources(changed, placement)):
@@ -239,7 +244,8 @@ def _remaining(draft: Draft, service: Service, desired: ServiceSpec) -> Iterator
 
 def _check_references(draft: Draft, spec: ServiceSpec) -> None:
     """Reject a missing network, and a pushed image that is gone: an update would take its ID for a digest."""
-    state, container = draft.state, spec.task_template.container
+    state = draft.state
+    container = spec.task_template.container
     if (image_id := pushed_id(container)) and image_id not in state.images:
         message = (
             f"image {container.image} was pruned or pushed to another cluster: deploy with --build, or "
@@ -259,7 +265,8 @@ def _resolve_files(draft: Draft, service: str, spec: dict[str, Any]) -> None:
     container = spec.get("TaskTemplate", {}).get("ContainerSpec", {})
     for prefix in ("Secret", "Config"):
         for reference in container.get(f"{prefix}s", ()):
-            kind, name = prefix.lower(), reference.get(f"{prefix}Name", "")
+            kind = prefix.lower()
+            name = reference.get(f"{prefix}Name", "")
             if (found := draft.state.named(REGISTRY[kind], name)) is None:
                 message = f"{kind} not found: {name}; create it with 'swarmpy {kind} create {name} FILE'"
                 raise StackError("service", service, NotFound(message))

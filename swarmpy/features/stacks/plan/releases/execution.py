@@ -69,7 +69,10 @@ def advance(ledger: Ledger, release: Release) -> None:
 
 def _apply_steps(ledger: Ledger, release: Release, *, at_least: int) -> None:
     """Apply as many steps as can be applied now. Raises ClusterError."""
-    remaining, changed, done, size = steps.decode(release.steps), set(release.changed), 0, 0
+    remaining = steps.decode(release.steps)
+    changed = set(release.changed)
+    done = 0
+    size = 0
     user = _user_of(ledger.state, release)
     for step in remaining[:MAX_STEPS]:
         try:

@@ -22,7 +22,8 @@ class Ledger:
     """Collects `changes`, and keeps `state` as it is after them."""
 
     def __init__(self, now: int, state: ClusterState) -> None:
-        self.now, self.state = now, state
+        self.now = now
+        self.state = state
         self.changes: list[Change] = []
 
     def apply(self, changes: Iterable[Change]) -> None:

@@ -45,7 +45,8 @@ def judge_services(now: int, state: ClusterState, release: Release) -> dict[str,
     """Return the state of each service, by name. Unchanged services count too, or a later change would make
     a broken stack a rollback's target. Jobs that the release did not start do not.
     """
-    kept, verdicts = history.specs_of(state, release), {}
+    kept = history.specs_of(state, release)
+    verdicts = {}
     for name in sorted({*kept, *release.changed}):
         service = state.service_named(name)
         if service and service.runs is None and (name in release.changed or not service.view.is_job):
@@ -56,7 +57,8 @@ def judge_services(now: int, state: ClusterState, release: Release) -> dict[str,
 def _judge_service(
     now: int, state: ClusterState, release: Release, service: Service, kept: ReleaseSpec | None
 ) -> Verdict:
-    elapsed, update = now - release.applied_at, service.update
+    elapsed = now - release.applied_at
+    update = service.update
     if wait := hold_status(now, state, service):
         hopeless = wait.state == "blocked" or (wait.state == "stalled" and elapsed >= PENDING_TIMEOUT)
         return Verdict("failed" if hopeless else "running", wait.reason)
@@ -78,10 +80,8 @@ def _judge_service(
     if service.view.is_job:
         text = f"{counts.completed}/{counts.total} completed"
         return Verdict("succeeded" if counts.converged else "running", text)
-    text, finished = (
-        f"{counts.current}/{counts.total} up to date",
-        progress.count_finished_slots(state, service),
-    )
+    text = f"{counts.current}/{counts.total} up to date"
+    finished = progress.count_finished_slots(state, service)
     converged = counts.converged or (finished and counts.current + finished == counts.total)
     if not converged or phase == "updating" or (failing and failing.looping):
         return Verdict("running", text + (f", {failing.summary}" if failing else ""))

@@ -27,7 +27,8 @@ def author_of(state: ClusterState, caller: Caller | None) -> str:
         return caller.user
     if caller is None or caller.uid is None:
         return ""
-    task, node = state.tasks.get(caller.task), state.nodes.get(caller.node)
+    task = state.tasks.get(caller.task)
+    node = state.nodes.get(caller.node)
     user = f"service {task.service_name}" if task else caller.login or caller.user or f"uid {caller.uid}"
     return f"{user}@{node.hostname}" if node else user
 

@@ -111,7 +111,8 @@ def _remove(draft: Draft, service: Service, *, run_jobs: bool) -> None:
 
 
 def _check_restorable(draft: Draft, target: Release, spec: ServiceSpec) -> None:
-    service, problem = draft.state.service_named(spec.name), ""
+    service = draft.state.service_named(spec.name)
+    problem = ""
     if service is not None and service.view.mode.api_name != spec.mode.api_name:
         problem = f"its mode was {spec.mode.api_name}: deploy that version's files with --recreate"
     for file in spec.task_template.container.files:
@@ -133,7 +134,8 @@ def _finish(state: ClusterState, step: Step, text: str, skipped_jobs: set[str]) 
         step = replace(step, command=msgspec.structs.replace(step.command, skip_canary=True))
     if not skipped_jobs.isdisjoint(dependencies.from_labels(spec.labels)):
         step = replace(step, ignores_dependencies=True)
-    image, service = spec.task_template.container.image, state.service_named(step.name)
+    image = spec.task_template.container.image
+    service = state.service_named(step.name)
     if "@" not in image and (service is None or service.view.task_template.container.image != image):
         warning = f"image {image} was deployed without a digest, so tasks run what that name means now"
         step = replace(step, warnings=(*step.warnings, warning))

@@ -24,7 +24,8 @@ from swarmpy.state.cluster_state import ClusterState
 def of_service(state: ClusterState, service: Service) -> ReleaseSpec:
     """Return the service's latest spec, which may be a held update."""
     service = service.requested
-    raw, container = parse_spec(service.spec), service.view.task_template.container
+    raw = parse_spec(service.spec)
+    container = service.view.task_template.container
     raw["TaskTemplate"].pop("ForceUpdate", None)
     for attachment in raw["TaskTemplate"].get("Networks") or ():
         if (network := state.networks.get(attachment["Target"])) is not None:

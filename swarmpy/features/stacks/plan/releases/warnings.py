@@ -16,7 +16,8 @@ def release_warnings(state: ClusterState, old: Service | None, new: Service) -> 
     if old is None or not stack or old.view.task_template.container == new.view.task_template.container:
         return
     past = history.versions_of(state, stack, new.name)
-    digest, image = container_digest(new), new.view.task_template.container.image
+    digest = container_digest(new)
+    image = new.view.task_template.container.image
     same = [item for item, spec in past if spec.container == digest]
     if any(item.state == "succeeded" for item in same):
         return
