@@ -62,6 +62,7 @@ from swarmpy.features.images.adapter.engine import DockerImages
 from swarmpy.features.images.adapter.store import FileBlobStore
 from swarmpy.features.images.port import ImagePorts
 from swarmpy.features.notifications.adapter.messenger import AppriseMessenger
+from swarmpy.features.notifications.feature import Notifications
 from swarmpy.features.routes.adapter.acme import AcmeClient
 from swarmpy.features.routes.adapter.proxy.host import HAProxyHost
 from swarmpy.features.snapshots.adapter.live_volumes import FROZEN_FILE
@@ -72,6 +73,7 @@ from swarmpy.model.labels.devices import MAX_ENTRIES, parse_pattern
 from swarmpy.model.network.tunnels import DEVICE
 from swarmpy.node import record
 from swarmpy.node.dependencies import Interface
+from swarmpy.node.feature import Feature, rules_of
 from swarmpy.node.node import Node
 from swarmpy.pki.authorization import RevocationList
 from swarmpy.pki.encryption import KEY_FILE, Encryptor
@@ -149,7 +151,6 @@ class SystemDependencies:
         self.volumes = EngineVolumes(self.engine.client)
         self.acme = AcmeClient()
         self.doctor = DoctorCommand(socket)
-        self.messenger = AppriseMessenger()
         blobs = FileBlobStore(state_dir / "images")
         self.images = ImagePorts(blobs, DockerImages(self.engine.client, blobs))
         self.disks = DiskPorts(ProcResources(state_dir), DockerStorage(self.engine.client))
@@ -176,6 +177,13 @@ class SystemDependencies:
             tunnels=make_tunnels,
             has_tunnel=lambda: has_interface(DEVICE),
         )
+        self.features = self._make_features()
+
+    def _make_features(self) -> Sequence[Feature]:
+        """Return the features with their real adapters. The simulator lists them in the same order."""
+        return [
+            Notifications(AppriseMessenger(), self.disk),
+        ]
 
     @property
     def restic(self) -> Restic:
@@ -342,9 +350,17 @@ async def serve(
     deps = SystemDependencies(state_dir, engine_url, balancer, task_api, devices, socket)
     node = Node(deps, lambda: api.watch_events())  # noqa: PLW0108  `api` is assigned below
     api = ApiServer(
-        node, engine_url, entropy=deps.entropy, clock=deps.clock, state_dir=state_dir, images=deps.images,
-        restic=lambda: deps.restic, messenger=deps.messenger, volumes=deps.volumes,
-    )  # fmt: skip
+        node,
+        engine_url,
+        entropy=deps.entropy,
+        clock=deps.clock,
+        state_dir=state_dir,
+        images=deps.images,
+        restic=lambda: deps.restic,
+        volumes=deps.volumes,
+        rules=lambda: rules_of(deps.features),
+        handlers=[feature.api_handlers for feature in deps.features],
+    )
     try:
         socket.parent.mkdir(mode=0o755, parents=True, exist_ok=True)
         await api.start(str(socket), group=_group_id(group))

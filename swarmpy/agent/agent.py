@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 
@@ -27,6 +27,7 @@ from swarmpy.agent.network.host_ports import HostPortFlusher
 from swarmpy.agent.network.link_monitor import LinkMonitor
 from swarmpy.agent.network.probes import PeerMonitor
 from swarmpy.agent.network.reconciler import NetworkReconciler
+from swarmpy.agent.parts import AgentContext, AgentPart
 from swarmpy.agent.session import DuplicateNodeError, NodeRemovedError, Session
 from swarmpy.agent.streams import StreamServer
 from swarmpy.agent.supervision import supervise
@@ -213,6 +214,7 @@ class Agent:
         restic: Callable[[], Restic | None] = lambda: None,
         live_volumes: Callable[[], LiveVolumes | None] = lambda: None,
         disks: DiskPorts | None = None,
+        parts: Sequence[Callable[[AgentContext], AgentPart | None]] = (),
     ) -> None:
         self._node_id, self._cluster_id, self._engine, self._disk = node_id, cluster_id, engine, disk
         self._on_cluster, self._on_removed, self._on_duplicate = on_cluster, on_removed, on_duplicate
@@ -245,6 +247,19 @@ class Agent:
         self._streams = StreamServer(transport, self._handlers(task_access, bind_sources, images, fetcher))
         self._streams.add(snapshot_handlers(volumes, live_volumes, restic))
         self._certificates, self._logs = CertificateCache(), LogSender(transport, engine, self._worker)
+        context = AgentContext(
+            node_id=node_id,
+            cluster_id=cluster_id,
+            engine=engine,
+            volumes=volumes,
+            transport=transport,
+            disk=disk,
+            clock=clock,
+            entropy=entropy,
+            state=state,
+        )
+        self._parts = [part for create in parts if (part := create(context))]
+        self._streams.add(handler for part in self._parts for handler in part.handlers())
 
     @property
     def attachments(self) -> AttachmentManager:
@@ -320,6 +335,8 @@ class Agent:
             self.description = await self._describe(engine_info)
             self._described.set()
         await self._tunnel.restore()
+        for part in self._parts:
+            await part.restore()
         # Start the driver first: the Engine may call it as soon as it restarts a container.
         await self._reconciler.ports.driver.start(AgentEndpointHandler(self._reconciler))
         await self._mounts.restore()
@@ -341,6 +358,9 @@ class Agent:
             asyncio.create_task(supervise(self._volumes.remove_abandoned), name="volume-cleanup"),
             *([asyncio.create_task(supervise(self._monitor_disks), name="disks")] if self.disks else []),
         ]
+        for part in self._parts:
+            for name, loop in part.loops().items():
+                self._tasks.append(asyncio.create_task(supervise(loop), name=name))
 
     @staticmethod
     async def _detect_features(ports: NetworkPorts) -> frozenset[str]:
@@ -368,6 +388,8 @@ class Agent:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
         await self._tunnel.stop()
+        for part in self._parts:
+            await part.stop()
         self._mounts.close()
         await self._logs.stop()
         await self._streams.stop()
@@ -406,6 +428,8 @@ class Agent:
         await self._network.routes.wipe()
         await self._reconciler.wipe()
         await self._tunnel.wipe()
+        for part in self._parts:
+            await part.wipe()
         await remove_engine_networks(self._engine)
 
     # ------------------------------------------------------------ components
@@ -482,6 +506,8 @@ class Agent:
                 self._streams.start(message)
             case m.DiagnoseRequest():
                 self._network.diagnostics.start(message)
+        for part in self._parts:
+            part.on_message(message)
 
     def _on_cluster_message(self, message: m.Welcome | m.ClusterUpdate) -> None:
         if isinstance(message, m.Welcome):

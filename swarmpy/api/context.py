@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 from aiohttp import web
 
@@ -14,7 +14,6 @@ from swarmpy.api.audit import skip_default_line
 from swarmpy.api.engine_client import EngineClient
 from swarmpy.api.errors import HttpError
 from swarmpy.features.images.port import ImagePorts
-from swarmpy.features.notifications.port import Messenger
 from swarmpy.features.snapshots.port.restic import Restic
 from swarmpy.model.commands import AnyCommand, Result
 from swarmpy.model.ids import random_id
@@ -23,6 +22,9 @@ from swarmpy.plan import levels
 from swarmpy.plan.access.roles import restricted
 from swarmpy.ports import Clock, ControlPlane, Entropy, LocalNode, Volumes
 from swarmpy.ports.audit import current_user
+
+if TYPE_CHECKING:
+    from swarmpy.plan.rules import RulesSource
 
 REQUEST_ID_HEADER = "X-Swarmpy-Request-Id"
 MAX_REQUEST_ID_LENGTH = 128
@@ -71,10 +73,10 @@ class ApiContext:
     entropy: Entropy
     watch: Callable[[ControlPlane], None]
     """Called with each control plane in use, so that its events are followed."""
+    rules: RulesSource
     state_dir: Path | None = None
     images: ImagePorts | None = None
     restic: Callable[[], Restic | None] = lambda: None
-    messenger: Messenger | None = None
     volumes: Volumes | None = None
 
     def control(self) -> ControlPlane:
@@ -103,9 +105,7 @@ class ApiContext:
     async def submit(self, command: AnyCommand) -> Result:
         """Submit a command. It is not cancelled if the client disconnects."""
         control = self.control()
-        from swarmpy.plan.commands import COMMANDS
-
-        needed = COMMANDS.find(command).features_of(command)
+        needed = self.rules().table.find(command).features_of(command)
         if needed:  # an older leader could not name the nodes to upgrade
             levels.require(await control.read_state(), needed)
         skip_default_line()  # the leader logs the change

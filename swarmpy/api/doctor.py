@@ -24,6 +24,7 @@ from swarmpy.plan.problems.model import Facts, Problem
 from swarmpy.plan.problems.registry import find_problems, worst_first
 from swarmpy.plan.problems.risks import RISKS
 from swarmpy.plan.problems.services import StatusCache
+from swarmpy.plan.rules import Rules
 from swarmpy.plan.types import IncrementalWork
 from swarmpy.ports import Clock, ControlPlane
 from swarmpy.state.cluster_state import ClusterState
@@ -37,7 +38,7 @@ CAVEAT = "Losses are simulated with reservations, not real use of CPU and memory
 T = TypeVar("T")
 
 
-async def report(control: ControlPlane, clock: Clock, without: Sequence[str]) -> Json:
+async def report(control: ControlPlane, clock: Clock, rules: Rules, without: Sequence[str]) -> Json:
     """Examine the whole cluster, or only the loss of the nodes `without`. Raises ClusterError."""
     state, managers = await control.read_state_and_managers()
     wall = clock.now()
@@ -48,7 +49,7 @@ async def report(control: ControlPlane, clock: Clock, without: Sequence[str]) ->
         problems = await _in_slices(survival.without(facts, nodes))
     else:
         answers, problems = await asyncio.gather(
-            _ask_nodes(control, clock, state), _in_slices(examine(facts, cache))
+            _ask_nodes(control, clock, state), _in_slices(examine(facts, cache, rules))
         )
         problems += host_problems(state, answers)
     return {
@@ -61,11 +62,11 @@ async def report(control: ControlPlane, clock: Clock, without: Sequence[str]) ->
     }
 
 
-def examine(facts: Facts, cache: StatusCache) -> survival.Steps:
+def examine(facts: Facts, cache: StatusCache, rules: Rules) -> survival.Steps:
     """Return all that follows from the cluster state. `cache` holds the statuses of `facts`."""
     yield from cache.refresh(facts.now, facts.state)
-    problems: list[Problem] = find_problems(facts)
-    for source in RISKS:
+    problems: list[Problem] = find_problems(facts, rules)
+    for source in (*RISKS, *rules.risks):
         yield
         problems += source(facts)
     return problems + (yield from survival.each_node(facts))

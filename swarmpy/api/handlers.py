@@ -31,7 +31,6 @@ from swarmpy.api.router import HandlersFactory
 from swarmpy.api.task_access.extensions import TargetsApi
 from swarmpy.features.disks.api import DisksApi
 from swarmpy.features.images.api.handlers import ImagesApi
-from swarmpy.features.notifications.api import NotificationsApi
 from swarmpy.features.routes.api.certificates import CertificatesApi
 from swarmpy.features.routes.api.listing import RoutesApi
 from swarmpy.features.snapshots.api.handlers import SnapshotsApi
@@ -65,7 +64,6 @@ HANDLERS: tuple[HandlersFactory, ...] = (
     RebalanceApi,
     CanaryApi,
     SummaryApi,
-    NotificationsApi,
     DoctorApi,
     StatsApi,
     TrafficApi,

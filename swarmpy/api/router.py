@@ -83,13 +83,31 @@ class Request(web.Request):
 
 
 class Router:
-    """Routing table for all endpoints."""
+    """Routing table for all endpoints. `more` returns further routes, once a request matches none."""
 
-    def __init__(self, routes: Iterable[Route]) -> None:
-        self.all = tuple(routes)
+    def __init__(self, routes: Iterable[Route], more: Callable[[], Iterable[Route]] | None = None) -> None:
+        self._routes: list[Route] = []
+        self._more = more
         self._index: dict[tuple[str, int], list[tuple[str, list[str], Handler]]] = defaultdict(list)
         """(method, path segments, handler) by first segment and number of segments."""
-        for route in self.all:
+        self._add(routes)
+
+    @property
+    def all(self) -> tuple[Route, ...]:
+        """Every route."""
+        self._add_more()
+        return tuple(self._routes)
+
+    def _add_more(self) -> bool:
+        if self._more is None:
+            return False
+        self._add(self._more())
+        self._more = None
+        return True
+
+    def _add(self, routes: Iterable[Route]) -> None:
+        for route in routes:
+            self._routes.append(route)
             segments = route.path[1:].split("/")
             self._index[segments[0], len(segments)].append((route.method, segments, route.handler))
 
@@ -112,6 +130,8 @@ class Router:
                     await request.writer.write(_CONTINUE)
                 return await handler(request)
             allowed.add(method)
+        if self._add_more():
+            return await self.serve(request)
         if (user := restricted_user()) is not None and segments[:1] != ["swarmpy"]:
             # `docker inspect` asks for an image, volume and plugin of the name, and goes on only after a 404.
             inspects = request.method == "GET" and _ENGINE_INSPECT.fullmatch("/".join(segments))

@@ -8,8 +8,9 @@ import os
 import socket
 from collections.abc import Callable, Sequence
 from dataclasses import replace
-from functools import partial
+from functools import cache, partial
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from aiohttp import web
 
@@ -25,16 +26,18 @@ from swarmpy.api.proxy.read_only import ReadOnlyApi
 from swarmpy.api.request import MAX_BODY_BYTES
 from swarmpy.api.resources.events import EventHub, EventsApi
 from swarmpy.api.resources.system import with_version_check
-from swarmpy.api.router import HandlersFactory, Request, Route, Router
+from swarmpy.api.router import Handlers, Request, Route, Router
 from swarmpy.api.task_access.docker import RemoteContainers
 from swarmpy.features.images.port import ImagePorts
-from swarmpy.features.notifications.port import Messenger
 from swarmpy.features.snapshots.port.restic import Restic
 from swarmpy.features.users.api.handlers import UsersApi
 from swarmpy.features.users.api.settings import Backend, ListenerSettings
 from swarmpy.features.users.api.supervisor import ListenerSupervisor
 from swarmpy.plan.agent.tasks.api_socket import CLUSTER
 from swarmpy.ports import Clock, Entropy, LocalNode, Volumes
+
+if TYPE_CHECKING:
+    from swarmpy.plan.rules import RulesSource
 
 log = logging.getLogger("swarmpy.api")
 
@@ -63,7 +66,10 @@ def engine_path(url: str) -> str:
 
 
 class ApiServer:
-    """The node's API server. `engine_url` is the Engine's socket, as unix:///PATH."""
+    """The node's API server. `engine_url` is the Engine's socket, as unix:///PATH.
+
+    `handlers` create those of the features.
+    """
 
     def __init__(  # noqa: PLR0913  keyword-only ports
         self,
@@ -72,15 +78,15 @@ class ApiServer:
         *,
         entropy: Entropy,
         clock: Clock,
+        rules: RulesSource,
         state_dir: Path | None = None,
         images: ImagePorts | None = None,
         restic: Callable[[], Restic | None] = lambda: None,
         listener: ListenerSettings | None = None,
-        messenger: Messenger | None = None,
         volumes: Volumes | None = None,
-        handlers: Sequence[HandlersFactory] = HANDLERS,
+        handlers: Sequence[Callable[[ApiContext], Sequence[Handlers]]] = (),
     ) -> None:
-        self._handlers = handlers
+        self._feature_handlers = handlers
         self._engine = EngineClient(engine_path(engine_url))
         self._events = EventHub()
         self._context = ApiContext(
@@ -89,9 +95,9 @@ class ApiServer:
             clock,
             entropy,
             self._events.watch,
+            cache(rules),
             state_dir,
             images=images,
-            messenger=messenger,
             restic=restic,
             volumes=volumes,
         )
@@ -116,7 +122,8 @@ class ApiServer:
         routes = self._routes()
         remote = self._remote
         self.routes = Router(
-            self._wrapped(remote.routes()) + routes + self._authorized(self.metrics.routes())
+            self._wrapped(remote.routes()) + routes + self._authorized(self.metrics.routes()),
+            self._feature_routes,
         )
         http = web.Server(
             partial(error_middleware, handler=self.routes.serve),
@@ -182,8 +189,12 @@ class ApiServer:
 
     def _routes(self) -> list[Route]:
         context = self._context
-        handlers = [factory(context) for factory in self._handlers]
+        handlers = [factory(context) for factory in HANDLERS]
         handlers += [UsersApi(context, self._listener), EventsApi(context, self._events)]
+        return self._wrapped([route for one in handlers for route in one.routes()])
+
+    def _feature_routes(self) -> list[Route]:
+        handlers = [one for create in self._feature_handlers for one in create(self._context)]
         return self._wrapped([route for one in handlers for route in one.routes()])
 
     def _wrapped(self, routes: list[Route]) -> list[Route]:

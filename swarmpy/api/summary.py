@@ -23,6 +23,7 @@ from swarmpy.plan.problems.model import Facts, Problem, Status
 from swarmpy.plan.problems.nodes import fault, manager_role, node_status
 from swarmpy.plan.problems.registry import find_problems
 from swarmpy.plan.problems.services import ServiceHealth, assess
+from swarmpy.plan.rules import Rules
 from swarmpy.ports import ManagersView
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.state.table import changed_ids
@@ -35,7 +36,8 @@ Row = tuple[str, str, Json | None]
 class Summary:
     """The rows that one client has. An update costs in proportion to the services that changed."""
 
-    def __init__(self) -> None:
+    def __init__(self, rules: Rules) -> None:
+        self._rules = rules
         self._state = ClusterState()
         self._rows: dict[str, dict[str, Json]] = {table: {} for table in TABLES}
         self._volatile: set[str] = set()
@@ -97,7 +99,7 @@ class Summary:
             yield "services", key, _service(state, health)
 
     def _problems(self, facts: Facts) -> Iterator[Row]:
-        rows = {problem.key: problem_row(problem) for problem in find_problems(facts)}
+        rows = {problem.key: problem_row(problem) for problem in find_problems(facts, self._rules)}
         for key in rows.keys() | self._rows["problems"].keys():
             yield "problems", key, rows.get(key)
 

@@ -6,13 +6,11 @@ import asyncio
 import contextvars
 import copy
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 from swarmpy.features.disks.leader import DiskKeeper
 from swarmpy.features.images.manager.replica import ImageReplica
 from swarmpy.features.images.port import BlobStore
-from swarmpy.features.notifications.manager.parts import ManagerParts, NotifierPorts
-from swarmpy.features.notifications.manager.watch import Notifications
 from swarmpy.features.routes.leader.watch import issue_certificates
 from swarmpy.features.routes.port.acme import Acme
 from swarmpy.features.snapshots.leader.restorer import VolumeRestorer
@@ -33,6 +31,7 @@ from swarmpy.manager.logs import LogBroker
 from swarmpy.manager.membership.certificates import CertificateService
 from swarmpy.manager.membership.reachability import ReachabilityChecker
 from swarmpy.manager.membership.roles import RoleManager
+from swarmpy.manager.parts import ManagerContext, ManagerPart
 from swarmpy.manager.store import Store
 from swarmpy.manager.streams import StreamBroker
 from swarmpy.manager.volumes.mover import VolumeMover
@@ -42,7 +41,9 @@ from swarmpy.model import messages as m
 from swarmpy.model.commands import DaemonStopping, LeaveCluster
 from swarmpy.model.ids import node_id_of
 from swarmpy.model.lifecycle import Role
+from swarmpy.plan.admission.admit import CORE
 from swarmpy.plan.canary.status import with_canaries
+from swarmpy.plan.rules import Rules
 from swarmpy.ports import (
     Body,
     CallHandler,
@@ -83,7 +84,7 @@ class Manager:
 
     `member_id` is its Raft member ID, `address()` its advertised HOST:PORT, and `store` the state machine of
     `log`. `on_stalled` is called with the reason when the manager stalls at an entry that it cannot read.
-    `instance` is that of this node's agent; see `messages.Claim`.
+    `instance` is that of this node's agent; see `messages.Claim`. `parts` create the features' parts.
     """
 
     def __init__(  # noqa: PLR0913  ports and callbacks
@@ -100,7 +101,8 @@ class Manager:
         instance: int = 0,
         blobs: BlobStore | None = None,
         acme: Acme | None = None,
-        notifications: NotifierPorts | None = None,
+        rules: Rules = CORE,
+        parts: Sequence[Callable[[ManagerContext], ManagerPart | None]] = (),
         restic: Callable[[], Restic | None] = lambda: None,
     ) -> None:
         self._node_id = node_id_of(member_id)
@@ -110,7 +112,7 @@ class Manager:
         self._transport = transport
         self._handlers: dict[str, CallHandler] = {}
         self.leader = LeaderClient(member_id, address, log, transport, self._handlers)
-        self._writer = Writer(log, store, clock)
+        self._writer = Writer(log, store, clock, rules=rules)
         submit = self._writer.submit
         prober = TcpProber(transport, submit, self._state, self._writer.now)
         self._dispatcher = Dispatcher(submit, self._state, clock, log, prober, instance)
@@ -128,8 +130,10 @@ class Manager:
             log, store, self._writer, self.leader, entropy, self._broker, self._diagnostics, self._streams
         )
         self._images = ImageReplica(node_id_of(member_id), blobs, self.control) if blobs else None
-        parts = ManagerParts(self._node_id, log, store, self._writer, self.control, transport, clock)
-        self._notifications = Notifications(parts, notifications) if notifications else None
+        context = ManagerContext(
+            self._node_id, log, store, self._writer, self.control, transport, clock, rules
+        )
+        self._parts = [part for create in parts if (part := create(context))]
         self._context = LeaderContext(store, submit, self._streams.open, self._writer.now, clock, entropy)
         self._loops = self._leader_loops(blobs, acme, restic)
         self._task: asyncio.Task[None] | None = None
@@ -188,8 +192,9 @@ class Manager:
         on_call("node.probe", self._reachability.serve)
         if self._images is not None:
             on_call("image.request", self._images.serve_request)
-        if self._notifications is not None:
-            on_call("notify.outage", self._notifications.serve_outage)
+        for part in self._parts:
+            for method, handler in part.calls().items():
+                on_call(method, handler)
         on_channel("stream.attach", self._streams.serve_attach)
         on_channel("session", self._leader_only_channel(self._dispatcher.serve))
         on_channel("logs.publish", self._broker.serve_publish)
@@ -211,8 +216,8 @@ class Manager:
         self._task = context.run(asyncio.create_task, self._follow_leadership(), name="leadership")
         if self._images is not None:
             context.run(self._images.start, self._store)
-        if self._notifications is not None:
-            self._notifications.start()
+        for part in self._parts:
+            context.run(part.start)
 
     async def force_new_cluster(self) -> None:
         """Restart as the only manager of the cluster. Raises RaftError if there is no state to keep."""
@@ -226,8 +231,8 @@ class Manager:
         """Stop the leader services and the Raft log."""
         if self._images is not None:
             await self._images.stop()
-        if self._notifications is not None:
-            await self._notifications.stop()
+        for part in self._parts:
+            await part.stop()
         if self._task is not None:
             self._task.cancel()
             await asyncio.gather(self._task, return_exceptions=True)
@@ -340,7 +345,7 @@ class Manager:
             loops.append(LeaderLoop("disks", lambda leader: DiskKeeper(leader, blobs).run()))
         if acme is not None:
             loops.append(LeaderLoop("certificates", lambda leader: issue_certificates(leader, acme)))
-        return loops
+        return loops + [loop for part in self._parts for loop in part.loops]
 
     # ------------------------------------------------------------ small handlers
 

@@ -22,13 +22,13 @@ from swarmpy.model.audit import Caller
 from swarmpy.model.commands import AnyCommand, Result
 from swarmpy.model.errors import Ambiguous, ClusterError, Internal, InvalidArgument, Unavailable
 from swarmpy.model.ids import node_id_of
-from swarmpy.plan.admission.declaration import CommandTable
+from swarmpy.plan.admission.admit import CORE
 from swarmpy.plan.admission.leader import admit
 from swarmpy.plan.audit import AuditEntry, describe_command, describe_plan
-from swarmpy.plan.commands import COMMANDS
 from swarmpy.plan.cron.clock import align
 from swarmpy.plan.nodes.liveness import begin_term
 from swarmpy.plan.pipeline.reconcile import Planner, coalesce
+from swarmpy.plan.rules import Rules
 from swarmpy.plan.types import IncrementalWork, Plan, earliest
 from swarmpy.ports import Clock, NotLeaderError, ReplicatedLog
 from swarmpy.ports.metrics import LeaderCounters
@@ -109,13 +109,13 @@ class Writer:
         store: Store,
         clock: Clock,
         planner: Callable[[], Planner] = Planner,
-        commands: CommandTable = COMMANDS,
+        rules: Rules = CORE,
     ) -> None:
         self._log = log
         self._store = store
         self._clock = clock
         self._new_planner = planner
-        self._commands = commands
+        self._rules = rules
         self._queue: list[_PendingCommand] = []
         self._arrived = asyncio.Event()
         self._accepting = False
@@ -289,7 +289,7 @@ class Writer:
             draft.outcomes.append((pending, Result(id=earlier.result_id)))
             return True
         try:
-            changes, result = admit(now, draft.state, command, voters, pending.caller, table=self._commands)
+            changes, result = admit(now, draft.state, command, voters, pending.caller, rules=self._rules)
             nbytes = sum(map(_encoded_size, changes))
             if draft.total_bytes and draft.total_bytes + nbytes > MAX_ENTRY_BYTES:
                 return False
@@ -298,7 +298,7 @@ class Writer:
                     f"the change is too large: {nbytes} bytes, and the limit is {MAX_ENTRY_BYTES}; "
                     "reduce its size"
                 )
-            draft.audit += describe_command(draft.state, command, changes, pending.caller, self._commands)
+            draft.audit += describe_command(draft.state, command, changes, pending.caller, self._rules)
         except ClusterError as error:
             draft.outcomes.append((pending, error))
             return True

@@ -8,10 +8,10 @@ from typing import Protocol
 
 from swarmpy.features.disks.port import DiskPorts
 from swarmpy.features.images.port import ImagePorts
-from swarmpy.features.notifications.port import Messenger
 from swarmpy.features.routes.port.acme import Acme
 from swarmpy.features.snapshots.port.live_volumes import LiveVolumes
 from swarmpy.features.snapshots.port.restic import Restic
+from swarmpy.node.feature import Feature
 from swarmpy.pki.authorization import RevocationList
 from swarmpy.pki.encryption import Encryptor
 from swarmpy.pki.identity import IdentityHolder
@@ -100,8 +100,8 @@ class NodeDependencies(Protocol):
         """The checks of `swarmpy doctor`; None in the simulator, whose nodes have no host to check."""
 
     @property
-    def messenger(self) -> Messenger:
-        """Sends a manager's notifications."""
+    def features(self) -> Sequence[Feature]:
+        """The node's features, each with its own ports."""
 
     @property
     def live_volumes(self) -> LiveVolumes | None:

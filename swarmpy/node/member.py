@@ -25,6 +25,7 @@ from swarmpy.node.address_monitor import AddressMonitor, NodeAddress
 from swarmpy.node.autolock import Autolock
 from swarmpy.node.ca_rotation import RotationFollower
 from swarmpy.node.dependencies import NodeDependencies
+from swarmpy.node.feature import rules_of
 from swarmpy.node.leader_client import LeaderClient
 from swarmpy.node.raft_member import LocalRaftMember
 from swarmpy.node.record import MembershipRecord, RecordStore
@@ -142,6 +143,7 @@ class ClusterMember:
             on_cluster=self._on_cluster,
             on_removed=self._on_removed,
             on_duplicate=self._on_duplicate,
+            parts=[feature.agent_part for feature in deps.features],
         )
         agent.serve_streams(doctor_handlers(deps.doctor, deps.clock))
         return agent
@@ -383,7 +385,6 @@ class ClusterMember:
         )
 
     async def _start_manager(self, *, bootstrap: bool, retry_in_background: bool = False) -> None:
-        from swarmpy.features.notifications.manager.parts import NotifierPorts
         from swarmpy.manager.manager import Manager
 
         store = Store()
@@ -403,7 +404,8 @@ class ClusterMember:
             instance=self._claim().instance,
             blobs=self._deps.images.store if self._deps.images else None,
             acme=self._deps.acme,
-            notifications=NotifierPorts(self._deps.messenger, self._deps.disk),
+            rules=rules_of(self._deps.features),
+            parts=[feature.manager_part for feature in self._deps.features],
             restic=lambda: self._deps.restic,
         )
         manager.register()

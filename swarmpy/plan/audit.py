@@ -37,11 +37,12 @@ from swarmpy.model.objects import (
 from swarmpy.model.specs import ServiceSpec, SwarmSpec
 from swarmpy.model.specs.base import convert_spec, parse_spec
 from swarmpy.model.specs.defaults import service_with_defaults, swarm_with_defaults
-from swarmpy.plan.admission.declaration import ROUTINE, CommandTable
+from swarmpy.plan.admission.declaration import ROUTINE
 from swarmpy.plan.canary import notes as canary_notes
 from swarmpy.plan.cron.notes import changed_runs, run_fields
 from swarmpy.plan.diagnostics.failures import failure_message, is_failure
 from swarmpy.plan.orchestrator.modes.registry import mode_of
+from swarmpy.plan.rules import Rules
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.cluster_state import ClusterState
 
@@ -99,11 +100,11 @@ def describe_command(
     command: c.AnyCommand,
     changes: list[Change],
     caller: Caller | None,
-    table: CommandTable,
+    rules: Rules,
 ) -> list[AuditEntry]:
     """Return the entries for a command that was admitted against `before` and made `changes`."""
     entries = [entry for entry, _ in _describe(before, changes, command)]
-    if not entries and changes and (phrase := table.find(command).audit) != ROUTINE:
+    if not entries and changes and (phrase := rules.table.find(command).audit) != ROUTINE:
         kind, key = changes[-1].key
         fields: Fields = {"command": command.__struct_config__.tag, "kind": kind, "id": key}
         entries = [AuditEntry(phrase, fields)]

@@ -14,12 +14,10 @@ import aiohttp
 import pytest
 
 from swarmpy.api.server import ApiServer
-from swarmpy.features.notifications.adapter.messenger import AppriseMessenger
-from swarmpy.features.users.api.settings import ListenerSettings
 from tests.api.engine import FakeEngine
-from tests.api.fakes import FakeClock, FakeControl, FakeEntropy, FakeLocal
+from tests.api.fakes import FakeClock, FakeControl, FakeLocal
+from tests.api.server import LOOPBACK, api_server
 
-LOOPBACK = ListenerSettings(host="127.0.0.1", check_seconds=0.05)
 SPEC: dict[str, Any] = {
     "Name": "web",
     "TaskTemplate": {"ContainerSpec": {"Image": "nginx:1.25"}},
@@ -65,14 +63,7 @@ async def rig(request: pytest.FixtureRequest) -> AsyncIterator[Rig]:
     local = FakeLocal(control)
     local.engine_networks = engine.networks
     clock = FakeClock()
-    server = ApiServer(
-        local,
-        f"unix://{engine.path}",
-        clock=clock,
-        entropy=FakeEntropy(),
-        messenger=AppriseMessenger(),
-        listener=getattr(request, "param", LOOPBACK),
-    )
+    server = api_server(local, f"unix://{engine.path}", clock, getattr(request, "param", LOOPBACK))
     await server.start(directory / "api.sock")
     session = aiohttp.ClientSession(connector=aiohttp.UnixConnector(path=str(directory / "api.sock")))
     try:

@@ -20,10 +20,10 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from swarmpy.api.server import ApiServer
 from tests.api.conftest import SPEC
 from tests.api.engine import FakeEngine
-from tests.api.fakes import FakeClock, FakeControl, FakeEntropy, FakeLocal
+from tests.api.fakes import FakeControl, FakeLocal
+from tests.api.server import api_server
 from tests.fuzz.bytes_ import JSON_BYTES, JSON_TEXTS
 
 KNOWN_STATUSES = {200, 201, 400, 403, 404, 405, 409, 501, 503}
@@ -43,9 +43,7 @@ class SharedServer:
         self.engine = FakeEngine(self.directory / "engine.sock")
         await self.engine.start()
         self.local = FakeLocal(FakeControl())
-        self.server = ApiServer(
-            self.local, f"unix://{self.engine.path}", clock=FakeClock(), entropy=FakeEntropy()
-        )
+        self.server = api_server(self.local, f"unix://{self.engine.path}")
         await self.server.start(self.directory / "api.sock")
         found = [(route.method, route.path) for route in self.server.routes.all if route.path != "/events"]
         self.routes = sorted([*found, *((method, "/v{version}" + path) for method, path in found)])

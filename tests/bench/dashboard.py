@@ -20,14 +20,14 @@ import aiohttp
 from msgspec.structs import replace
 from playwright.async_api import Page
 
-from swarmpy.api.server import ApiServer
 from swarmpy.features.stacks.plan.deploy import NAMESPACE_LABEL
 from swarmpy.model import ids
 from swarmpy.model.lifecycle import Role, TaskState
 from swarmpy.model.objects import Service, TaskStatus
 from swarmpy.state.changes import Put
 from tests.api.engine import FakeEngine
-from tests.api.fakes import FakeClock, FakeControl, FakeEntropy, FakeLocal, make_node
+from tests.api.fakes import FakeControl, FakeLocal, make_node
+from tests.api.server import api_server
 from tests.bench.results import OURS, Samples, table
 from tests.report import Report, add_write_option
 from tests.web.browser import browser_page, dashboard_process
@@ -70,9 +70,7 @@ async def api_socket(control: FakeControl) -> AsyncIterator[Path]:
     with tempfile.TemporaryDirectory(prefix="swarmpy-bench-") as folder:
         engine = FakeEngine(Path(folder, "engine.sock"))
         await engine.start()
-        server = ApiServer(
-            FakeLocal(control), f"unix://{engine.path}", clock=FakeClock(), entropy=FakeEntropy()
-        )
+        server = api_server(FakeLocal(control), f"unix://{engine.path}")
         await server.start(Path(folder, "api.sock"))
         try:
             yield Path(folder, "api.sock")

@@ -21,6 +21,7 @@ from swarmpy.plan.problems.services import StatusCache
 from swarmpy.plan.types import IncrementalWork
 from swarmpy.state.changes import Put
 from tests.bench.results import spread
+from tests.features.rules import RULES
 from tests.plan.harness import GIB, PlanHarness, make_node, spec
 from tests.plan.volumes.harness import mount, stateful
 from tests.report import Report, add_write_option
@@ -70,7 +71,9 @@ def measure(cluster: PlanHarness) -> tuple[float, float, int]:
     """Return the CPU seconds of a report, the CPU milliseconds of its longest step, and its findings."""
     cache = StatusCache()
     work = IncrementalWork(
-        examine(Facts(cluster.now, cluster.now, cluster.state, None, frozenset(), cache.statuses), cache)
+        examine(
+            Facts(cluster.now, cluster.now, cluster.state, None, frozenset(), cache.statuses), cache, RULES
+        )
     )
     marks = [time.process_time()]
     marks += (time.process_time() for _ in work)

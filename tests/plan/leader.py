@@ -4,7 +4,7 @@ from functools import partial
 
 from swarmpy.plan import audit
 from swarmpy.plan.admission import leader
-from swarmpy.plan.commands import COMMANDS
+from tests.features.rules import RULES
 
-admit = partial(leader.admit, table=COMMANDS)
-describe_command = partial(audit.describe_command, table=COMMANDS)
+admit = partial(leader.admit, rules=RULES)
+describe_command = partial(audit.describe_command, rules=RULES)

@@ -14,10 +14,10 @@ from swarmpy.model.errors import InvalidArgument, OutOfSequence
 from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import Notification, Receiver, Snapshot, SnapshotSettings, User
 from swarmpy.plan.agent.tasks.reconcile import UNHEALTHY
-from swarmpy.plan.commands import COMMANDS
 from swarmpy.plan.problems.model import Problem
 from swarmpy.plan.problems.registry import find_problems
 from swarmpy.state.changes import Put
+from tests.features.rules import RULES
 from tests.plan.harness import SECOND, PlanHarness, make_node, spec
 from tests.plan.leader import describe_command
 from tests.plan.problems.harness import facts_of
@@ -36,7 +36,7 @@ class Watched(PlanHarness):
         return self.state.receivers["r"]
 
     def submit(self, command):
-        changes, _ = COMMANDS.find(command).admit(self.now, self.state, command)
+        changes, _ = RULES.table.find(command).admit(self.now, self.state, command)
         self.audit = describe_command(self.state, command, changes, None)
         self.put(*changes)
 
@@ -49,7 +49,7 @@ class Watched(PlanHarness):
         for _ in range(seconds // 2):
             self.now += 2 * SECOND
             facts = facts_of(self)
-            problems = find_problems(facts, superseded=True) + self.extra
+            problems = find_problems(facts, RULES, superseded=True) + self.extra
             self.timers = self.timers.observe(self.now, problems)
             if command := alerts.plan(facts, problems, self.timers, self.receiver):
                 self.submit(command)

@@ -20,12 +20,12 @@ from swarmpy.model.network.host_usage import HostAddress, HostRoute, HostUsage
 from swarmpy.model.network.tunnels import PeerReport, TunnelReport, UnderlaySpec
 from swarmpy.plan.admission.admit import admit
 from swarmpy.plan.cluster.restore import restore
-from swarmpy.plan.commands import COMMANDS
 from swarmpy.plan.diagnostics.explain import explain
 from swarmpy.plan.network.tables import affected_networks, build_table
 from swarmpy.plan.nodes.status import has_same_address
 from swarmpy.plan.problems.model import Facts
 from swarmpy.state.changes import Put
+from tests.features.rules import RULES
 from tests.plan.harness import PlanHarness, make_node, spec
 from tests.plan.leader import describe_command
 
@@ -53,7 +53,7 @@ class Tunnels(PlanHarness):
         self.ingress = self.create_ingress()
 
     def submit(self, command):
-        changes, _ = admit(self.now, self.state, command, {}, COMMANDS)
+        changes, _ = admit(self.now, self.state, command, {}, RULES)
         self.lines += [entry.phrase for entry in describe_command(self.state, command, changes, None)]
         self.put(*changes)
         return changes

@@ -28,4 +28,6 @@ class DoctorApi:
 
         without = [name for names in request.query.getall("without", []) for name in names.split(",")]
         async with self._lock:
-            return render.json_response(await report(self._context.control(), self._context.clock, without))
+            return render.json_response(
+                await report(self._context.control(), self._context.clock, self._context.rules(), without)
+            )

@@ -47,7 +47,7 @@ class SummaryApi:
         watch = body.strict_flag(request, "watch")
         own = self._context.local.control
         control = self._context.control()
-        summary = Summary()
+        summary = Summary(self._context.rules())
         message: render.Json = {table: {} for table in TABLES}
         message |= await self._changes(control, summary, None)
         if not watch:

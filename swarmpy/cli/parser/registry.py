@@ -35,6 +35,8 @@ GROUPS = {
     "user": ("Manage users and their tokens", "swarmpy.features.users.cli.table"),
     "volume": ("Manage the volumes of all nodes", "swarmpy.cli.commands.volumes.table"),
 }
+ADDED_COMMANDS: dict[str, tuple[str, ...]] = {}
+"""By group, the modules of features whose `COMMANDS` join it."""
 TOP_LEVEL = {
     "init": ("Create a cluster with this node as its first manager", "swarmpy.cli.commands.swarm.table"),
     "join": ("Join this node to a cluster", "swarmpy.cli.commands.swarm.table"),
@@ -130,7 +132,8 @@ def load_group(command_name: str) -> CommandGroup:
     """Import and return a command group."""
     module, _, name = GROUPS[command_name][1].partition(":")
     table: CommandGroup = getattr(import_module(module), name or "GROUP")
-    return table
+    added = (one for module in ADDED_COMMANDS.get(command_name, ()) for one in import_module(module).COMMANDS)
+    return CommandGroup(table.name, table.help, (*table.commands, *added), table.advice)
 
 
 def load_top_level(command_name: str) -> Command:

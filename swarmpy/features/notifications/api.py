@@ -27,7 +27,8 @@ class _NewReceiver(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 class NotificationsApi:
     """Handlers for the receivers of notifications."""
 
-    def __init__(self, context: ApiContext) -> None:
+    def __init__(self, context: ApiContext, messenger: Messenger) -> None:
+        self._messenger = messenger
         self._context = context
 
     def routes(self) -> list[Route]:
@@ -51,7 +52,7 @@ class NotificationsApi:
         if not 0 < len(new.url) <= MAX_URL_LENGTH or not new.url.isprintable() or " " in new.url:
             raise HttpError(400, f"give one URL of up to {MAX_URL_LENGTH} characters; write a space as %20")
         try:
-            service = await self._messenger().check(new.url)
+            service = await self._messenger.check(new.url)
         except NotificationError as error:
             raise HttpError(400, f"cannot add the receiver: {error}") from None
         receiver = Receiver(id=self._context.new_id(), name=new.name, url=new.url, service=service)
@@ -76,15 +77,10 @@ class NotificationsApi:
         node = state.nodes.get(self._context.local.view().node_id)
         message = trial(self._context.clock.now(), state, receiver.name, node.hostname if node else "unknown")
         try:
-            await self._messenger().send(receiver.url, message)
+            await self._messenger.send(receiver.url, message)
         except NotificationError as error:
             raise HttpError(502, f"cannot notify {receiver.name}: {error}") from None
         return web.Response(status=204)
-
-    def _messenger(self) -> Messenger:
-        if self._context.messenger is None:
-            raise HttpError(501, "this daemon cannot send notifications")
-        return self._context.messenger
 
 
 def _render(receiver: Receiver) -> render.Json:

@@ -12,7 +12,8 @@ from swarmpy.model.objects import User
 from swarmpy.plan.access.roles import restricted
 from swarmpy.plan.admission.admit import CORE
 from swarmpy.plan.admission.admit import admit as admit_command
-from swarmpy.plan.admission.declaration import Admitted, CommandTable, Permission
+from swarmpy.plan.admission.declaration import Admitted, Permission
+from swarmpy.plan.rules import Rules
 from swarmpy.state.cluster_state import ClusterState
 
 
@@ -31,15 +32,15 @@ def admit(
     voters: Mapping[str, bool],
     user: User | None,
     *,
-    table: CommandTable = CORE,
+    rules: Rules = CORE,
 ) -> Admitted:
     """Return the changes and result of `command` at cluster time `now` (ns). Raises ClusterError."""
     if (limited := restricted(user)) is None:
-        changes, result = admit_command(now, state, command, voters, table)
+        changes, result = admit_command(now, state, command, voters, rules)
     else:
         from swarmpy.plan.access import commands
 
-        changes, result = commands.admit(now, state, command, voters, limited, table=table)
+        changes, result = commands.admit(now, state, command, voters, limited, rules=rules)
     if isinstance(command, c.CreateService | c.UpdateService | c.RecordImage | c.RecordPlatforms) and (
         state.users.rows or any(image.pushed_for for image in state.images.rows.values())
     ):

@@ -22,7 +22,8 @@ from swarmpy.plan.access import specs
 from swarmpy.plan.access.fields import Need
 from swarmpy.plan.access.ownership import Owner, owners, specs_of, stack_of
 from swarmpy.plan.admission.admit import admit as admit_command
-from swarmpy.plan.admission.declaration import Admitted, CommandTable, Permission
+from swarmpy.plan.admission.declaration import Admitted, Permission
+from swarmpy.plan.rules import Rules
 from swarmpy.plan.volumes.mounts import STACK_LABEL
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.cluster_state import ClusterState
@@ -151,19 +152,19 @@ def admit(
     voters: Mapping[str, bool],
     user: User,
     *,
-    table: CommandTable,
+    rules: Rules,
 ) -> Admitted:
     """Return the changes and result of a command of a user who is not an admin. Raises ClusterError."""
     command = _with_stack_label(state, user, command)
-    check(state, user, command, table.find(command).permission)
+    check(state, user, command, rules.table.find(command).permission)
     try:
-        changes, result = admit_command(now, state, command, voters, table)
+        changes, result = admit_command(now, state, command, voters, rules)
     except ClusterError:  # a refusal comes first: a conflict would describe what another stack has
         _check_as_sent(state, user, command)
         raise
     if isinstance(command, c.CreateService | c.UpdateService):
         if (confined := _without_net_raw(state, command, changes)) is not None:
-            changes, result = admit_command(now, state, confined, voters, table)
+            changes, result = admit_command(now, state, confined, voters, rules)
         changes, result = _without_old_credentials(state, command, changes, result)
     elif isinstance(command, c.RecordImage | c.RecordPlatforms):
         changes = [_keeping_known_image(state, change) for change in changes]

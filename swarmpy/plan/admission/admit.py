@@ -30,43 +30,45 @@ from swarmpy.plan.admission import (
     tasks,
     traffic,
 )
-from swarmpy.plan.admission.declaration import Admitted, CommandTable, Compound, WithVoters
+from swarmpy.plan.admission.declaration import Admitted, Compound, WithVoters
 from swarmpy.plan.admission.volume import commands, moves
 from swarmpy.plan.cluster import ca_rotation
+from swarmpy.plan.rules import Rules
 from swarmpy.state.cluster_state import ClusterState
 
-CORE = CommandTable(
-    cluster.COMMANDS,
-    ca_rotation.COMMANDS,
-    node.COMMANDS,
-    adoption.COMMANDS,
-    tasks.COMMANDS,
-    service.COMMANDS,
-    restart.COMMANDS,
-    autoscale.COMMANDS,
-    canary.COMMANDS,
-    traffic.COMMANDS,
-    cron.COMMANDS,
-    rebalance.COMMANDS,
-    files.COMMANDS,
-    network.COMMANDS,
-    standalone.COMMANDS,
-    commands.COMMANDS,
-    moves.COMMANDS,
-    restore_admission.COMMANDS,
-    admission.COMMANDS,
+_COMMANDS = (
+    *cluster.COMMANDS,
+    *ca_rotation.COMMANDS,
+    *node.COMMANDS,
+    *adoption.COMMANDS,
+    *tasks.COMMANDS,
+    *service.COMMANDS,
+    *restart.COMMANDS,
+    *autoscale.COMMANDS,
+    *canary.COMMANDS,
+    *traffic.COMMANDS,
+    *cron.COMMANDS,
+    *rebalance.COMMANDS,
+    *files.COMMANDS,
+    *network.COMMANDS,
+    *standalone.COMMANDS,
+    *commands.COMMANDS,
+    *moves.COMMANDS,
+    *restore_admission.COMMANDS,
+    *admission.COMMANDS,
 )
-"""The steps of a stack's plan and of a release are among these. plan/commands.py adds the other commands."""
+CORE = Rules(commands=_COMMANDS)
+"""The rules of a cluster without features."""
 
 
 def admit(
-    now: int, state: ClusterState, command: AnyCommand, voters: Mapping[str, bool], table: CommandTable = CORE
+    now: int, state: ClusterState, command: AnyCommand, voters: Mapping[str, bool], rules: Rules = CORE
 ) -> Admitted:
     """Return the changes and result of `command` at cluster time `now` (ns). Raises ClusterError.
 
     `voters` maps each voting Raft member's node ID, including the leader's, to whether it is reachable.
     """
-    declaration = table.find(command)
+    declaration = rules.table.find(command)
     feature_changes = levels.require(state, declaration.features_of(command))
     if isinstance(declaration.admit, Compound):
         raise InvalidArgument(f"{command.__struct_config__.tag} cannot be a step of another command")

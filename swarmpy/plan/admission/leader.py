@@ -10,7 +10,8 @@ from swarmpy.model.audit import Caller
 from swarmpy.model.commands import AnyCommand
 from swarmpy.plan import levels
 from swarmpy.plan.access import admission as access
-from swarmpy.plan.admission.declaration import Admitted, CommandTable, Compound
+from swarmpy.plan.admission.declaration import Admitted, Compound
+from swarmpy.plan.rules import Rules
 from swarmpy.state.cluster_state import ClusterState
 
 
@@ -21,16 +22,16 @@ def admit(
     voters: Mapping[str, bool],
     caller: Caller | None = None,
     *,
-    table: CommandTable,
+    rules: Rules,
 ) -> Admitted:
     """Return the changes and result of `command` at cluster time `now` (ns). Raises ClusterError."""
     user = calling_user(state, caller)
-    declaration = table.find(command)
+    declaration = rules.table.find(command)
     if isinstance(declaration.admit, Compound):
         access.check(state, user, command, declaration.permission)
         if feature_changes := levels.require(state, declaration.features_of(command)):
             state = state.with_changes(feature_changes, at=now)
         changes, result = declaration.admit.function(now, state, command, caller)
         return [*feature_changes, *changes], result
-    changes, result = access.admit(now, state, command, voters, user, table=table)
+    changes, result = access.admit(now, state, command, voters, user, rules=rules)
     return with_record(now, state, command, changes, caller), result

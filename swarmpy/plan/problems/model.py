@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Literal
 
@@ -83,3 +83,6 @@ class Facts:
     """The IDs of the managers that the leader is in contact with."""
     statuses: Mapping[str, Status]
     """Of each service, by ID. They are costly, so callers that ask repeatedly keep them."""
+
+
+Source = Callable[[Facts], Iterable[Problem]]

@@ -2,19 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 
 from swarmpy.features.disks.plan import problems as disks
-from swarmpy.features.notifications.plan import problems as receivers
 from swarmpy.features.routes.plan import problems as certificates
 from swarmpy.features.snapshots.plan import problems as snapshots
 from swarmpy.features.snapshots.plan import restore_problems
 from swarmpy.features.users.plan import problems as users
 from swarmpy.features.wireguard.plan import problems as tunnels
 from swarmpy.plan.problems import nodes, services, traffic, volumes
-from swarmpy.plan.problems.model import SEVERITIES, Facts, Problem
-
-Source = Callable[[Facts], Iterable[Problem]]
+from swarmpy.plan.problems.model import SEVERITIES, Facts, Problem, Source
+from swarmpy.plan.rules import Rules
 
 PROBLEMS: tuple[Source, ...] = (
     nodes.quorum_problems,
@@ -33,14 +31,13 @@ PROBLEMS: tuple[Source, ...] = (
     restore_problems.restore_problems,
     volumes.left_volume_problems,
     users.user_problems,
-    receivers.receiver_problems,
 )
-"""What is wrong now. These run several times a second, so they must not visit every task."""
+"""The core's own; see `Rules.problems`."""
 
 
-def find_problems(facts: Facts, *, superseded: bool = False) -> list[Problem]:
+def find_problems(facts: Facts, rules: Rules, *, superseded: bool = False) -> list[Problem]:
     """Return the current problems, worst first. `superseded` includes events that no longer matter."""
-    found = (problem for source in PROBLEMS for problem in source(facts))
+    found = (problem for source in (*PROBLEMS, *rules.problems) for problem in source(facts))
     return worst_first(problem for problem in found if superseded or not problem.superseded)
 
 

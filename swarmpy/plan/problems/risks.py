@@ -14,9 +14,8 @@ from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service
 from swarmpy.plan.network.isolation import is_ingress_isolated
 from swarmpy.plan.network.tables import cluster_wide_networks
-from swarmpy.plan.problems.model import DAY, Facts, Problem, Severity
+from swarmpy.plan.problems.model import DAY, Facts, Problem, Severity, Source
 from swarmpy.plan.problems.nodes import managers_of
-from swarmpy.plan.problems.registry import Source
 from swarmpy.plan.volumes import image_volumes
 from swarmpy.plan.volumes.affinity import affinity_of, has_one_replica, protects_data, shared_by
 from swarmpy.plan.volumes.divergence import Divergence, divergences

@@ -12,7 +12,9 @@ from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from swarmpy.adapters.raft import RaftLog, RaftSettings
+from swarmpy.features.notifications.feature import Notifications
 from swarmpy.node.dependencies import Interface
+from swarmpy.node.feature import Feature
 from swarmpy.pki import identity as identities
 from swarmpy.pki.authorization import RevocationList
 from swarmpy.pki.ca import digest
@@ -158,7 +160,6 @@ class SimDependencies:
         self.images = self.disks = None
         self.acme = machine.sim.acme
         self.doctor = None
-        self.messenger = machine.sim.messenger
         self.volumes = SimVolumes(machine.volumes, machine.dockerd)
         self.task_access = self.devices = self.bind_sources = None
         self.restic = cast("Restic", machine.sim.restic)
@@ -167,6 +168,14 @@ class SimDependencies:
         self.live_volumes = cast("LiveVolumes", live)
         self.sockets = machine.make_sockets()
         self.network = machine.make_network_ports()
+        self.features = self._make_features()
+
+    def _make_features(self) -> Sequence[Feature]:
+        """Return the features with their fakes, in the daemon's order."""
+        machine = self._machine
+        return [
+            Notifications(machine.sim.messenger, self.disk),
+        ]
 
     def make_mounts(self, node_id: str) -> SimMounts:
         """Return in-memory mounts. Unlike real mounts, they are lost when the process exits."""

@@ -6,8 +6,8 @@ from collections import defaultdict
 
 from swarmpy.api.router import Target
 from swarmpy.plan.admission.declaration import Permission
-from swarmpy.plan.commands import COMMANDS
 from tests.api.conftest import Rig
+from tests.features.rules import RULES
 
 ROUTES = {
     ("read", None): {
@@ -155,7 +155,7 @@ DEPLOYER_COMMANDS = {
 
 def test_commands() -> None:
     declared = defaultdict(set)
-    for one in COMMANDS:
+    for one in RULES.table:
         if one.permission is not Permission.ADMIN:
             declared[one.permission].add(one.command.__struct_config__.tag)
     assert declared == DEPLOYER_COMMANDS

@@ -16,11 +16,11 @@ from swarmpy.model.objects import User
 from swarmpy.plan.access import fields
 from swarmpy.plan.access.admission import admit
 from swarmpy.plan.agent.network.dns import Resolver
-from swarmpy.plan.commands import COMMANDS
 from swarmpy.plan.network.tables import build_table
 from swarmpy.state.changes import Put
 from tests.api.access.conftest import STACK, container, service
 from tests.api.access.test_specs import ROUTES, label, port, task
+from tests.features.rules import RULES
 from tests.plan.harness import PlanHarness, make_node
 
 DEPLOYER = User(id="ci", name="ci", role="deployer", stacks=("shop",))
@@ -69,7 +69,7 @@ class Shared(PlanHarness):
         self.deploy(service("billing_cache", attached(billing_net=[]), container(Hostname=TEMPLATES[0]), two))
 
     def submit(self, command, user=None):
-        self.put(*admit(self.now, self.state, command, {}, user, table=COMMANDS)[0])
+        self.put(*admit(self.now, self.state, command, {}, user, rules=RULES)[0])
         self.plan()
         self.run_agents()
 

@@ -27,6 +27,7 @@ from tests.api.access.test_ownership import BIND, accepted, create, refused
 from tests.api.access.test_specs import ROUTES, label, task, volume
 from tests.api.conftest import Rig
 from tests.api.fakes import FakeEntropy
+from tests.features.rules import RULES
 
 VALUE = "not-for-viewers"
 HASH = "$6$salt$" + "h" * 86
@@ -120,7 +121,12 @@ async def test_a_route_without_a_permission_is_for_admins(team: Team) -> None:
 
     rig = team.admin
     rig.server = ApiServer(
-        rig.local, "unix:///none", clock=rig.clock, entropy=FakeEntropy(), handlers=[Future]
+        rig.local,
+        "unix:///none",
+        clock=rig.clock,
+        entropy=FakeEntropy(),
+        rules=lambda: RULES,
+        handlers=[lambda api: [Future(api)]],
     )
     await rig.server.start(rig.socket.with_name("future.sock"))
     try:

@@ -20,6 +20,7 @@ from swarmpy.api.proxy.passthrough import ConnectionRouter, is_cluster_request, 
 from swarmpy.api.server import AddressInUseError, ApiServer, engine_path
 from tests.api.conftest import Rig
 from tests.api.fakes import FakeClock, FakeEntropy, FakeLocal
+from tests.features.rules import RULES
 
 
 async def connect(rig: Rig) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
@@ -157,7 +158,9 @@ async def test_malformed_and_oversized_heads_are_rejected(rig: Rig) -> None:
 
 async def test_socket_mode_stale_socket_and_second_server(rig: Rig) -> None:
     assert stat.S_IMODE(os.stat(rig.socket).st_mode) == 0o660
-    other = ApiServer(FakeLocal(None), "unix:///nowhere", clock=FakeClock(), entropy=FakeEntropy())
+    other = ApiServer(
+        FakeLocal(None), "unix:///nowhere", clock=FakeClock(), entropy=FakeEntropy(), rules=lambda: RULES
+    )
     with pytest.raises(AddressInUseError, match="another server is listening"):
         await other.start(rig.socket)
     stale = rig.socket.with_name("stale.sock")

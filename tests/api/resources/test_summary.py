@@ -17,6 +17,7 @@ from swarmpy.model.specs import SECOND
 from swarmpy.state.changes import Put
 from tests.api.conftest import Rig
 from tests.api.fakes import NO_LEADER
+from tests.features.rules import RULES
 
 PATH = "/swarmpy/v1/summary"
 
@@ -72,7 +73,7 @@ async def test_watch_sends_changed_rows_and_outlasts_a_lost_quorum(
 async def test_service_recovers_without_a_change_to_the_cluster(rig: Rig) -> None:
     key = await rig.create(TaskTemplate={"ContainerSpec": {"Image": "i"}, "RestartPolicy": {"Delay": 0}})
     fail_a_task(rig)
-    summary, (state, managers) = Summary(), await rig.control.read_state_and_managers()
+    summary, (state, managers) = Summary(RULES), await rig.control.read_state_and_managers()
     rows = {name: row for _, name, row in summary.update(state.at, state, managers)}
     assert rows[key]["failing"] == "failed 1 time, last exit code 3"
     assert rows[f"service/{key}"]["label"] == rows[key]["status"]["label"] == "Failing"
@@ -107,7 +108,7 @@ async def change_something(rig: Rig, rng: random.Random) -> None:
 
 @pytest.mark.parametrize("seed", range(3))
 async def test_changes_add_up_to_a_new_summary(rig: Rig, seed: int) -> None:
-    rng, summary = random.Random(seed), Summary()
+    rng, summary = random.Random(seed), Summary(RULES)
     states = []
     rig.control.watch(lambda _, new: states.append(new))
     for _ in range(80):
@@ -115,13 +116,13 @@ async def test_changes_add_up_to_a_new_summary(rig: Rig, seed: int) -> None:
     managers, rows = await rig.control.managers(), {}
     for state in (state for state in states if rng.random() < 0.7):
         rows |= {(table, key): row for table, key, row in summary.update(state.at, state, managers)}
-        fresh = {(table, key): row for table, key, row in Summary().update(state.at, state, managers)}
+        fresh = {(table, key): row for table, key, row in Summary(RULES).update(state.at, state, managers)}
         assert {key: row for key, row in rows.items() if row is not None} == fresh
     assert {table for table, _ in rows} == set(TABLES) - {"configs"}
 
 
 async def test_held_service_follows_its_dependency(rig: Rig) -> None:
-    key, summary = await rig.create(Labels={"io.swarmpy.depends-on": "db"}), Summary()
+    key, summary = await rig.create(Labels={"io.swarmpy.depends-on": "db"}), Summary(RULES)
 
     async def changed_row() -> Any:
         state, managers = await rig.control.read_state_and_managers()

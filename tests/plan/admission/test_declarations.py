@@ -10,10 +10,11 @@ from swarmpy.model.errors import InvalidArgument, PermissionDenied
 from swarmpy.model.objects import User
 from swarmpy.plan.admission import leader
 from swarmpy.plan.admission.declaration import CommandTable, Compound, Declaration
-from swarmpy.plan.commands import COMMANDS
+from swarmpy.plan.rules import Rules
 from swarmpy.state.changes import Put
 from swarmpy.state.cluster_state import ClusterState
 from tests.conventions import ROOT
+from tests.features.rules import RULES
 
 STATE = ClusterState().with_changes([Put(User(id="ci", name="ci", role="deployer", stacks=("shop",)))], at=1)
 DEPLOYER = Caller(user_id="ci", user="ci")
@@ -28,30 +29,30 @@ def accept(*_):
 
 
 def test_every_command_is_declared():
-    declared = {one.command for one in COMMANDS}
+    declared = {one.command for one in RULES.table}
     assert declared ^ set(get_args(c.AnyCommand)) == set(), "see swarmpy/plan/commands.py"
 
 
 def test_a_command_cannot_be_declared_twice():
     with pytest.raises(ValueError, match="RemoveNode is declared twice"):
-        CommandTable(COMMANDS, [Declaration(c.RemoveNode, accept)])
+        CommandTable(RULES.table, [Declaration(c.RemoveNode, accept)])
 
 
 def test_every_phrase_is_documented():
     reference = (ROOT / "docs/reference/audit-log.md").read_text()
-    assert [one.audit for one in COMMANDS if one.audit and f"`{one.audit}`" not in reference] == []
+    assert [one.audit for one in RULES.table if one.audit and f"`{one.audit}`" not in reference] == []
 
 
 def test_an_undeclared_command_is_refused():
     with pytest.raises(PermissionDenied, match="future needs the role admin"):
-        leader.admit(1, STATE, Future(), {}, DEPLOYER, table=COMMANDS)
+        leader.admit(1, STATE, Future(), {}, DEPLOYER, rules=RULES)
     with pytest.raises(InvalidArgument, match="future is not supported"):
-        leader.admit(1, STATE, Future(), {}, table=COMMANDS)
+        leader.admit(1, STATE, Future(), {}, rules=RULES)
 
 
 @pytest.mark.parametrize("admit", [accept, Compound(accept)], ids=["plain", "compound"])
 def test_a_command_without_a_permission_is_for_admins(admit):
-    table = CommandTable([Declaration(Future, admit)])
+    rules = Rules(commands=(Declaration(Future, admit),))
     with pytest.raises(PermissionDenied, match="future needs the role admin"):
-        leader.admit(1, STATE, Future(), {}, DEPLOYER, table=table)
-    assert leader.admit(1, STATE, Future(), {}, table=table) == accept()
+        leader.admit(1, STATE, Future(), {}, DEPLOYER, rules=rules)
+    assert leader.admit(1, STATE, Future(), {}, rules=rules) == accept()

@@ -16,6 +16,7 @@ from swarmpy.plan.levels import FEATURE_LEVEL
 from swarmpy.plan.orchestrator.slots import service_slots
 from swarmpy.plan.problems.registry import find_problems
 from swarmpy.state.changes import Put
+from tests.features.rules import RULES
 from tests.plan.harness import PlanHarness, make_node, spec
 from tests.plan.problems.harness import facts_of
 
@@ -52,7 +53,7 @@ def test_explain_and_the_notification_begin_with_the_outage_and_one_command():
     for reference in ("web", "https://shop.test/"):
         assert explain(stage.state, reference).summary.startswith(f"n{first}")
     facts = facts_of(stage)
-    [problem] = [item for item in find_problems(facts) if item.kind == "service"]
+    [problem] = [item for item in find_problems(facts, RULES) if item.kind == "service"]
     message = alarm(facts, [(problem, [])])
     assert message.title == "Nothing serves shop.test (Update paused: service web)"
     assert message.body.startswith(f"N{first}.\n")

@@ -14,6 +14,7 @@ from swarmpy.plan.problems.registry import find_problems
 from swarmpy.plan.problems.risks import RISKS, unsaved_volumes
 from swarmpy.plan.problems.services import StatusCache
 from swarmpy.state.changes import Put
+from tests.features.rules import RULES
 from tests.plan.harness import PlanHarness, make_node, spec
 from tests.plan.problems.harness import facts_of
 from tests.plan.volumes import test_kept
@@ -22,7 +23,7 @@ from tests.plan.volumes.test_restores import REPOSITORY
 
 
 def found(cluster, cache=None):
-    return [(item.severity, item.name, item.label) for item in find_problems(facts_of(cluster, cache))]
+    return [(item.severity, item.name, item.label) for item in find_problems(facts_of(cluster, cache), RULES)]
 
 
 def risks(cluster):
@@ -40,7 +41,7 @@ def test_a_lost_manager_comes_before_its_effects():
         ("critical", "db", "Unschedulable"),
         ("warning", "Cluster", "Quorum at risk"),
     ]
-    assert [item.node_id for item in find_problems(facts_of(cluster))] == ["", "node-m3", "node-m3"]
+    assert [item.node_id for item in find_problems(facts_of(cluster), RULES)] == ["", "node-m3", "node-m3"]
 
 
 def test_a_service_that_never_starts_is_down():
@@ -97,9 +98,9 @@ def test_a_failed_release_shows_until_the_next_deployment_or_for_a_day():
     cluster.put(Put(Release(id="b", stack="shop", number=2, source="rollback", state="succeeded")))
     assert found(cluster) == [("warning", "shop", "Release 1 failed")]
     cluster.put(Put(Release(id="c", stack="shop", number=3, source="deploy", state="succeeded")))
-    assert (found(cluster), len(find_problems(facts_of(cluster), superseded=True))) == ([], 1)
+    assert (found(cluster), len(find_problems(facts_of(cluster), RULES, superseded=True))) == ([], 1)
     cluster.now += DAY + 1
-    assert find_problems(facts_of(cluster), superseded=True) == []
+    assert find_problems(facts_of(cluster), RULES, superseded=True) == []
 
 
 def test_an_update_that_fails_and_is_rolled_back():
@@ -118,7 +119,7 @@ def test_a_disk_that_is_filling(level, severity):
     cluster = PlanHarness(
         make_node("w1", disk=DiskPressure(level=level, path="/var/lib/docker", resource="space"))
     )
-    [problem] = find_problems(facts_of(cluster))
+    [problem] = find_problems(facts_of(cluster), RULES)
     assert (problem.kind, problem.severity, "/var/lib/docker" in problem.detail) == ("disk", severity, True)
 
 

@@ -24,9 +24,9 @@ from swarmpy.model.lifecycle import Role
 from swarmpy.model.messages import RouteCertificates
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.admission.admit import admit
-from swarmpy.plan.commands import COMMANDS
 from swarmpy.state import serialization
 from swarmpy.state.changes import Put
+from tests.features.rules import RULES
 from tests.plan.harness import START, PlanHarness, make_node, spec
 
 HOST, DIRECTORY = "shop.example.test", "https://ca.test/dir"
@@ -42,7 +42,7 @@ class Routed(PlanHarness):
             self.route(route)
 
     def submit(self, command):
-        self.put(*admit(self.now, self.state, command, {}, COMMANDS)[0])
+        self.put(*admit(self.now, self.state, command, {}, RULES)[0])
 
     def configure(self, **settings):
         self.submit(c.UpdateAcme(key=f"key {self.state.version}", thumbprint="thumb", **settings))

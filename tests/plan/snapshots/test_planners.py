@@ -29,10 +29,10 @@ from swarmpy.model.objects import (
 from swarmpy.model.snapshots import ResticSnapshot
 from swarmpy.model.specs import SECOND
 from swarmpy.model.streams.volumes import LocalVolume, VolumeContainer
-from swarmpy.plan.commands import COMMANDS
 from swarmpy.plan.problems.model import Facts
 from swarmpy.state.changes import Put
 from swarmpy.state.cluster_state import ClusterState
+from tests.features.rules import RULES
 
 HOUR = 3600 * SECOND
 NOON = 500_004 * HOUR
@@ -75,7 +75,7 @@ def test_failures_never_push_the_last_good_snapshot_out_of_the_history():
     for number in range(3 * admission.HISTORY_LENGTH):
         state = state.with_changes([Put(run := Snapshot(id=f"f{number}"))], state.version + 1, state.at + 1)
         command = RecordSnapshot(snapshot=replace(run, state="failed", errors=("down",)))
-        changes, _ = COMMANDS.find(command).admit(NOON, state, command)
+        changes, _ = RULES.table.find(command).admit(NOON, state, command)
         state = state.with_changes(changes, state.version + 1, state.at + 1)
     assert len(state.snapshots) == admission.HISTORY_LENGTH + 1
     assert summary(NOON, state) == ("failed", ["Snapshot failed"])
@@ -144,7 +144,7 @@ def test_the_workers_that_get_the_credentials_are_recorded_once_and_only_become_
     def after(state, command, **levels):
         nodes = [Node(id=key, description=NodeDescription(feature_level=n)) for key, n in levels.items()]
         state = state.with_changes([Put(node) for node in nodes], state.version + 1, NOON)
-        changes, _ = COMMANDS.find(command).admit(NOON, state, command)
+        changes, _ = RULES.table.find(command).admit(NOON, state, command)
         state = state.with_changes(changes, state.version + 1, NOON)
         settings = state.cluster.snapshots
         return state, {node.id for node in state.nodes if isolation.gets_credentials(settings, node)}

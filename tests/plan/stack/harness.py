@@ -10,8 +10,8 @@ from swarmpy.model.lifecycle import Role, TaskState, holds_resources
 from swarmpy.model.streams.bind_sources import INSPECT
 from swarmpy.plan import levels
 from swarmpy.plan.admission.admit import admit
-from swarmpy.plan.commands import COMMANDS
 from swarmpy.state.changes import Put
+from tests.features.rules import RULES
 from tests.plan.harness import PlanHarness, make_node
 
 LABELS = {stack.NAMESPACE_LABEL: "s"}
@@ -74,7 +74,7 @@ class StackHarness(PlanHarness):
     def submit(self, command):
         if isinstance(command, UpdateService):
             command = replace(command, version=self.state.services[command.service].version)
-        self.put(*admit(self.now, self.state, command, {}, COMMANDS)[0])
+        self.put(*admit(self.now, self.state, command, {}, RULES)[0])
         self.plan()
 
     def settle(self):

@@ -14,6 +14,7 @@ from swarmpy.plan.problems.risks import RISKS
 from swarmpy.plan.volumes.image_volumes import deployment_warnings
 from swarmpy.plan.volumes.mounts import tasks_using
 from swarmpy.state.changes import Put
+from tests.features.rules import RULES
 from tests.plan.harness import make_node, spec
 from tests.plan.problems.harness import facts_of
 from tests.plan.volumes.harness import SharingHarness, mount, stateful
@@ -95,7 +96,7 @@ def test_drain_moves_the_volume(cluster):
     assert "moves to another node" in drain(cluster, cluster.where()[0])[0]
     target = cluster.finish_move()
     assert (cluster.where(), sources(cluster)) == ([target], [NAME])
-    assert not [item for item in find_problems(facts_of(cluster)) if item.kind == "volume-left"]
+    assert not [item for item in find_problems(facts_of(cluster), RULES) if item.kind == "volume-left"]
 
 
 def test_lost_node_holds_nothing_back_and_that_notifies(cluster):
@@ -109,7 +110,7 @@ def test_lost_node_holds_nothing_back_and_that_notifies(cluster):
     assert sorted(used) == ["w1", "w2", "w3"], "a node without an old copy comes first"
     assert len(cluster.where()) == 1
     assert len(cluster.state.volumes_named(NAME)) == 3
-    left = [item for item in find_problems(facts_of(cluster)) if item.kind == "volume-left"]
+    left = [item for item in find_problems(facts_of(cluster), RULES) if item.kind == "volume-left"]
     assert [bool(item.occurred_at) for item in left] == [True, True]
 
 

@@ -12,11 +12,11 @@ from contextlib import suppress
 
 from swarmpy.features.notifications.manager.delivery import deliver
 from swarmpy.features.notifications.manager.journal import Journal
-from swarmpy.features.notifications.manager.parts import ManagerParts
 from swarmpy.features.notifications.plan import alerts
 from swarmpy.features.notifications.plan.admission import backoff
 from swarmpy.features.notifications.plan.timers import Timers
 from swarmpy.features.notifications.port import SEND_TIMEOUT, Messenger, NotificationError
+from swarmpy.manager.parts import ManagerContext
 from swarmpy.model.commands import ClaimDelivery, RecordDelivery
 from swarmpy.model.errors import ClusterError, NotFound
 from swarmpy.model.ids import node_id_of
@@ -38,7 +38,7 @@ class Notifier:
     """Plans and sends while this manager leads. Each delivery is a task of `group`."""
 
     def __init__(
-        self, manager: ManagerParts, messenger: Messenger, journal: Journal, group: asyncio.TaskGroup
+        self, manager: ManagerContext, messenger: Messenger, journal: Journal, group: asyncio.TaskGroup
     ) -> None:
         self._manager = manager
         self._messenger = messenger
@@ -77,7 +77,7 @@ class Notifier:
             await asyncio.sleep(0)
         reachable = frozenset(map(node_id_of, manager.log.status().reachable))
         facts = Facts(now, manager.clock.now(), state, manager.node_id, reachable, cache.statuses)
-        problems = find_problems(facts, superseded=True)
+        problems = find_problems(facts, manager.rules, superseded=True)
         timers = timers.observe(now, problems)
         for receiver in state.receivers:
             if command := alerts.plan(facts, problems, timers, receiver):

@@ -15,10 +15,10 @@ from msgspec.structs import replace
 
 from swarmpy.features.notifications.manager.delivery import deliver
 from swarmpy.features.notifications.manager.journal import Journal
-from swarmpy.features.notifications.manager.parts import ManagerParts
 from swarmpy.features.notifications.plan import messages
 from swarmpy.features.notifications.plan.admission import LOST_QUORUM, backoff
 from swarmpy.features.notifications.port import SEND_TIMEOUT, Messenger, NotificationError
+from swarmpy.manager.parts import ManagerContext
 from swarmpy.model.commands import RecordOutage
 from swarmpy.model.errors import ClusterError
 from swarmpy.model.ids import node_id_of
@@ -54,7 +54,7 @@ def _is_aware(receiver: Receiver) -> bool:
 class OutageReporter:
     """Runs on every manager that knows a receiver."""
 
-    def __init__(self, manager: ManagerParts, messenger: Messenger, journal: Journal) -> None:
+    def __init__(self, manager: ManagerContext, messenger: Messenger, journal: Journal) -> None:
         self._manager = manager
         self._messenger = messenger
         self._journal = journal

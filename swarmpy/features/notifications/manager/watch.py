@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
-from swarmpy.features.notifications.manager.parts import ManagerParts, NotifierPorts
+from swarmpy.features.notifications.port import Messenger
 from swarmpy.manager.leader_loop import Watch
-from swarmpy.ports import Body, Peer
-from swarmpy.ports.audit import current_caller
+from swarmpy.manager.parts import ManagerContext, ManagerPart
+from swarmpy.ports import Body, CallHandler, Disk, Peer
 from swarmpy.state.cluster_state import ClusterState
 
 if TYPE_CHECKING:
@@ -20,17 +21,22 @@ logger = logging.getLogger(__name__)
 RESTART_DELAY = 30.0
 
 
-class Notifications:
+class NotifierWatch(ManagerPart):
     """Runs on every manager, whether or not there is a leader."""
 
-    def __init__(self, manager: ManagerParts, ports: NotifierPorts) -> None:
+    def __init__(self, manager: ManagerContext, messenger: Messenger, disk: Disk) -> None:
+        super().__init__()
         self._manager = manager
-        self._ports = ports
+        self._messenger = messenger
+        self._disk = disk
         self._reporter: OutageReporter | None = None
         self._task: asyncio.Task[None] | None = None
 
-    async def serve_outage(self, _peer: Peer, _body: Body) -> Body:
+    def calls(self) -> Mapping[str, CallHandler]:
         """Serve `notify.outage`: whether this manager has a leader, and what it has reported."""
+        return {"notify.outage": self._serve_outage}
+
+    async def _serve_outage(self, _peer: Peer, _body: Body) -> Body:
         report = self._reporter.report() if self._reporter else {}
         return {"has_leader": self._manager.log.status().leader is not None, **report}
 
@@ -45,20 +51,19 @@ class Notifications:
             await asyncio.gather(self._task, return_exceptions=True)
 
     async def _run(self) -> None:
-        current_caller.set(None)  # its work is not that of the API caller who started the manager
         with Watch(self._manager.store, lambda _old, new: _has_receivers(new)) as watch:
             await watch.wait_until(_has_receivers)
         from swarmpy.features.notifications.manager.journal import Journal
         from swarmpy.features.notifications.manager.notifier import Notifier
         from swarmpy.features.notifications.manager.outage import OutageReporter
 
-        journal = await Journal.load(self._ports.disk)
-        self._reporter = OutageReporter(self._manager, self._ports.messenger, journal)
+        journal = await Journal.load(self._disk)
+        self._reporter = OutageReporter(self._manager, self._messenger, journal)
         while True:
             try:
                 async with asyncio.TaskGroup() as group:
                     group.create_task(self._reporter.run(), name="outage-reporter")
-                    await Notifier(self._manager, self._ports.messenger, journal, group).run()
+                    await Notifier(self._manager, self._messenger, journal, group).run()
             except* Exception:
                 logger.exception("notifier failed, restarting it")
             await asyncio.sleep(RESTART_DELAY)

@@ -1,0 +1,50 @@
+"""What a feature adds to an agent, and what it is given to work with."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from dataclasses import dataclass
+
+from swarmpy.agent.local_state import LocalState
+from swarmpy.model.messages import LeaderMessage
+from swarmpy.ports import Disk, Engine, Entropy, NodeClock, RpcTransport, Volumes
+from swarmpy.streams.calls import Handler
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AgentContext:
+    """The agent that a part runs in."""
+
+    node_id: str
+    cluster_id: str
+    engine: Engine
+    volumes: Volumes
+    transport: RpcTransport
+    disk: Disk
+    clock: NodeClock
+    entropy: Entropy
+    state: LocalState
+
+
+class AgentPart:
+    """A feature's part of one agent. It overrides what it needs."""
+
+    def handlers(self) -> Iterable[Handler]:
+        """Return the handlers of its calls from managers."""
+        return ()
+
+    async def restore(self) -> None:
+        """Read what it saved, before any task runs. If this raises OSError, it is called again."""
+
+    def loops(self) -> Mapping[str, Callable[[], Awaitable[None]]]:
+        """Return its loops by name. They run until the agent stops, and are restarted if they fail."""
+        return {}
+
+    def on_message(self, message: LeaderMessage) -> None:
+        """Take note of a message from the leader, after the agent has."""
+
+    async def stop(self) -> None:
+        """Stop with the daemon, and leave containers running."""
+
+    async def wipe(self) -> None:
+        """Remove what it has set up, once the tasks and networks of a leaving node are gone."""

@@ -1,0 +1,43 @@
+"""What a feature adds to a manager, and what it is given to work with."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+
+from swarmpy.manager.leader_loop import LeaderLoop
+from swarmpy.manager.store import Store
+from swarmpy.manager.writer import Writer
+from swarmpy.plan.rules import Rules
+from swarmpy.ports import CallHandler, Clock, ControlPlane, ReplicatedLog, RpcTransport
+
+
+@dataclass(frozen=True, slots=True)
+class ManagerContext:
+    """The manager that a part runs in."""
+
+    node_id: str
+    log: ReplicatedLog
+    store: Store
+    writer: Writer
+    control: ControlPlane
+    transport: RpcTransport
+    clock: Clock
+    rules: Rules
+
+
+class ManagerPart:
+    """A feature's part of one manager. `loops` run while that manager leads."""
+
+    def __init__(self, *loops: LeaderLoop) -> None:
+        self.loops: Sequence[LeaderLoop] = loops
+
+    def calls(self) -> Mapping[str, CallHandler]:
+        """Return its RPC handlers by method. Each method needs a row in pki/authorization.py."""
+        return {}
+
+    def start(self) -> None:
+        """Start the work that goes on whether or not this manager leads."""
+
+    async def stop(self) -> None:
+        """End what `start` began. It may be started again."""

@@ -1,0 +1,25 @@
+"""An ApiServer with the handlers of every feature."""
+
+from swarmpy.api.server import ApiServer
+from swarmpy.features.notifications.adapter.messenger import AppriseMessenger
+from swarmpy.features.notifications.feature import Notifications
+from swarmpy.features.users.api.settings import ListenerSettings
+from tests.api.fakes import FakeClock, FakeEntropy
+from tests.features.rules import RULES
+
+LOOPBACK = ListenerSettings(host="127.0.0.1", check_seconds=0.05)
+
+
+def api_server(local, engine_url, clock=None, listener=LOOPBACK):
+    features = [
+        Notifications(AppriseMessenger(), disk=None),
+    ]
+    return ApiServer(
+        local,
+        engine_url,
+        clock=clock or FakeClock(),
+        entropy=FakeEntropy(),
+        rules=lambda: RULES,
+        handlers=[feature.api_handlers for feature in features],
+        listener=listener,
+    )

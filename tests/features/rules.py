@@ -1,0 +1,10 @@
+"""The rules of a cluster with every feature."""
+
+from swarmpy.features.notifications.feature import Notifications
+from swarmpy.node.feature import rules_of
+
+RULES = rules_of(
+    [
+        Notifications,
+    ]
+)
