@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from swarmpy.api import render
-from swarmpy.features.stacks.plan.releases import history, outcome
 from swarmpy.model.calls import Empty
 from swarmpy.model.lifecycle import NodeState
 from swarmpy.model.objects import Node, Service
 from swarmpy.model.streams.traffic import PROXY_STATUS
 from swarmpy.plan import levels
 from swarmpy.plan.dependencies.conditions import awaits_promotion
+from swarmpy.plan.releases import history, outcome
 from swarmpy.ports import ControlPlane
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.streams.calls import call_node, supports

@@ -1180,7 +1180,7 @@ class ReleaseSpec(Object, frozen=True, kw_only=True, tag="release-spec"):
     kind: Literal["service", "network"]
     name: str
     data: bytes
-    """The spec, compressed; see features/stacks/plan/releases/specs.py."""
+    """The spec, compressed; see plan/releases/specs.py."""
     auth: str = ""
     image: str = ""
     pushed_image: str = ""

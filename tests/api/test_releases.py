@@ -7,8 +7,9 @@ import sys
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.features.stacks.plan.releases import history, steps
+from swarmpy.features.stacks.plan.releases import steps
 from swarmpy.model.commands import AdvanceRelease, StartRelease
+from swarmpy.plan.releases import history
 from swarmpy.state.changes import Put
 
 LABELS = {"com.docker.stack.namespace": "shop"}

@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from swarmpy.features.stacks.plan import deploy as stack
-from swarmpy.features.stacks.plan.releases import execution, history, rollback, steps
+from swarmpy.features.stacks.plan.releases import execution, rollback, steps
 from swarmpy.model import commands as c
 from swarmpy.model.audit import Caller
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument
@@ -15,6 +15,7 @@ from swarmpy.model.labels import releases as limit
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Image, Release
 from swarmpy.plan import images
+from swarmpy.plan.releases import history
 from swarmpy.plan.volumes import survey
 from swarmpy.state import serialization
 from swarmpy.state.changes import Put

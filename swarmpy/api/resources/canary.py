@@ -10,10 +10,10 @@ from swarmpy.api import lookup, render
 from swarmpy.api.context import ApiContext
 from swarmpy.api.errors import HttpError
 from swarmpy.api.router import Route, Target
-from swarmpy.features.stacks.plan.releases.history import stack_of
 from swarmpy.model.commands import ControlUpdate, UpdateAction
 from swarmpy.model.objects import Service
 from swarmpy.plan.access.roles import DEPLOY
+from swarmpy.plan.releases.history import stack_of
 
 
 class CanaryApi:

@@ -5,11 +5,11 @@ from __future__ import annotations
 import asyncio
 import logging
 
-from swarmpy.features.stacks.plan.releases import history, outcome
 from swarmpy.manager.leader_loop import LeaderContext
 from swarmpy.model.commands import AdvanceRelease
 from swarmpy.model.errors import ClusterError
 from swarmpy.model.objects import Release
+from swarmpy.plan.releases import history, outcome
 
 logger = logging.getLogger(__name__)
 

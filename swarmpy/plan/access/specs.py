@@ -13,7 +13,6 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from swarmpy.features.stacks.plan.releases.specs import text_of
 from swarmpy.model.errors import PermissionDenied
 from swarmpy.model.grants import Grant
 from swarmpy.model.kinds import REGISTRY
@@ -25,6 +24,7 @@ from swarmpy.model.specs import FileSpec, NetworkSpec, ServiceSpec, TaskTemplate
 from swarmpy.plan.access import fields
 from swarmpy.plan.access.fields import Need
 from swarmpy.plan.access.ownership import Owner, specs_of, stack_of
+from swarmpy.plan.releases.specs import text_of
 from swarmpy.plan.volumes.anonymous import without_names
 from swarmpy.plan.volumes.mounts import STACK_LABEL
 from swarmpy.state.cluster_state import ClusterState

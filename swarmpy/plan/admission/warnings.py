@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
-from swarmpy.features.stacks.plan.releases.warnings import release_warnings
 from swarmpy.model.objects import Service
 from swarmpy.plan.admission.dependencies import dependency_warnings
 from swarmpy.plan.admission.label_warnings import label_warnings
@@ -16,6 +15,7 @@ from swarmpy.plan.admission.volume.single_writer import scaling_warnings
 from swarmpy.plan.admission.volume.warnings import volume_warnings
 from swarmpy.plan.canary.obstacles import canary_warnings
 from swarmpy.plan.network import host_conflicts
+from swarmpy.plan.releases.warnings import release_warnings
 from swarmpy.plan.scheduler import constraints
 from swarmpy.plan.volumes import image_volumes
 from swarmpy.state.cluster_state import ClusterState

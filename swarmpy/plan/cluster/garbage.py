@@ -7,10 +7,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from swarmpy.features.stacks.plan.releases import history
 from swarmpy.model.kinds import CONFIG, NAME_INDEX, SECRET, Reference, template_references
 from swarmpy.model.lifecycle import TERMINAL
 from swarmpy.model.specs import service_view, template_view
+from swarmpy.plan.releases import history
 from swarmpy.plan.types import Plan
 from swarmpy.state.changes import Delete
 from swarmpy.state.cluster_state import ClusterState

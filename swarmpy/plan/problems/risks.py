@@ -9,13 +9,13 @@ from swarmpy.features.disks.plan.settings import threshold
 from swarmpy.features.snapshots.plan.exclusion import excluded_names
 from swarmpy.features.snapshots.plan.schedule import settings_of
 from swarmpy.features.snapshots.plan.status import protections
-from swarmpy.features.stacks.plan.releases.history import stack_of
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service
 from swarmpy.plan.network.isolation import is_ingress_isolated
 from swarmpy.plan.network.tables import cluster_wide_networks
 from swarmpy.plan.problems.model import DAY, Facts, Problem, Severity, Source
 from swarmpy.plan.problems.nodes import managers_of
+from swarmpy.plan.releases.history import stack_of
 from swarmpy.plan.volumes import image_volumes
 from swarmpy.plan.volumes.affinity import affinity_of, has_one_replica, protects_data, shared_by
 from swarmpy.plan.volumes.divergence import Divergence, divergences

@@ -8,7 +8,6 @@ from operator import is_
 from typing import Literal
 from urllib.parse import quote
 
-from swarmpy.features.stacks.plan.releases import history
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task
 from swarmpy.plan.canary import notes as canary_notes
@@ -26,6 +25,7 @@ from swarmpy.plan.orchestrator.slots import service_slots
 from swarmpy.plan.orchestrator.update_failures import MESSAGE_ROLLED_BACK
 from swarmpy.plan.problems.model import EVENT_LIFETIME, MINUTE, Facts, Problem, Status
 from swarmpy.plan.problems.nodes import services_lost_with
+from swarmpy.plan.releases import history
 from swarmpy.plan.volumes.waits import is_blocked
 from swarmpy.state.cluster_state import ClusterState
 

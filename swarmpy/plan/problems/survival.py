@@ -7,13 +7,13 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
-from swarmpy.features.stacks.plan.releases.history import stack_of
 from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import Node, Service, Task
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.pipeline.reconcile import Planner
 from swarmpy.plan.problems.model import Facts, Problem, Severity
 from swarmpy.plan.problems.nodes import majority, manager_role, managers_of
+from swarmpy.plan.releases.history import stack_of
 from swarmpy.plan.volumes.affinity import protects_data
 from swarmpy.plan.volumes.notes import left_behind
 from swarmpy.plan.volumes.survey import awaited_names

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from swarmpy.features.stacks.plan.releases import history
 from swarmpy.model.objects import Service
 from swarmpy.plan.problems.model import EVENT_LIFETIME, Facts, Problem
+from swarmpy.plan.releases import history
 from swarmpy.state.cluster_state import ClusterState
 
 

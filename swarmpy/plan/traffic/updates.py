@@ -11,7 +11,6 @@ from collections.abc import Iterator, Mapping
 
 from msgspec.structs import replace
 
-from swarmpy.features.stacks.plan.releases import history
 from swarmpy.model.commands import JudgeUpdate
 from swarmpy.model.labels import dependencies
 from swarmpy.model.lifecycle import TaskState
@@ -24,6 +23,7 @@ from swarmpy.plan.orchestrator.slots import service_slots
 from swarmpy.plan.orchestrator.update import COMPLETED, monitor_period
 from swarmpy.plan.orchestrator.update_failures import UPDATING
 from swarmpy.plan.orchestrator.update_index import build_update_index
+from swarmpy.plan.releases import history
 from swarmpy.plan.traffic import trend
 from swarmpy.plan.traffic.proportions import Proportion, tolerated_errors
 from swarmpy.state.cluster_state import ClusterState

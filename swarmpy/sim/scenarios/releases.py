@@ -9,12 +9,13 @@ from functools import partial
 from typing import Any
 
 from swarmpy.features.stacks.plan import deploy as stacks
-from swarmpy.features.stacks.plan.releases import history, rollback, steps
+from swarmpy.features.stacks.plan.releases import rollback, steps
 from swarmpy.features.stacks.plan.releases.execution import MAX_STEPS
 from swarmpy.model.commands import StartRelease
 from swarmpy.model.ids import random_id
 from swarmpy.model.objects import Release
 from swarmpy.plan.orchestrator.progress import compute_progress
+from swarmpy.plan.releases import history
 from swarmpy.ports import ControlPlane
 from swarmpy.sim.scenarios.leader_faults import LeaderFaultScenario
 from swarmpy.state.cluster_state import ClusterState

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from swarmpy.agent.task_traffic import TaskHistory
 from swarmpy.features.stacks.plan import deploy
-from swarmpy.features.stacks.plan.releases import history, rollback
+from swarmpy.features.stacks.plan.releases import rollback
 from swarmpy.model import commands as c
 from swarmpy.model.errors import OutOfSequence
 from swarmpy.model.labels import ROUTES_LABEL
@@ -18,6 +18,7 @@ from swarmpy.model.streams.traffic import Outcomes, TaskTraffic
 from swarmpy.plan.admission.admit import admit
 from swarmpy.plan.problems.model import Facts
 from swarmpy.plan.problems.traffic import error_problems
+from swarmpy.plan.releases import history
 from swarmpy.plan.traffic.updates import UpdateJudge, due
 from tests.plan.stack.harness import node, service
 from tests.plan.test_releases import Releases

@@ -6,7 +6,6 @@ from dataclasses import dataclass
 
 from swarmpy.features.routes.plan.catalog import cluster_routes
 from swarmpy.features.routes.plan.notes import serving_ports
-from swarmpy.features.stacks.plan.releases import history
 from swarmpy.model.labels.routes import Route
 from swarmpy.model.objects import Service
 from swarmpy.plan.diagnostics.failures import is_current_failure, log_task
@@ -15,6 +14,7 @@ from swarmpy.plan.orchestrator.update_failures import (
     PAUSED,
     rollback_command,
 )
+from swarmpy.plan.releases import history
 from swarmpy.state.cluster_state import ClusterState
 
 MAX_ADDRESSES = 3

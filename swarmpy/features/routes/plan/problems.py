@@ -8,10 +8,10 @@ from functools import lru_cache
 
 from cryptography import x509
 
-from swarmpy.features.stacks.plan.releases.history import stack_of
 from swarmpy.model.labels import ROUTES_LABEL
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.problems.model import DAY, MINUTE, Facts, Problem, Severity
+from swarmpy.plan.releases.history import stack_of
 
 LAST_PART = 10
 """A certificate is about to expire in the last tenth of its lifetime. Renewal begins long before."""

@@ -22,7 +22,6 @@ from swarmpy.features.stacks.api import nodes
 from swarmpy.features.stacks.api.apply import MAX_MESSAGE_LENGTH, apply, apply_as_release
 from swarmpy.features.stacks.plan import deploy as stacks
 from swarmpy.features.stacks.plan.deploy.model import optional_key_ids
-from swarmpy.features.stacks.plan.releases import history
 from swarmpy.model.commands import CreateNetwork, CreateService, UpdateService
 from swarmpy.model.objects import Release
 from swarmpy.model.specs import (
@@ -36,6 +35,7 @@ from swarmpy.model.specs import (
 from swarmpy.model.warning_keys import MAX_KEYS, about, warning_key
 from swarmpy.plan import levels
 from swarmpy.plan.access.roles import DEPLOY
+from swarmpy.plan.releases import history
 from swarmpy.plan.volumes.image_volumes import deployment_warnings
 from swarmpy.state.cluster_state import ClusterState
 

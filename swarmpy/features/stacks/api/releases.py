@@ -19,13 +19,14 @@ from swarmpy.features.stacks.api.apply import MAX_MESSAGE_LENGTH, apply_as_relea
 from swarmpy.features.stacks.api.handlers import error_response, steps_response
 from swarmpy.features.stacks.plan.deploy import Difference, StackError, Step
 from swarmpy.features.stacks.plan.deploy.diff import differences
-from swarmpy.features.stacks.plan.releases import history, outcome, rollback, specs
+from swarmpy.features.stacks.plan.releases import rollback
 from swarmpy.model.kinds import REGISTRY
 from swarmpy.model.objects import Release, ReleaseSpec
 from swarmpy.model.specs import FileReference, network_view, parse_spec, service_view
 from swarmpy.plan import levels
 from swarmpy.plan.access.roles import DEPLOY, READ
 from swarmpy.plan.dependencies.conditions import awaits_promotion
+from swarmpy.plan.releases import history, outcome, specs
 from swarmpy.state.cluster_state import ClusterState
 
 NOT_RECORDED = (

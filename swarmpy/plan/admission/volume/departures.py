@@ -8,7 +8,6 @@ from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 
-from swarmpy.features.stacks.plan.releases.history import releases_of, stack_of
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.labels.volumes import LEAVE_LABEL, NONE, parse_leave
 from swarmpy.model.lifecycle import TaskState
@@ -16,6 +15,7 @@ from swarmpy.model.objects import Service, Task
 from swarmpy.model.specs import Mount
 from swarmpy.plan.orchestrator.modes.registry import mode_of
 from swarmpy.plan.orchestrator.slots import SlotKey, new_task, spec_parts
+from swarmpy.plan.releases.history import releases_of, stack_of
 from swarmpy.plan.volumes.affinity import affinity_of
 from swarmpy.plan.volumes.kept import kept_by_service
 from swarmpy.plan.volumes.mounts import (

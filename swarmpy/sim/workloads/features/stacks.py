@@ -6,11 +6,12 @@ import json
 from collections.abc import Iterator
 
 from swarmpy.features.stacks.plan import deploy as stacks
-from swarmpy.features.stacks.plan.releases import history, rollback, steps
+from swarmpy.features.stacks.plan.releases import rollback, steps
 from swarmpy.model.commands import ControlUpdate, StartRelease
 from swarmpy.model.errors import InvalidArgument
 from swarmpy.model.labels import canary
 from swarmpy.model.objects import Release
+from swarmpy.plan.releases import history
 from swarmpy.ports import ControlPlane
 from swarmpy.sim.checkers.base import CheckFailure, Transition
 from swarmpy.sim.workloads.clients import service_spec

@@ -6,11 +6,11 @@ from swarmpy.features.routes.plan import certificate_admission
 from swarmpy.features.stacks.plan.deploy.diff import differences
 from swarmpy.features.stacks.plan.deploy.draft import Draft
 from swarmpy.features.stacks.plan.deploy.model import NAMESPACE_LABEL, File, FileKind, Step, owned
-from swarmpy.features.stacks.plan.releases import history
 from swarmpy.model import commands as c
 from swarmpy.model.kinds import REGISTRY, SERVICE
 from swarmpy.model.objects import Service
 from swarmpy.model.specs import file_view, service_view
+from swarmpy.plan.releases import history
 from swarmpy.state.cluster_state import ClusterState
 
 _KINDS: tuple[FileKind, ...] = ("secret", "config")

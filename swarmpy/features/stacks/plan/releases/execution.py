@@ -9,7 +9,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from swarmpy.features.stacks.plan.deploy import StackError
-from swarmpy.features.stacks.plan.releases import history, outcome, rollback, steps
+from swarmpy.features.stacks.plan.releases import rollback, steps
 from swarmpy.features.stacks.plan.releases.ledger import Ledger
 from swarmpy.features.stacks.plan.releases.steps import StoredStep
 from swarmpy.features.users.plan.admission import calling_user
@@ -22,6 +22,7 @@ from swarmpy.model.objects import Release, Service, User
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.access.admission import admit
 from swarmpy.plan.dependencies.release import without_hold
+from swarmpy.plan.releases import history, outcome
 from swarmpy.plan.volumes.mounts import node_name
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.cluster_state import ClusterState

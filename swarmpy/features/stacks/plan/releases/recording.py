@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from swarmpy.features.stacks.plan.releases import history, outcome, specs
 from swarmpy.features.stacks.plan.releases.ledger import Ledger
 from swarmpy.model import commands as c
 from swarmpy.model.audit import Caller
 from swarmpy.model.objects import Release, Service
 from swarmpy.model.specs import SECOND
+from swarmpy.plan.releases import history, outcome, specs
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.cluster_state import ClusterState
 

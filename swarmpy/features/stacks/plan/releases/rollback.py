@@ -9,7 +9,6 @@ import msgspec
 from swarmpy.features.stacks.plan.deploy import Stack, StackError, Step, networks, services
 from swarmpy.features.stacks.plan.deploy.draft import Draft
 from swarmpy.features.stacks.plan.deploy.model import owned
-from swarmpy.features.stacks.plan.releases import history, specs
 from swarmpy.model import commands as c
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.kinds import REGISTRY, SERVICE
@@ -18,6 +17,7 @@ from swarmpy.model.objects import Release, ReleaseSpec, Service, User
 from swarmpy.model.specs import ServiceSpec, service_view
 from swarmpy.plan.admission.network import without_removed
 from swarmpy.plan.canary.status import wants_canary
+from swarmpy.plan.releases import history, specs
 from swarmpy.plan.volumes.image_volumes import unkept_paths
 from swarmpy.state.cluster_state import ClusterState
 

@@ -13,11 +13,11 @@ from typing import Any
 
 import msgspec
 
-from swarmpy.features.stacks.plan.releases.history import stack_of
 from swarmpy.model.images import pushed_id
 from swarmpy.model.objects import Network, ReleaseSpec, Service
 from swarmpy.model.specs import parse_spec
 from swarmpy.plan.autoscale.policy import policy_of
+from swarmpy.plan.releases.history import stack_of
 from swarmpy.state.cluster_state import ClusterState
 
 

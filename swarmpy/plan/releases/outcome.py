@@ -5,7 +5,6 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Literal
 
-from swarmpy.features.stacks.plan.releases import history, specs
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Release, ReleaseSpec, Service
 from swarmpy.model.specs import SECOND
@@ -14,6 +13,7 @@ from swarmpy.plan.dependencies.release import hold_status
 from swarmpy.plan.diagnostics.failures import Failing, find_failing
 from swarmpy.plan.orchestrator import progress
 from swarmpy.plan.orchestrator.slots import service_slots
+from swarmpy.plan.releases import history, specs
 from swarmpy.state.cluster_state import ClusterState
 
 MIN_FAILURES, MIN_FAILING = 3, 30 * SECOND

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from swarmpy.features.stacks.plan.releases import history
-from swarmpy.features.stacks.plan.releases.specs import container_digest
 from swarmpy.model.objects import Release, ReleaseSpec, Service
+from swarmpy.plan.releases import history
+from swarmpy.plan.releases.specs import container_digest
 from swarmpy.state.cluster_state import ClusterState
 
 

@@ -1,0 +1,1 @@
+"""Queries of stored releases. Garbage collection, volume checks and diagnostics must respect them."""
