@@ -67,6 +67,7 @@ from swarmpy.features.routes.adapter.acme import AcmeClient
 from swarmpy.features.routes.adapter.proxy.host import HAProxyHost
 from swarmpy.features.snapshots.adapter.live_volumes import FROZEN_FILE
 from swarmpy.features.snapshots.adapter.restic import make_restic
+from swarmpy.features.snapshots.feature import Snapshots
 from swarmpy.features.snapshots.port.restic import Restic
 from swarmpy.features.wireguard.port import Tunnels
 from swarmpy.model.labels.devices import MAX_ENTRIES, parse_pattern
@@ -182,6 +183,7 @@ class SystemDependencies:
     def _make_features(self) -> Sequence[Feature]:
         """Return the features with their real adapters. The simulator lists them in the same order."""
         return [
+            Snapshots(),
             Notifications(AppriseMessenger(), self.disk),
         ]
 

@@ -3,6 +3,7 @@
 from swarmpy.api.server import ApiServer
 from swarmpy.features.notifications.adapter.messenger import AppriseMessenger
 from swarmpy.features.notifications.feature import Notifications
+from swarmpy.features.snapshots.feature import Snapshots
 from swarmpy.features.users.api.settings import ListenerSettings
 from tests.api.fakes import FakeClock, FakeEntropy
 from tests.features.rules import RULES
@@ -12,6 +13,7 @@ LOOPBACK = ListenerSettings(host="127.0.0.1", check_seconds=0.05)
 
 def api_server(local, engine_url, clock=None, listener=LOOPBACK):
     features = [
+        Snapshots(),
         Notifications(AppriseMessenger(), disk=None),
     ]
     return ApiServer(

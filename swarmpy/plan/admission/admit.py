@@ -10,7 +10,6 @@ from collections.abc import Mapping
 
 from swarmpy.features.images.plan import admission
 from swarmpy.features.routes.plan import certificate_admission
-from swarmpy.features.snapshots.plan import restore_admission
 from swarmpy.model.commands import AnyCommand
 from swarmpy.model.errors import InvalidArgument
 from swarmpy.plan import levels
@@ -54,7 +53,6 @@ _COMMANDS = (
     *standalone.COMMANDS,
     *commands.COMMANDS,
     *moves.COMMANDS,
-    *restore_admission.COMMANDS,
     *admission.COMMANDS,
 )
 CORE = Rules(commands=_COMMANDS)

@@ -6,8 +6,6 @@ from collections.abc import Iterable
 
 from swarmpy.features.disks.plan import problems as disks
 from swarmpy.features.routes.plan import problems as certificates
-from swarmpy.features.snapshots.plan import problems as snapshots
-from swarmpy.features.snapshots.plan import restore_problems
 from swarmpy.features.users.plan import problems as users
 from swarmpy.features.wireguard.plan import problems as tunnels
 from swarmpy.plan.problems import nodes, services, traffic, volumes
@@ -27,8 +25,6 @@ PROBLEMS: tuple[Source, ...] = (
     traffic.error_problems,
     certificates.route_problems,
     certificates.identity_problems,
-    snapshots.snapshot_problems,
-    restore_problems.restore_problems,
     volumes.left_volume_problems,
     users.user_problems,
 )

@@ -13,6 +13,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from swarmpy.adapters.raft import RaftLog, RaftSettings
 from swarmpy.features.notifications.feature import Notifications
+from swarmpy.features.snapshots.feature import Snapshots
 from swarmpy.node.dependencies import Interface
 from swarmpy.node.feature import Feature
 from swarmpy.pki import identity as identities
@@ -174,6 +175,7 @@ class SimDependencies:
         """Return the features with their fakes, in the daemon's order."""
         machine = self._machine
         return [
+            Snapshots(),
             Notifications(machine.sim.messenger, self.disk),
         ]
 
