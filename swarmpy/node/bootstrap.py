@@ -7,7 +7,6 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
-from swarmpy.features.disks.plan import settings as disks
 from swarmpy.model.commands import InitCluster
 from swarmpy.model.errors import InvalidArgument
 from swarmpy.model.ids import random_id
@@ -27,6 +26,7 @@ from swarmpy.pki.tokens import make_token, make_unlock_key
 from swarmpy.plan.admission.cluster import validate_pools, validate_spec
 from swarmpy.plan.admission.node import AVAILABILITIES
 from swarmpy.plan.agent.network.probes import PORT as PROBE_PORT
+from swarmpy.plan.cluster import disk_settings as disks
 from swarmpy.plan.levels import FEATURE_LEVEL
 from swarmpy.plan.network import host_usage, isolation
 from swarmpy.ports import Clock, Entropy, InitRequest, Sockets

@@ -12,11 +12,11 @@ from typing import Any
 from swarmpy.agent.devices import DeviceGrants
 from swarmpy.agent.limiter import MAX_HOLD_TIME, ConcurrencyLimiter
 from swarmpy.agent.network.engine_networks import EngineNetworks
+from swarmpy.agent.tasks.image_supply import ImageSupply
 from swarmpy.agent.tasks.images import untracked
 from swarmpy.features.disks.agent.log_rotation import LogRotation
 from swarmpy.features.disks.agent.monitor import DiskMonitor
 from swarmpy.features.images.agent.fetcher import ImageFetcher
-from swarmpy.features.images.agent.supply import ImageSupply
 from swarmpy.model.streams.volumes import MarkParams
 from swarmpy.plan.agent.tasks import image_volumes, publishing
 from swarmpy.plan.agent.tasks.container import CLUSTER_LABEL, TASK_LABEL, ContainerError

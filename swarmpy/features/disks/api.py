@@ -14,12 +14,13 @@ from swarmpy.api.context import ApiContext, shielded
 from swarmpy.api.errors import HttpError
 from swarmpy.api.router import Route
 from swarmpy.features.disks import streams as disks
-from swarmpy.features.disks.plan import needs, settings
+from swarmpy.features.disks.plan import needs
 from swarmpy.model.commands import PruneImages
 from swarmpy.model.objects import Image, Node
 from swarmpy.model.streams.disks import NodeUsage, PruneParams
 from swarmpy.plan import images
 from swarmpy.plan.access.roles import READ
+from swarmpy.plan.cluster import disk_settings
 from swarmpy.ports import EngineError
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.streams.fan_out import ask_each
@@ -99,8 +100,8 @@ class DisksApi:
         size = sum(images.blob_sizes(before.images).values())
         return render.json_response(
             {
-                "threshold": settings.threshold(state),
-                "log_rotation": settings.rotates_logs(state),
+                "threshold": disk_settings.threshold(state),
+                "log_rotation": disk_settings.rotates_logs(state),
                 "pushed": {
                     "count": len(before.images),
                     "size": size,

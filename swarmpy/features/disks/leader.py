@@ -9,7 +9,7 @@ import asyncio
 import logging
 
 from swarmpy.features.disks import streams as disks
-from swarmpy.features.disks.plan import needs, pressure, settings
+from swarmpy.features.disks.plan import needs, pressure
 from swarmpy.features.images.port import BlobStore
 from swarmpy.manager.leader_loop import LeaderContext
 from swarmpy.model.commands import ExpireImages
@@ -17,6 +17,7 @@ from swarmpy.model.errors import ClusterError
 from swarmpy.model.lifecycle import NodeState
 from swarmpy.model.objects import Node
 from swarmpy.model.streams.disks import PruneParams
+from swarmpy.plan.cluster import disk_settings
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.streams.fan_out import ask_each
 
@@ -57,7 +58,7 @@ class DiskKeeper:
     def _start_cleanups(self, state: ClusterState, cleanups: asyncio.TaskGroup) -> None:
         filling = [node for node in state.nodes.rows.values() if node.description.disk]
         self._last = {node.id: self._last[node.id] for node in filling if node.id in self._last}
-        if not filling or not (threshold := settings.threshold(state)):
+        if not filling or not (threshold := disk_settings.threshold(state)):
             return
         needed = needs.on_nodes(state, self._blobs.digests())
         now = asyncio.get_running_loop().time()

@@ -14,7 +14,6 @@ from contextlib import suppress
 
 from msgspec.structs import replace
 
-from swarmpy.features.disks.plan import settings as disks
 from swarmpy.features.routes.leader.certificate_feed import CertificateFeed, updates
 from swarmpy.features.routes.leader.watch import may_differ
 from swarmpy.manager.dispatcher.adoption import adopt_tasks
@@ -35,6 +34,7 @@ from swarmpy.model.objects import Cluster, Node, StandaloneContainer, Task
 from swarmpy.pki.probe_key import derive_probe_key
 from swarmpy.plan.admission.tasks import split_report
 from swarmpy.plan.cluster import ca_rotation
+from swarmpy.plan.cluster import disk_settings as disks
 from swarmpy.ports import Body, Channel, Clock, RemoteError, ReplicatedLog, TransportError
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.state.table import changed_ids

@@ -6,7 +6,6 @@ import asyncio
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 
-from swarmpy.features.disks.plan import settings as disks
 from swarmpy.manager.dispatcher.table_cache import NetworkSync
 from swarmpy.model import codec
 from swarmpy.model import messages as m
@@ -17,6 +16,7 @@ from swarmpy.model.network.tunnels import TunnelReport
 from swarmpy.model.objects import ADOPTED_LABEL, Node, Service, Task
 from swarmpy.model.specs import ServiceSpec, endpoint_view, template_view
 from swarmpy.plan import levels
+from swarmpy.plan.cluster import disk_settings as disks
 from swarmpy.plan.dependencies.holds import is_awaited
 from swarmpy.plan.volumes.missing import expected_volumes
 from swarmpy.plan.volumes.shared import guarded_volumes

@@ -6,7 +6,6 @@ from ipaddress import ip_network
 
 from msgspec.structs import replace
 
-from swarmpy.features.disks.plan import settings as disks
 from swarmpy.model.commands import AddPools, InitCluster, Result, UpdateCluster
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument, NotFound, OutOfSequence
 from swarmpy.model.lifecycle import NodeState, Role
@@ -18,6 +17,7 @@ from swarmpy.plan.admission import limits, network
 from swarmpy.plan.admission.declaration import Admitted, Declaration
 from swarmpy.plan.allocator import pools, ports
 from swarmpy.plan.cluster import ca_rotation
+from swarmpy.plan.cluster import disk_settings as disks
 from swarmpy.plan.network import isolation
 from swarmpy.plan.releases import history
 from swarmpy.plan.volumes import affinity

@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from swarmpy.features.disks.plan import logs
-from swarmpy.features.disks.plan.settings import threshold
 from swarmpy.features.snapshots.plan.exclusion import excluded_names
 from swarmpy.features.snapshots.plan.schedule import settings_of
 from swarmpy.features.snapshots.plan.status import protections
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service
+from swarmpy.plan.cluster.disk_settings import threshold
 from swarmpy.plan.network.isolation import is_ingress_isolated
 from swarmpy.plan.network.tables import cluster_wide_networks
 from swarmpy.plan.problems.model import DAY, Facts, Problem, Severity, Source

@@ -7,7 +7,7 @@ import json
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.features.disks.plan import logs, settings
+from swarmpy.features.disks.plan import logs
 from swarmpy.manager.dispatcher.session import build_assignment
 from swarmpy.model import commands as c
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument
@@ -17,6 +17,7 @@ from swarmpy.model.objects import User
 from swarmpy.model.specs import LogDriver
 from swarmpy.plan.access.view import View
 from swarmpy.plan.agent.tasks.container import create_body
+from swarmpy.plan.cluster import disk_settings
 from swarmpy.plan.template import NodeContext
 from swarmpy.state.changes import Put
 from tests.plan.harness import spec
@@ -27,7 +28,7 @@ SYSLOG = {"LogDriver": {"Name": "syslog", "Options": {"tag": "a"}}}
 
 def update(stage: Cluster, **fields: object) -> tuple[int, bool]:
     stage.submit(c.UpdateCluster(version=stage.state.cluster.version, spec=json.dumps(fields)))
-    return settings.threshold(stage.state), settings.rotates_logs(stage.state)
+    return disk_settings.threshold(stage.state), disk_settings.rotates_logs(stage.state)
 
 
 def test_an_upgraded_cluster_has_both_off_and_a_spec_without_labels_changes_neither() -> None:
@@ -87,14 +88,14 @@ def test_a_default_driver_that_a_node_lacks_is_refused() -> None:
 def test_a_default_driver_that_no_running_node_lacks_is_accepted(name: str, state: NodeState) -> None:
     stage = with_log_drivers("json-file", "loki:latest", state=state)
     update(stage, TaskDefaults={"LogDriver": {"Name": name}})
-    assert settings.default_log_driver(stage.state).name == name
+    assert disk_settings.default_log_driver(stage.state).name == name
 
 
 def test_only_admins_see_the_default_drivers_options() -> None:
     stage = Cluster(feature_level=2)
     update(stage, TaskDefaults=SYSLOG)
     seen = View(User(id="u", name="u", role="viewer")).of(stage.state)
-    assert settings.default_log_driver(seen).options == {"tag": ""}
+    assert disk_settings.default_log_driver(seen).options == {"tag": ""}
 
 
 def test_the_default_driver_applies_to_services_without_one() -> None:

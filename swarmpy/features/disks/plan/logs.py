@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from swarmpy.features.disks.plan import settings
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task
 from swarmpy.model.specs import LogDriver
 from swarmpy.plan import levels
+from swarmpy.plan.cluster import disk_settings
 from swarmpy.state.cluster_state import ClusterState
 
 JSON_FILE = "json-file"
@@ -51,6 +51,8 @@ def _is_presumed_unlimited(state: ClusterState, task: Task) -> bool:
 def remedy(state: ClusterState, service: Service) -> str:
     """Return the commands that limit the service's logs."""
     own = f"swarmpy service update --log-driver {JSON_FILE} --log-opt max-size=20m --log-opt max-file=5"
-    if settings.rotates_logs(state) or not may_rotate(service.view.task_template.log_driver or LogDriver()):
+    if disk_settings.rotates_logs(state) or not may_rotate(
+        service.view.task_template.log_driver or LogDriver()
+    ):
         return f"{own} {service.name}"
     return f"swarmpy swarm update --log-rotation on && swarmpy service update --force {service.name}"

@@ -7,13 +7,13 @@ from functools import lru_cache
 
 from msgspec.structs import replace
 
-from swarmpy.features.disks.plan import settings
 from swarmpy.model.images import canonical_name, pinned_id, pushed_variants
 from swarmpy.model.kinds import SERVICE
 from swarmpy.model.lifecycle import TERMINAL
 from swarmpy.model.objects import Image
 from swarmpy.model.specs import SECOND, ContainerSpec, service_view, template_view
 from swarmpy.plan import images
+from swarmpy.plan.cluster import disk_settings
 from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.cluster_state import ClusterState
 
@@ -55,7 +55,7 @@ def expire_pushed(now: int, state: ClusterState) -> list[Change]:
 
     An image that still has a name stays if it was never deployed, or if its service was removed.
     """
-    if not settings.threshold(state) or not state.images.rows:
+    if not disk_settings.threshold(state) or not state.images.rows:
         return []
     marked = {image.id: image for image in _marked(now, state)}
     pressed = any(node.manager_address and node.description.disk for node in state.nodes)
