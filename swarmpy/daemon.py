@@ -69,6 +69,8 @@ from swarmpy.features.snapshots.adapter.live_volumes import FROZEN_FILE
 from swarmpy.features.snapshots.adapter.restic import make_restic
 from swarmpy.features.snapshots.feature import Snapshots
 from swarmpy.features.snapshots.port.restic import Restic
+from swarmpy.features.stacks.feature import Stacks
+from swarmpy.features.users.feature import Users
 from swarmpy.features.wireguard.port import Tunnels
 from swarmpy.model.labels.devices import MAX_ENTRIES, parse_pattern
 from swarmpy.model.network.tunnels import DEVICE
@@ -183,6 +185,8 @@ class SystemDependencies:
     def _make_features(self) -> Sequence[Feature]:
         """Return the features with their real adapters. The simulator lists them in the same order."""
         return [
+            Users(),
+            Stacks(),
             Snapshots(),
             Notifications(AppriseMessenger(), self.disk),
         ]
@@ -362,6 +366,7 @@ async def serve(
         volumes=deps.volumes,
         rules=lambda: rules_of(deps.features),
         handlers=[feature.api_handlers for feature in deps.features],
+        listeners=[feature.api_listener for feature in deps.features],
     )
     try:
         socket.parent.mkdir(mode=0o755, parents=True, exist_ok=True)

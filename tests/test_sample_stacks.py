@@ -11,6 +11,7 @@ import pytest
 from swarmpy import compose
 from swarmpy.features.stacks.plan import deploy
 from swarmpy.model.commands import CreateFile
+from tests.features.rules import ADMIT_STEP
 from tests.plan.harness import PlanHarness
 from tests.plan.orchestrator.test_jobs import submit
 
@@ -33,7 +34,7 @@ def test_a_sample_is_admitted(name):
         tuple((kind, json.dumps(one | {"Data": None}), base64.b64decode(one["Data"])) for kind, one in files),
         tuple((json.dumps(service), "") for service in found.services),
     )
-    steps = deploy.plan(stage.now, stage.state, wanted, "seed")
+    steps = deploy.plan(stage.now, stage.state, wanted, "seed", admit=ADMIT_STEP)
     assert [step.action for step in steps] == ["create"] * (1 + len(files) + len(found.services))
 
 

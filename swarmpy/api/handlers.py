@@ -35,9 +35,6 @@ from swarmpy.features.routes.api.certificates import CertificatesApi
 from swarmpy.features.routes.api.listing import RoutesApi
 from swarmpy.features.snapshots.api.handlers import SnapshotsApi
 from swarmpy.features.snapshots.api.restores import RestoresApi
-from swarmpy.features.stacks.api.handlers import StacksApi
-from swarmpy.features.stacks.api.releases import ReleasesApi
-from swarmpy.features.users.api.grants import GrantsApi
 from swarmpy.features.wireguard.api.underlay import UnderlayApi
 
 HANDLERS: tuple[HandlersFactory, ...] = (
@@ -55,10 +52,7 @@ HANDLERS: tuple[HandlersFactory, ...] = (
     TargetsApi,
     partial(SecretsConfigsApi, kind="secret"),
     partial(SecretsConfigsApi, kind="config"),
-    StacksApi,
-    GrantsApi,
     UnderlayApi,
-    ReleasesApi,
     ProgressApi,
     JobRunsApi,
     RebalanceApi,
@@ -77,4 +71,4 @@ HANDLERS: tuple[HandlersFactory, ...] = (
     LogsApi,
     ExtensionsApi,
 )
-"""The server adds those that share its own state: events, metrics, users and relayed containers."""
+"""The server adds those that share its own state: events, metrics and relayed containers."""

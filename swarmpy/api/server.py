@@ -20,6 +20,7 @@ from swarmpy.api.context import ApiContext
 from swarmpy.api.engine_client import EngineClient
 from swarmpy.api.errors import ClientErrorLogAdapter, error_middleware
 from swarmpy.api.handlers import HANDLERS
+from swarmpy.api.listeners import Backend, Listener
 from swarmpy.api.metrics.endpoint import MetricsApi
 from swarmpy.api.proxy.passthrough import LINGER_TIMEOUT, MAX_HEAD_BYTES, ConnectionRouter
 from swarmpy.api.proxy.read_only import ReadOnlyApi
@@ -30,9 +31,6 @@ from swarmpy.api.router import Handlers, Request, Route, Router
 from swarmpy.api.task_access.docker import RemoteContainers
 from swarmpy.features.images.port import ImagePorts
 from swarmpy.features.snapshots.port.restic import Restic
-from swarmpy.features.users.api.handlers import UsersApi
-from swarmpy.features.users.api.settings import Backend, ListenerSettings
-from swarmpy.features.users.api.supervisor import ListenerSupervisor
 from swarmpy.plan.agent.tasks.api_socket import CLUSTER
 from swarmpy.ports import Clock, Entropy, LocalNode, Volumes
 
@@ -68,7 +66,7 @@ def engine_path(url: str) -> str:
 class ApiServer:
     """The node's API server. `engine_url` is the Engine's socket, as unix:///PATH.
 
-    `handlers` create those of the features.
+    `handlers` and `listeners` create those of the features.
     """
 
     def __init__(  # noqa: PLR0913  keyword-only ports
@@ -82,9 +80,9 @@ class ApiServer:
         state_dir: Path | None = None,
         images: ImagePorts | None = None,
         restic: Callable[[], Restic | None] = lambda: None,
-        listener: ListenerSettings | None = None,
         volumes: Volumes | None = None,
         handlers: Sequence[Callable[[ApiContext], Sequence[Handlers]]] = (),
+        listeners: Sequence[Callable[[ApiContext, Backend], Listener | None]] = (),
     ) -> None:
         self._feature_handlers = handlers
         self._engine = EngineClient(engine_path(engine_url))
@@ -104,7 +102,7 @@ class ApiServer:
         self.metrics = MetricsApi(local)
         self._remote = RemoteContainers(self._context)
         backend = Backend(lambda request: self.routes.serve(request), self._remote.claims)  # noqa: PLW0108  set by `start`
-        self._listener = ListenerSupervisor(self._context, backend, listener or ListenerSettings())
+        self._listeners = [one for create in listeners if (one := create(self._context, backend))]
         self._http: web.Server | None = None
         self._read_only: web.Server | None = None
         self._connection_router: ConnectionRouter | None = None
@@ -154,8 +152,9 @@ class ApiServer:
         self.watch_events()
 
     def watch_events(self) -> None:
-        """On a manager, keep the cluster's events, so that `since` finds them, and run the TLS listener."""
-        self._listener.follow()
+        """On a manager, keep the cluster's events, so that `since` finds them, and run the listeners."""
+        for listener in self._listeners:
+            listener.follow()
         if self._context.local.control is not None:
             self._events.watch(self._context.local.control)
 
@@ -175,7 +174,8 @@ class ApiServer:
             self._path.unlink(missing_ok=True)
             self._path = None
         await self._events.close()
-        await self._listener.stop()
+        for listener in self._listeners:
+            await listener.stop()
         if self._connection_router is not None:
             await self._connection_router.close()
             self._connection_router = None
@@ -190,7 +190,7 @@ class ApiServer:
     def _routes(self) -> list[Route]:
         context = self._context
         handlers = [factory(context) for factory in HANDLERS]
-        handlers += [UsersApi(context, self._listener), EventsApi(context, self._events)]
+        handlers.append(EventsApi(context, self._events))
         return self._wrapped([route for one in handlers for route in one.routes()])
 
     def _feature_routes(self) -> list[Route]:

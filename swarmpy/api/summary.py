@@ -11,8 +11,8 @@ from typing import Any
 
 from swarmpy.api.render import Json
 from swarmpy.api.render_canary import canary_status
-from swarmpy.features.stacks.plan.deploy import NAMESPACE_LABEL
 from swarmpy.model.kinds import CONFIG, NETWORK, SECRET
+from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Network, Node, Service, StoredFile, Task
 from swarmpy.plan.cron import runs

@@ -7,8 +7,8 @@ from typing import Any
 
 from swarmpy.compose.errors import ComposeError, quote, suggest
 from swarmpy.compose.readers import Section
+from swarmpy.model.labels import NAMESPACE_LABEL
 
-NAMESPACE_LABEL = "com.docker.stack.namespace"
 IMAGE_LABEL = "com.docker.stack.image"
 NAME_KEY = "x-swarmpy-name"
 """A service's name in the cluster, in place of STACK_KEY."""

@@ -16,7 +16,6 @@ from swarmpy.features.routes.port.acme import Acme
 from swarmpy.features.snapshots.leader.restorer import VolumeRestorer
 from swarmpy.features.snapshots.leader.watch import take_snapshots
 from swarmpy.features.snapshots.port.restic import Restic
-from swarmpy.features.stacks.leader import ReleaseDriver
 from swarmpy.manager.activity import TokenRefusals
 from swarmpy.manager.attachments import AttachmentService
 from swarmpy.manager.autoscale import Autoscaler
@@ -336,7 +335,6 @@ class Manager:
             LeaderLoop("volume-surveyor", lambda leader: VolumeSurveyor(leader).run()),
             LeaderLoop("volume-restorer", lambda leader: VolumeRestorer(leader, restic).run()),
             LeaderLoop("snapshots", lambda leader: take_snapshots(leader, restic, blobs)),
-            LeaderLoop("releases", lambda leader: ReleaseDriver(leader).run()),
             LeaderLoop("canaries", _drive_canaries),
             LeaderLoop("update-judge", _judge_updates),
             LeaderLoop("reachability", lambda _: self._reachability.run()),

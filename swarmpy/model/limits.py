@@ -21,3 +21,11 @@ MAX_PROBES = 8
 """Routes of a task that get a readiness probe. Their answers are stored in its status."""
 MAX_ALIASES = 64
 """The names that `container_name` and `links` give one service, counted once for each network."""
+
+MAX_SLOT_FAILURES = 3
+MIN_FAILING_SECONDS = 30
+"""A deployment has failed once a service's tasks have failed that often over this long. Services often crash
+a few times while their database starts.
+"""
+PENDING_TIMEOUT = 60
+"""Seconds that a task of a deployment may remain unschedulable."""

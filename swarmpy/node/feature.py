@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from swarmpy.agent.parts import AgentContext, AgentPart
     from swarmpy.api.context import ApiContext
+    from swarmpy.api.listeners import Backend, Listener
     from swarmpy.api.router import Handlers
     from swarmpy.manager.parts import ManagerContext, ManagerPart
     from swarmpy.plan.rules import Rules
@@ -30,6 +31,10 @@ class Feature:
 
     def agent_part(self, agent: AgentContext) -> AgentPart | None:
         """Return its part of an agent that is being created."""
+        return None
+
+    def api_listener(self, api: ApiContext, backend: Backend) -> Listener | None:
+        """Return its own way for clients to reach `backend`."""
         return None
 
     def api_handlers(self, api: ApiContext) -> Sequence[Handlers]:

@@ -12,10 +12,10 @@ from typing import Any
 
 import msgspec
 
-from swarmpy.features.stacks.plan.deploy import NAMESPACE_LABEL
 from swarmpy.model import commands as c
 from swarmpy.model.audit import Caller
 from swarmpy.model.kinds import REGISTRY
+from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.lifecycle import MESSAGE_LEFT, SELF_TERMINATED, TERMINAL, NodeState
 from swarmpy.model.network.tunnels import UnderlayChange
 from swarmpy.model.objects import (

@@ -7,8 +7,14 @@ from dataclasses import dataclass, fields
 from functools import cached_property
 from typing import Any
 
+from swarmpy.model.audit import Caller
+from swarmpy.model.commands import AnyCommand
 from swarmpy.plan.admission.declaration import CommandTable, Declaration
 from swarmpy.plan.problems.model import Source
+from swarmpy.state.changes import Change
+from swarmpy.state.cluster_state import ClusterState
+
+Recorder = Callable[[int, ClusterState, AnyCommand, list[Change], Caller | None], list[Change]]
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -16,6 +22,8 @@ class Rules:
     """Declarations and pure functions. Each field is a tuple, whose items apply in order."""
 
     commands: tuple[Declaration[Any], ...] = ()
+    recorders: tuple[Recorder, ...] = ()
+    """Extend the changes of a command that is no step of another, knowing who sent it."""
     problems: tuple[Source, ...] = ()
     """What is wrong now. These run several times a second, so they must not visit every task."""
     risks: tuple[Source, ...] = ()

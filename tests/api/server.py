@@ -4,7 +4,9 @@ from swarmpy.api.server import ApiServer
 from swarmpy.features.notifications.adapter.messenger import AppriseMessenger
 from swarmpy.features.notifications.feature import Notifications
 from swarmpy.features.snapshots.feature import Snapshots
+from swarmpy.features.stacks.feature import Stacks
 from swarmpy.features.users.api.settings import ListenerSettings
+from swarmpy.features.users.feature import Users
 from tests.api.fakes import FakeClock, FakeEntropy
 from tests.features.rules import RULES
 
@@ -13,6 +15,8 @@ LOOPBACK = ListenerSettings(host="127.0.0.1", check_seconds=0.05)
 
 def api_server(local, engine_url, clock=None, listener=LOOPBACK):
     features = [
+        Users(listener),
+        Stacks(),
         Snapshots(),
         Notifications(AppriseMessenger(), disk=None),
     ]
@@ -23,5 +27,5 @@ def api_server(local, engine_url, clock=None, listener=LOOPBACK):
         entropy=FakeEntropy(),
         rules=lambda: RULES,
         handlers=[feature.api_handlers for feature in features],
-        listener=listener,
+        listeners=[feature.api_listener for feature in features],
     )

@@ -20,8 +20,8 @@ import aiohttp
 from msgspec.structs import replace
 from playwright.async_api import Page
 
-from swarmpy.features.stacks.plan.deploy import NAMESPACE_LABEL
 from swarmpy.model import ids
+from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.lifecycle import Role, TaskState
 from swarmpy.model.objects import Service, TaskStatus
 from swarmpy.state.changes import Put

@@ -14,12 +14,14 @@ import tracemalloc
 from swarmpy.features.stacks.plan import deploy as stacks
 from swarmpy.features.stacks.plan.releases import steps
 from swarmpy.model.commands import StartRelease
+from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.labels.releases import DEFAULT_LIMIT
 from swarmpy.model.objects import Release
 from swarmpy.state import serialization
 from swarmpy.state.changes import Put
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.state.table import Table
+from tests.features.rules import ADMIT_STEP
 from tests.plan.harness import START, make_cluster
 from tests.plan.leader import admit
 from tests.report import Report, add_write_option
@@ -33,7 +35,7 @@ def spec(stack: str, number: int, version: int) -> str:
     def noise(*parts: object) -> str:
         return hashlib.sha256(repr((stack, number, *parts)).encode()).hexdigest()
 
-    labels = {stacks.NAMESPACE_LABEL: stack}
+    labels = {NAMESPACE_LABEL: stack}
     container = {
         "Image": f"example/app{number}:{version}@sha256:{noise('image', version)}",
         "Labels": labels,
@@ -49,7 +51,9 @@ def build(count: int) -> ClusterState:
     for name in (f"stack{index}" for index in range(count)):
         for version in range(DEFAULT_LIMIT):
             key, services = f"{name}-{version}", tuple((spec(name, n, version), "") for n in range(SERVICES))
-            planned = steps.from_plan(stacks.plan(START, state, stacks.Stack(name, services=services), key))
+            planned = steps.from_plan(
+                stacks.plan(START, state, stacks.Stack(name, services=services), key, admit=ADMIT_STEP)
+            )
             release = Release(id=key, stack=name, message=key, commit="0" * 40, steps=steps.encode(planned))
             changes, _ = admit(START, state, StartRelease(release=release), {})
             state = state.with_changes(changes, state.version + 1, START)

@@ -18,8 +18,8 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 
 from swarmpy.client.api import DEFAULT_HOST, ApiError, Client
-from swarmpy.features.stacks.plan.deploy import NAMESPACE_LABEL
 from swarmpy.lab.layout import CLIENT
+from swarmpy.model.labels import NAMESPACE_LABEL
 from tests.bench.results import Samples, spread
 from tests.bench_lab import temporary_lab
 from tests.e2e.cluster import Cluster

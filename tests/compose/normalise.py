@@ -8,7 +8,8 @@ from typing import Any
 
 import msgspec
 
-from swarmpy.compose.scope import IMAGE_LABEL, NAMESPACE_LABEL
+from swarmpy.compose.scope import IMAGE_LABEL
+from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.specs import service_view
 
 _UNORDERED = ("Env", "Secrets", "Configs", "Networks", "Aliases", "Ports", "Ulimits")

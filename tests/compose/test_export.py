@@ -17,8 +17,9 @@ import yaml
 from swarmpy import compose
 from swarmpy.compose.export import Export, Source, export
 from swarmpy.compose.export.source import file_name
-from swarmpy.compose.scope import NAMESPACE_LABEL, omit_empty
+from swarmpy.compose.scope import omit_empty
 from swarmpy.model.images import engine_tag
+from swarmpy.model.labels import NAMESPACE_LABEL
 from tests.compose.normalise import normalised
 
 Json = dict[str, Any]

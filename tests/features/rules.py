@@ -1,12 +1,20 @@
 """The rules of a cluster with every feature."""
 
+from functools import partial
+
 from swarmpy.features.notifications.feature import Notifications
 from swarmpy.features.snapshots.feature import Snapshots
+from swarmpy.features.stacks.feature import Stacks
+from swarmpy.features.users.feature import Users
 from swarmpy.node.feature import rules_of
+from swarmpy.plan.access.admission import admit_step
 
 RULES = rules_of(
     [
+        Users,
+        Stacks,
         Snapshots,
         Notifications,
     ]
 )
+ADMIT_STEP = partial(admit_step, RULES)

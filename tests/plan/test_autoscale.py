@@ -11,7 +11,7 @@ from swarmpy.api.resources.events import diff_events
 from swarmpy.features.stacks.plan import deploy as stack
 from swarmpy.model.commands import AnyCommand, CreateService, UpdateService
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument, OutOfSequence
-from swarmpy.model.labels import autoscale
+from swarmpy.model.labels import NAMESPACE_LABEL, autoscale
 from swarmpy.model.lifecycle import Role, TaskState
 from swarmpy.model.objects import Service
 from swarmpy.model.streams.usage import Counters, Sample, Usage
@@ -20,13 +20,14 @@ from swarmpy.plan.autoscale import planner
 from swarmpy.plan.autoscale.policy import policy_of
 from swarmpy.plan.diagnostics.explain import explain
 from swarmpy.state.changes import Put
+from tests.features.rules import ADMIT_STEP
 from tests.plan.harness import GIB, SECOND, PlanHarness, make_node, spec
 
 POLICY = "min=2,max=10,cpu=50,window=1m"
 
 
 def web(policy: str | None = POLICY, replicas: int | None = 1, resources: Any = None, **more: Any) -> str:
-    labels = {stack.NAMESPACE_LABEL: "s"} | ({autoscale.LABEL: policy} if policy else {})
+    labels = {NAMESPACE_LABEL: "s"} | ({autoscale.LABEL: policy} if policy else {})
     return spec("web", replicas, template={"Resources": resources or {}}, Labels=labels, **more)
 
 
@@ -230,7 +231,9 @@ def test_stack_plan_shows_no_change_of_the_count() -> None:
     scaled = at_six()
 
     def step(text: str) -> stack.Step:
-        return stack.plan(scaled.now, scaled.state, stack.Stack("s", services=((text, ""),)), "seed")[0]
+        return stack.plan(
+            scaled.now, scaled.state, stack.Stack("s", services=((text, ""),)), "seed", admit=ADMIT_STEP
+        )[0]
 
     assert step(web()).action == "keep"
     changed = step(web(image="app:2"))

@@ -13,6 +13,7 @@ from swarmpy.api.resources.events import diff_events
 from swarmpy.features.stacks.plan import deploy as stack
 from swarmpy.model.commands import AnyCommand, CreateService, RestartService, RunJob, UpdateService
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument
+from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.labels import cron as schedule
 from swarmpy.model.lifecycle import NodeState, Role, TaskState
 from swarmpy.model.objects import Service
@@ -25,6 +26,7 @@ from swarmpy.plan.pipeline import reconcile
 from swarmpy.plan.types import Plan
 from swarmpy.state.changes import Put
 from swarmpy.state.cluster_state import ClusterState
+from tests.features.rules import ADMIT_STEP
 from tests.plan.harness import SECOND, PlanHarness, make_node, spec
 
 GLOBAL: dict[str, Any] = {"GlobalJob": {}}
@@ -43,7 +45,7 @@ def job(
     **more: str,
 ) -> str:
     labels = {f"{schedule.LABEL}-{name.replace('_', '-')}": value for name, value in more.items()}
-    labels |= {stack.NAMESPACE_LABEL: "s"} | ({schedule.LABEL: cron} if cron else {})
+    labels |= {NAMESPACE_LABEL: "s"} | ({schedule.LABEL: cron} if cron else {})
     raw = json.loads(spec("job", image=image, template=template, Labels=labels))
     return json.dumps(raw | {"Mode": mode or {"ReplicatedJob": {}}})
 
@@ -318,7 +320,11 @@ def test_job_without_a_schedule_runs_again_and_can_get_one():
 def test_stack_plan_announces_no_restart():
     cluster = Scheduled(job())
     [step] = stack.plan(
-        cluster.now, cluster.state, stack.Stack("s", services=((job(image="app:2"), ""),)), "x"
+        cluster.now,
+        cluster.state,
+        stack.Stack("s", services=((job(image="app:2"), ""),)),
+        "x",
+        admit=ADMIT_STEP,
     )
     assert (step.action, step.restarts) == ("update", 0)
 

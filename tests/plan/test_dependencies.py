@@ -8,12 +8,13 @@ from swarmpy.api import render
 from swarmpy.features.stacks.plan import deploy as stack
 from swarmpy.model import commands as c
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument
-from swarmpy.model.labels import autoscale, dependencies
+from swarmpy.model.labels import NAMESPACE_LABEL, autoscale, dependencies
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.plan.admission.admit import admit
 from swarmpy.plan.dependencies.release import hold_status
 from swarmpy.plan.diagnostics.explain import explain
 from swarmpy.plan.pipeline import reconcile
+from tests.features.rules import ADMIT_STEP
 from tests.plan.harness import PlanHarness, make_node, spec
 
 JOB = {"Mode": {"ReplicatedJob": {}}, "template": {"RestartPolicy": {"Condition": "none"}}}
@@ -273,13 +274,17 @@ def test_first_use_raises_the_feature_level(cluster):
 
 def test_stack_stores_dependencies_first_and_compares_with_the_held_spec(cluster):
     def steps(**labels):
-        owner = {stack.NAMESPACE_LABEL: "s"}
+        owner = {NAMESPACE_LABEL: "s"}
         specs = (
             spec(name, image=f"app:{len(labels)}", Labels=owner | (needs(text)["Labels"] if text else {}))
             for name, text in labels.items()
         )
         found = stack.plan(
-            cluster.now, cluster.state, stack.Stack("s", services=tuple((s, "") for s in specs)), "x"
+            cluster.now,
+            cluster.state,
+            stack.Stack("s", services=tuple((s, "") for s in specs)),
+            "x",
+            admit=ADMIT_STEP,
         )
         for step in found:
             if step.command:

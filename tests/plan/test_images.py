@@ -13,12 +13,14 @@ from swarmpy.features.stacks.plan import deploy
 from swarmpy.model import commands as c
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument, NotFound
 from swarmpy.model.images import LABEL, PUSHED, canonical_name, engine_tag, id_in_tag, pushed_id
+from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.lifecycle import Role, TaskState
 from swarmpy.model.objects import Blob, Image
 from swarmpy.model.specs import ContainerSpec
 from swarmpy.plan import images
 from swarmpy.plan.admission.admit import admit
 from swarmpy.state.changes import Put
+from tests.features.rules import ADMIT_STEP
 from tests.plan.harness import PlanHarness, make_node, spec
 
 A, B, C = "a" * 64, "b" * 64, "c" * 64
@@ -174,8 +176,10 @@ def test_only_a_common_prefix_of_layers_is_reused(present: list[str], count: int
 def test_a_stack_is_refused_if_its_image_was_pruned_after_the_push() -> None:
     def steps(image_id: str) -> list[deploy.Step]:
         container = {"Image": f"app:latest@sha256:{image_id}", "Labels": {LABEL: PUSHED}}
-        text = spec("s", template={"ContainerSpec": container}, Labels={deploy.NAMESPACE_LABEL: "shop"})
-        return deploy.plan(cluster.now, cluster.state, deploy.Stack("shop", services=((text, ""),)), "seed")
+        text = spec("s", template={"ContainerSpec": container}, Labels={NAMESPACE_LABEL: "shop"})
+        return deploy.plan(
+            cluster.now, cluster.state, deploy.Stack("shop", services=((text, ""),)), "seed", admit=ADMIT_STEP
+        )
 
     cluster = Cluster()
     cluster.push(A)

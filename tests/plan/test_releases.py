@@ -19,6 +19,7 @@ from swarmpy.plan.releases import history
 from swarmpy.plan.volumes import survey
 from swarmpy.state import serialization
 from swarmpy.state.changes import Put
+from tests.features.rules import ADMIT_STEP
 from tests.plan.leader import admit
 from tests.plan.stack.harness import StackHarness, file, network, node, service
 
@@ -71,7 +72,9 @@ class Releases(StackHarness):
 
     def roll_back(self, to=None, **options):
         target = rollback.choose_target(self.state, self.releases[-1], to)
-        planned = rollback.plan(self.now, self.state, target, f"s{self.state.version}", **options)
+        planned = rollback.plan(
+            self.now, self.state, target, f"s{self.state.version}", admit=ADMIT_STEP, **options
+        )
         self.start(planned, source="rollback", restores=target.number)
         self.settle()
         return planned
@@ -207,7 +210,9 @@ def test_autoscaling_and_restarts_are_no_releases(h):
     h.submit(c.RestartService(service=web.id))
     h.settle()
     assert h.states == ["succeeded"]
-    assert [step.action for step in rollback.plan(h.now, h.state, h.releases[0], "seed")] == ["keep"]
+    assert [
+        step.action for step in rollback.plan(h.now, h.state, h.releases[0], "seed", admit=ADMIT_STEP)
+    ] == ["keep"]
 
 
 def test_limit_keeps_the_last_success_and_removal_ends_the_history(h):

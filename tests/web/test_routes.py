@@ -7,8 +7,8 @@ from msgspec.structs import replace
 from playwright.async_api import Page, expect
 
 from swarmpy.features.routes.plan import certificates
-from swarmpy.features.stacks.plan.deploy import NAMESPACE_LABEL
 from swarmpy.model.commands import CreateInternalCA
+from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.objects import InternalCA, OrderFailure
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.admission.network import initial_ingress

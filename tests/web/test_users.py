@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from playwright.async_api import expect
 
-from swarmpy.features.stacks.plan.deploy import NAMESPACE_LABEL
+from swarmpy.model.labels import NAMESPACE_LABEL
 from tests.api.users.conftest import USERS, Remote, remote
 from tests.web.browser import act, browser_page, dashboard_process, go, region, row
 from tests.web.test_routes import add_routes

@@ -21,7 +21,7 @@ from prometheus_client.registry import Collector
 from swarmpy import __version__
 from swarmpy.api.render import service_status
 from swarmpy.features.routes.plan import certificates
-from swarmpy.features.stacks.plan.deploy import NAMESPACE_LABEL
+from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import Node, Service, User
 from swarmpy.model.specs import SECOND

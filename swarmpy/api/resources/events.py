@@ -27,6 +27,7 @@ from swarmpy.api.resources.task_events import FAIL, TASK, diff_task_events
 from swarmpy.api.router import Route
 from swarmpy.model.errors import ClusterError
 from swarmpy.model.kinds import NODE, REGISTRY, SERVICE, VOLUME, Kind
+from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.objects import Network, Node, Object, Service, StoredFile
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.access.roles import READ
@@ -34,7 +35,6 @@ from swarmpy.plan.autoscale.notes import autoscale_events
 from swarmpy.plan.canary.notes import canary_events, is_only_progress
 from swarmpy.plan.cron.notes import run_events
 from swarmpy.plan.orchestrator.modes.registry import mode_of
-from swarmpy.plan.volumes.mounts import STACK_LABEL
 from swarmpy.plan.volumes.notes import newly_left_behind
 from swarmpy.ports import ControlPlane
 from swarmpy.state.cluster_state import ClusterState
@@ -80,7 +80,7 @@ def _stack_of(event: Event, state: ClusterState) -> str:
     if name := actor["Attributes"].get("service"):  # of a task or a volume
         item = state.service_named(name)
     is_labelled = isinstance(item, Service | Network | StoredFile)
-    return str(item.view.labels.get(STACK_LABEL, "")) if is_labelled else ""
+    return str(item.view.labels.get(NAMESPACE_LABEL, "")) if is_labelled else ""
 
 
 class EventHub:

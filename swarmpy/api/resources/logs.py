@@ -21,13 +21,13 @@ from swarmpy.api.context import ApiContext, api_version
 from swarmpy.api.errors import HttpError
 from swarmpy.api.resources.events import parse_time_filter
 from swarmpy.api.router import Route, Target
-from swarmpy.features.stacks.plan.deploy.model import owned
 from swarmpy.model.errors import ClusterError
 from swarmpy.model.kinds import SERVICE
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Task
 from swarmpy.model.syntax.timestamps import parse_timestamp
 from swarmpy.plan.access.roles import LOGS
+from swarmpy.plan.lookup.stacks import owned
 from swarmpy.ports import Clock, ControlPlane, LogQuery, TaskLogFrame
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.streams.log_merge import sort_key

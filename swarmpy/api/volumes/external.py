@@ -5,9 +5,10 @@ from __future__ import annotations
 import asyncio
 
 from swarmpy.model.errors import ClusterError
+from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.objects import Node
 from swarmpy.model.specs import service_view
-from swarmpy.plan.volumes.mounts import STACK_LABEL, is_plain, requested_volume
+from swarmpy.plan.volumes.mounts import is_plain, requested_volume
 from swarmpy.plan.volumes.waits import listed
 from swarmpy.ports import ControlPlane
 from swarmpy.streams.volume_copy import find_volumes
@@ -19,7 +20,7 @@ TIMEOUT = 3.0
 async def external_volume_warnings(control: ControlPlane, spec: str) -> list[str]:
     """Return a warning for each external volume of a service spec (JSON) that no node has."""
     view = service_view(spec)
-    mounts = view.task_template.container.mounts if STACK_LABEL in view.labels else ()
+    mounts = view.task_template.container.mounts if NAMESPACE_LABEL in view.labels else ()
     volumes = (requested_volume(mount) for mount in mounts if mount.type in ("", "volume") and mount.source)
     names = {item.name for item in volumes if is_plain(item) and not item.in_stack and "{{" not in item.name}
     if not names:

@@ -13,7 +13,8 @@ from swarmpy.compose.export.placement import pin
 from swarmpy.compose.export.service import compose_service
 from swarmpy.compose.export.source import Json, Source, attachments, dig, file_name, namespace_of, unique_key
 from swarmpy.compose.export.values import dump
-from swarmpy.compose.scope import NAMESPACE_LABEL, omit_empty
+from swarmpy.compose.scope import omit_empty
+from swarmpy.model.labels import NAMESPACE_LABEL
 
 _STACK_NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_-]{0,99}")
 _PREDEFINED = ("host", "bridge", "none")

@@ -8,7 +8,8 @@ from swarmpy.compose.export.definitions import Definitions
 from swarmpy.compose.export.fields import Fields
 from swarmpy.compose.export.source import Json, dig
 from swarmpy.compose.export.values import Octal, compact, size
-from swarmpy.compose.scope import NAMESPACE_LABEL, omit_empty
+from swarmpy.compose.scope import omit_empty
+from swarmpy.model.labels import NAMESPACE_LABEL
 
 
 def mounts(container: Fields, definitions: Definitions) -> list[Json | str]:

@@ -5,7 +5,8 @@ from __future__ import annotations
 from ipaddress import ip_network
 
 from swarmpy.compose.export.source import Json, dig
-from swarmpy.compose.scope import NAMESPACE_LABEL, omit_empty
+from swarmpy.compose.scope import omit_empty
+from swarmpy.model.labels import NAMESPACE_LABEL
 
 _VNI_OPTION = "com.docker.network.driver.overlay.vxlanid_list"
 

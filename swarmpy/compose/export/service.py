@@ -10,7 +10,8 @@ from swarmpy.compose.export.fields import Fields
 from swarmpy.compose.export.mounts import file_references, mounts
 from swarmpy.compose.export.source import Json, Source, dig
 from swarmpy.compose.export.values import compact, cpus, duration, size
-from swarmpy.compose.scope import DEFAULT_NETWORK_KEY, IMAGE_LABEL, NAME_KEY, NAMESPACE_LABEL, omit_empty
+from swarmpy.compose.scope import DEFAULT_NETWORK_KEY, IMAGE_LABEL, NAME_KEY, omit_empty
+from swarmpy.model.labels import NAMESPACE_LABEL
 
 _SECOND = 10**9
 _PUSHED_LABEL, _PUSHED_REPOSITORY = "io.swarmpy.image", "swarmpy.invalid/pushed"

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from typing import Any
 from urllib.parse import quote
 
-from swarmpy.compose.scope import NAMESPACE_LABEL
+from swarmpy.model.labels import NAMESPACE_LABEL
 
 Json = dict[str, Any]
 _MAX_FILE_NAME = 200

@@ -2,3 +2,5 @@
 
 ROUTES_LABEL = "io.swarmpy.routes"
 """Defined here so that a node without routes can look for the label without importing its parser."""
+NAMESPACE_LABEL = "com.docker.stack.namespace"
+"""Docker's label for the stack that an object belongs to."""

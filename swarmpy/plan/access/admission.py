@@ -10,7 +10,6 @@ from collections.abc import Mapping
 from swarmpy.model import commands as c
 from swarmpy.model.objects import User
 from swarmpy.plan.access.roles import restricted
-from swarmpy.plan.admission.admit import CORE
 from swarmpy.plan.admission.admit import admit as admit_command
 from swarmpy.plan.admission.declaration import Admitted, Permission
 from swarmpy.plan.rules import Rules
@@ -32,7 +31,7 @@ def admit(
     voters: Mapping[str, bool],
     user: User | None,
     *,
-    rules: Rules = CORE,
+    rules: Rules,
 ) -> Admitted:
     """Return the changes and result of `command` at cluster time `now` (ns). Raises ClusterError."""
     if (limited := restricted(user)) is None:
@@ -48,3 +47,10 @@ def admit(
 
         changes = boundaries.enforce(state, command, changes, limited)
     return changes, result
+
+
+def admit_step(
+    rules: Rules, now: int, state: ClusterState, command: c.AnyCommand, user: User | None
+) -> Admitted:
+    """Admit one step of a larger operation. With `rules` bound, this is an `AdmitStep`."""
+    return admit(now, state, command, {}, user, rules=rules)

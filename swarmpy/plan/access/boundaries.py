@@ -12,10 +12,10 @@ from swarmpy.model import commands as c
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.grants import Grant
 from swarmpy.model.images import canonical_name, pushed_id, repository_of
+from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.objects import Image, Service, User
 from swarmpy.plan.access.commands import pushing_stack
 from swarmpy.plan.access.ownership import Owner, specs_of, stack_of
-from swarmpy.plan.volumes.mounts import STACK_LABEL
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.cluster_state import ClusterState
 
@@ -58,7 +58,9 @@ def _check_images(state: ClusterState, service: Service) -> None:
         pusher = image.pushed_for.get(name, stack) if image and container.image not in before else stack
         if pusher != stack and not Owner(state, stack).has_grant(Grant("image", name)):
             remedy = (
-                f"'swarmpy grant add {stack} image={name}'" if stack else f"--label {STACK_LABEL}={pusher}"
+                f"'swarmpy grant add {stack} image={name}'"
+                if stack
+                else f"--label {NAMESPACE_LABEL}={pusher}"
             )
             raise FailedPrecondition(
                 f"image {name} was pushed by a deployer of stack {pusher}, and service {service.name} is not "

@@ -16,6 +16,7 @@ from swarmpy.model.errors import ClusterError, InvalidArgument, PermissionDenied
 from swarmpy.model.grants import Grant
 from swarmpy.model.images import repository_of
 from swarmpy.model.kinds import REGISTRY
+from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.objects import Image, Network, Service, StoredFile, User
 from swarmpy.model.specs import compact_json, file_view, network_view, parse_spec, service_view
 from swarmpy.plan.access import specs
@@ -24,7 +25,6 @@ from swarmpy.plan.access.ownership import Owner, owners, specs_of, stack_of
 from swarmpy.plan.admission.admit import admit as admit_command
 from swarmpy.plan.admission.declaration import Admitted, Permission
 from swarmpy.plan.rules import Rules
-from swarmpy.plan.volumes.mounts import STACK_LABEL
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.cluster_state import ClusterState
 
@@ -55,7 +55,7 @@ def _own_updates(state: ClusterState, user: User, command: c.ControlUpdate) -> N
 
 def _new_service(_state: ClusterState, user: User, command: c.CreateService) -> None:
     spec = service_view(command.spec)
-    specs.check_stack(user, spec.labels.get(STACK_LABEL, ""), f"service {spec.name}".strip())
+    specs.check_stack(user, spec.labels.get(NAMESPACE_LABEL, ""), f"service {spec.name}".strip())
 
 
 def _new_network(state: ClusterState, user: User, command: c.CreateNetwork) -> None:
@@ -82,8 +82,10 @@ def _own_file(state: ClusterState, user: User, command: c.UpdateFile | c.ReviseF
         ):
             raise PermissionDenied("a route of another stack uses it too, so only an admin can change it")
     if latest and not isinstance(command, c.RemoveFile) and command.spec:
-        if (spec := file_view(command.spec)).labels.get(STACK_LABEL) != stack_of(latest):
-            raise PermissionDenied(f"Labels[{STACK_LABEL}]: only an admin can change the stack of an object")
+        if (spec := file_view(command.spec)).labels.get(NAMESPACE_LABEL) != stack_of(latest):
+            raise PermissionDenied(
+                f"Labels[{NAMESPACE_LABEL}]: only an admin can change the stack of an object"
+            )
         specs.check_object(state, user, command.kind, spec)
 
 
@@ -205,9 +207,9 @@ def _with_stack_label(state: ClusterState, user: User, command: c.AnyCommand) ->
     if not isinstance(raw, dict) or not isinstance(labels := raw.get("Labels", {}), dict):
         raise InvalidArgument("the spec and its labels must be JSON objects")
     found = next((one for one in owners(state, user) if one.owns_name(str(raw.get("Name", "")))), None)
-    if found is None or STACK_LABEL in labels:
+    if found is None or NAMESPACE_LABEL in labels:
         return command
-    return replace(command, spec=compact_json({**raw, "Labels": {**labels, STACK_LABEL: found.stack}}))
+    return replace(command, spec=compact_json({**raw, "Labels": {**labels, NAMESPACE_LABEL: found.stack}}))
 
 
 def _services(changes: list[Change]) -> Iterator[Service]:

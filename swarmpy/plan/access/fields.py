@@ -18,7 +18,7 @@ import msgspec
 from swarmpy.model.grants import Grant
 from swarmpy.model.images import ENGINE_REPOSITORY, repository_of
 from swarmpy.model.kinds import REGISTRY
-from swarmpy.model.labels import dependencies, devices, snapshots
+from swarmpy.model.labels import NAMESPACE_LABEL, dependencies, devices, snapshots
 from swarmpy.model.labels.registry import PREFIX
 from swarmpy.model.lifecycle import Role
 from swarmpy.model.specs import base, container, files, network, service, task
@@ -28,7 +28,7 @@ from swarmpy.plan.agent.tasks import api_socket
 from swarmpy.plan.autoscale.policy import policy_of
 from swarmpy.plan.images import find, find_by_id
 from swarmpy.plan.scheduler.constraints import node_matches
-from swarmpy.plan.volumes.mounts import ANONYMOUS_LABEL, STACK_LABEL, is_plain, requested_volume
+from swarmpy.plan.volumes.mounts import ANONYMOUS_LABEL, is_plain, requested_volume
 
 DEFAULT_REPLICAS = 100
 DEFAULT_CAPABILITIES = frozenset(
@@ -198,7 +198,7 @@ def _labels(subject: Subject, struct: Any) -> Iterator[Need]:
             continue
         if on_service and key in LABELS:
             found = LABELS[key](subject, labels)
-        elif key.lower().startswith(PREFIX) or (key == STACK_LABEL and value != subject.owner.stack):
+        elif key.lower().startswith(PREFIX) or (key == NAMESPACE_LABEL and value != subject.owner.stack):
             found = [Need("", Grant("label", key), value)]
         elif prefix := next((one for one in PROXY_LABELS if key.lower().startswith(one)), ""):
             found = [Need("", Grant("label", f"{prefix}*"), value)]

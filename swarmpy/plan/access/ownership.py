@@ -15,9 +15,10 @@ from functools import cached_property
 from swarmpy.model import grants
 from swarmpy.model.grants import Grant
 from swarmpy.model.images import pushed_id, repository_of
+from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.objects import Image, Network, Service, StoredFile, User
 from swarmpy.model.specs import Mount, ServiceSpec, service_view
-from swarmpy.plan.volumes.mounts import STACK_LABEL, NamedVolume, is_plain, requested_volume
+from swarmpy.plan.volumes.mounts import NamedVolume, is_plain, requested_volume
 from swarmpy.state.cluster_state import ClusterState
 
 _SERVICE_NAME = re.compile(r"\{\{ *\.Service\.Name *\}\}")
@@ -26,7 +27,7 @@ _ASSIGNED_FIELD = re.compile(r"\{\{ *\.(?:Service\.ID|Task\.(?:ID|Name|Slot)|Nod
 
 def stack_of(item: Service | Network | StoredFile) -> str:
     """Return the name of the object's stack, or ""."""
-    return item.view.labels.get(STACK_LABEL, "")
+    return item.view.labels.get(NAMESPACE_LABEL, "")
 
 
 def specs_of(service: Service) -> list[ServiceSpec]:

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from swarmpy.model.errors import PermissionDenied
 from swarmpy.model.grants import Grant
 from swarmpy.model.kinds import REGISTRY
-from swarmpy.model.labels import autoscale
+from swarmpy.model.labels import NAMESPACE_LABEL, autoscale
 from swarmpy.model.labels.snapshots import COMMAND_LABEL
 from swarmpy.model.lifecycle import TERMINAL
 from swarmpy.model.objects import Service, Task, User
@@ -26,7 +26,6 @@ from swarmpy.plan.access.fields import Need
 from swarmpy.plan.access.ownership import Owner, specs_of, stack_of
 from swarmpy.plan.releases.specs import text_of
 from swarmpy.plan.volumes.anonymous import without_names
-from swarmpy.plan.volumes.mounts import STACK_LABEL
 from swarmpy.state.cluster_state import ClusterState
 
 KEPT_KINDS = frozenset(
@@ -45,7 +44,8 @@ def check_stack(user: User, stack: str, subject: str) -> None:
         remedy = (
             f"an admin adds a stack to the user with 'swarmpy user update --stack-add STACK {user.name}'"
             if stack
-            else f"it lacks the label {STACK_LABEL}, which a new object gets if named {user.stacks[0]}_NAME"
+            else f"it lacks the label {NAMESPACE_LABEL}, which a new object gets if named "
+            f"{user.stacks[0]}_NAME"
         )
         raise PermissionDenied(
             f"{subject} is not in a stack of user {user.name} ({', '.join(user.stacks)}): {remedy}"
@@ -65,7 +65,7 @@ def refusal(stack: str, needs: Sequence[Need], context: str = "") -> PermissionD
 
 def check_object(state: ClusterState, user: User, kind: str, spec: NetworkSpec | FileSpec) -> None:
     """Check the spec of a network, secret or config that is new or the user's. Raises PermissionDenied."""
-    stack = spec.labels.get(STACK_LABEL, "")
+    stack = spec.labels.get(NAMESPACE_LABEL, "")
     check_stack(user, stack, f"{kind} {spec.name}")
     owner = Owner(state, stack)
     found = fields.needs(owner, spec)
@@ -84,7 +84,7 @@ def check_additions(
     """Check what `spec` adds to `old`, and return what both need. It may be unresolved, and refer to the
     `declared` objects that its stack has yet to create. Raises PermissionDenied.
     """
-    stack = spec.labels.get(STACK_LABEL, "")
+    stack = spec.labels.get(NAMESPACE_LABEL, "")
     check_stack(user, stack, f"service {spec.name}")
     owner = Owner(state, stack)
     if old is None and not owner.owns_name(spec.name):
@@ -93,7 +93,9 @@ def check_additions(
             f"stack: rename {spec.name}"
         )
     if old is not None and stack_of(old) != stack:
-        raise PermissionDenied(f"Labels[{STACK_LABEL}]: only an admin can move a service to another stack")
+        raise PermissionDenied(
+            f"Labels[{NAMESPACE_LABEL}]: only an admin can move a service to another stack"
+        )
     _check_catch_all(old, spec)
     needed = [need for need in fields.needs(owner, spec) if need.grant not in declared]
     present = fields.needs(owner, old.view) if old and needed else []

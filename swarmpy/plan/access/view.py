@@ -17,12 +17,11 @@ from msgspec.structs import replace
 from swarmpy.model.grants import Grant
 from swarmpy.model.images import repository_of
 from swarmpy.model.kinds import REGISTRY, SERVICE
-from swarmpy.model.labels import ROUTES_LABEL
+from swarmpy.model.labels import NAMESPACE_LABEL, ROUTES_LABEL
 from swarmpy.model.lifecycle import holds_resources
 from swarmpy.model.objects import Cluster, Config, Image, ReleaseSpec, Service, Task, TaskStatus, User
 from swarmpy.model.specs import compact_json, parse_spec
 from swarmpy.plan.access.ownership import owners, specs_of, stack_of
-from swarmpy.plan.volumes.mounts import STACK_LABEL
 from swarmpy.state.changes import Put
 from swarmpy.state.cluster_state import ClusterState, build_indexes
 from swarmpy.state.table import Table
@@ -57,7 +56,9 @@ class Visibility:
             yield from (self.state.task_map_of(service.id) or {}).values()
         for key in self.state.removed_services_with_tasks():
             tasks = self.state.tasks_of(key)
-            yield from (task for task in tasks if task.view.container.labels.get(STACK_LABEL) in self.stacks)
+            yield from (
+                task for task in tasks if task.view.container.labels.get(NAMESPACE_LABEL) in self.stacks
+            )
 
     def labelled(self, kind: str) -> Iterable[Any]:
         """Yield the networks, secrets or configs that the stacks own, use or are granted."""

@@ -13,14 +13,17 @@ from itertools import chain
 from typing import Any, Generic, TypeVar
 
 from swarmpy.model.audit import Caller
-from swarmpy.model.commands import Command, Result
+from swarmpy.model.commands import AnyCommand, Command, Result
 from swarmpy.model.errors import InvalidArgument
+from swarmpy.model.objects import User
 from swarmpy.plan.levels import FeatureGate
 from swarmpy.state.changes import Change
 from swarmpy.state.cluster_state import ClusterState
 
 C = TypeVar("C", bound=Command)
 Admitted = tuple[list[Change], Result]
+AdmitStep = Callable[[int, ClusterState, AnyCommand, User | None], Admitted]
+"""Admits a command on behalf of a user, by all the rules of the cluster."""
 
 ROUTINE = ""
 """The audit phrase of a command that nodes or the leader's loops send, or that is a step of an operation with
@@ -56,7 +59,7 @@ class WithVoters(Generic[C]):
 class Compound(Generic[C]):
     """An admission function that admits other commands for the caller. Only their changes are checked."""
 
-    function: Callable[[int, ClusterState, C, Caller | None], Admitted]
+    function: Callable[[int, ClusterState, C, Caller | None, AdmitStep], Admitted]
 
 
 @dataclass(frozen=True, slots=True)

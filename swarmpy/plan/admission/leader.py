@@ -1,15 +1,15 @@
-"""Admission as the leader does it: on behalf of the caller, and with a record in the stack's releases."""
+"""Admission as the leader does it: on behalf of the caller, and with the features' records."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
+from functools import partial
 
-from swarmpy.features.stacks.plan.releases.admission import with_record
-from swarmpy.features.users.plan.admission import calling_user
 from swarmpy.model.audit import Caller
 from swarmpy.model.commands import AnyCommand
 from swarmpy.plan import levels
 from swarmpy.plan.access import admission as access
+from swarmpy.plan.access.roles import calling_user
 from swarmpy.plan.admission.declaration import Admitted, Compound
 from swarmpy.plan.rules import Rules
 from swarmpy.state.cluster_state import ClusterState
@@ -31,7 +31,11 @@ def admit(
         access.check(state, user, command, declaration.permission)
         if feature_changes := levels.require(state, declaration.features_of(command)):
             state = state.with_changes(feature_changes, at=now)
-        changes, result = declaration.admit.function(now, state, command, caller)
+        changes, result = declaration.admit.function(
+            now, state, command, caller, partial(access.admit_step, rules)
+        )
         return [*feature_changes, *changes], result
     changes, result = access.admit(now, state, command, voters, user, rules=rules)
-    return with_record(now, state, command, changes, caller), result
+    for record in rules.recorders:
+        changes = record(now, state, command, changes, caller)
+    return changes, result

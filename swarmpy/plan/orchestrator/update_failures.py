@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from swarmpy.model.errors import ClusterError, FailedPrecondition
 from swarmpy.model.kinds import REGISTRY, template_references
+from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task, UpdateStatus
 from swarmpy.model.specs import UpdateConfig, service_view
@@ -18,7 +19,6 @@ from swarmpy.plan.dependencies.holds import note_rollback
 from swarmpy.plan.orchestrator.update_index import UpdateIndex
 from swarmpy.plan.types import EMPTY_PLAN, Plan
 from swarmpy.plan.volumes.affinity import exclusive_volumes, has_one_replica
-from swarmpy.plan.volumes.mounts import STACK_LABEL
 from swarmpy.state.changes import Put
 from swarmpy.state.cluster_state import ClusterState
 
@@ -85,12 +85,12 @@ def fail_update(now: int, state: ClusterState, service: Service, reason: str) ->
 
 def rollback_command(service: Service) -> str:
     """Return the command that undoes the service's last update."""
-    stack = service.view.labels.get(STACK_LABEL)
+    stack = service.view.labels.get(NAMESPACE_LABEL)
     return f"swarmpy stack rollback {stack}" if stack else f"swarmpy service rollback {service.name}"
 
 
 def _is_in_atomic_release(state: ClusterState, service: Service) -> bool:
-    releases = state.indexes["release", "stack"].get(service.view.labels.get(STACK_LABEL, ""), {})
+    releases = state.indexes["release", "stack"].get(service.view.labels.get(NAMESPACE_LABEL, ""), {})
     return any(release.atomic and release.state == "running" for release in releases.values())
 
 

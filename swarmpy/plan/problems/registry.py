@@ -6,7 +6,6 @@ from collections.abc import Iterable
 
 from swarmpy.features.disks.plan import problems as disks
 from swarmpy.features.routes.plan import problems as certificates
-from swarmpy.features.users.plan import problems as users
 from swarmpy.features.wireguard.plan import problems as tunnels
 from swarmpy.plan.problems import nodes, services, traffic, volumes
 from swarmpy.plan.problems.model import SEVERITIES, Facts, Problem, Source
@@ -21,12 +20,10 @@ PROBLEMS: tuple[Source, ...] = (
     services.job_problems,
     services.canary_problems,
     services.rollback_problems,
-    services.release_problems,
     traffic.error_problems,
     certificates.route_problems,
     certificates.identity_problems,
     volumes.left_volume_problems,
-    users.user_problems,
 )
 """The core's own; see `Rules.problems`."""
 

@@ -6,7 +6,6 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from operator import is_
 from typing import Literal
-from urllib.parse import quote
 
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task
@@ -206,10 +205,10 @@ def service_problems(facts: Facts) -> Iterator[Problem]:
             stack=history.stack_of(service),
             node_id="" if status.label == "Failing" else lost_on.get(key, ""),
         )
-        yield _with_outage(facts.state, problem, [service])
+        yield with_outage(facts.state, problem, [service])
 
 
-def _with_outage(state: ClusterState, problem: Problem, services: Iterable[Service | None]) -> Problem:
+def with_outage(state: ClusterState, problem: Problem, services: Iterable[Service | None]) -> Problem:
     """Add the first of the services' outages. Its command is then the only fix."""
     outage = next(filter(None, (outage_of(state, service) for service in services)), None)
     return replace(problem, outage=outage.summary, fix=outage.advice) if outage else problem
@@ -275,30 +274,4 @@ def rollback_problems(facts: Facts) -> Iterator[Problem]:
                 link=f"services/{service.id}",
                 occurred_at=update.started_at,
             )
-            yield _with_outage(facts.state, problem, [service])
-
-
-def release_problems(facts: Facts) -> Iterator[Problem]:
-    """Yield the releases that failed recently. An automatic rollback does not supersede one."""
-    for release in facts.state.releases.rows.values():
-        if release.state != "failed" or facts.now - release.ended_at > EVENT_LIFETIME:
-            continue
-        later = [
-            item for item in history.releases_of(facts.state, release.stack) if item.number > release.number
-        ]
-        problem = Problem(
-            kind="release",
-            subject=release.id,
-            name=release.stack,
-            severity="warning",
-            label=f"Release {release.number} failed",
-            detail=release.reason,
-            fix=f"see 'swarmpy stack history {release.stack}', then deploy again or roll back",
-            link=f"stacks/{quote(release.stack, safe='')}",
-            stack=release.stack,
-            occurred_at=release.ended_at,
-            superseded=any(item.source != "rollback" or item.number > release.number + 1 for item in later),
-        )
-        yield _with_outage(
-            facts.state, problem, map(facts.state.service_named, () if later else release.failed)
-        )
+            yield with_outage(facts.state, problem, [service])

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.plan.problems.model import EVENT_LIFETIME, Facts, Problem
 from swarmpy.plan.volumes.kept import kept_volumes
-from swarmpy.plan.volumes.mounts import STACK_LABEL
 
 
 def left_volume_problems(facts: Facts) -> Iterator[Problem]:
@@ -28,6 +28,6 @@ def left_volume_problems(facts: Facts) -> Iterator[Problem]:
             fix=f"once that node is up, go back with 'swarmpy volume use --node {volume.node_name} "
             f"{volume.name}'; to make the service wait instead, mount a named volume",
             link="volumes",
-            stack=service.view.labels.get(STACK_LABEL, ""),
+            stack=service.view.labels.get(NAMESPACE_LABEL, ""),
             occurred_at=volume.updated_at,
         )

@@ -7,16 +7,16 @@ from contextlib import suppress
 
 from swarmpy.model.errors import InvalidArgument, NotFound
 from swarmpy.model.kinds import REGISTRY
+from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.labels import releases as label
 from swarmpy.model.objects import Release, ReleaseSpec, Service
-from swarmpy.plan.volumes.mounts import STACK_LABEL
 from swarmpy.state.changes import Delete
 from swarmpy.state.cluster_state import ClusterState
 
 
 def stack_of(service: Service) -> str:
     """Return the name of the service's stack, or ""."""
-    return service.requested.view.labels.get(STACK_LABEL, "")
+    return service.requested.view.labels.get(NAMESPACE_LABEL, "")
 
 
 def releases_of(state: ClusterState, stack: str) -> list[Release]:

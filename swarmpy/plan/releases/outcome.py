@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Literal
 
+from swarmpy.model import limits
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Release, ReleaseSpec, Service
 from swarmpy.model.specs import SECOND
@@ -15,11 +16,6 @@ from swarmpy.plan.orchestrator import progress
 from swarmpy.plan.orchestrator.slots import service_slots
 from swarmpy.plan.releases import history, specs
 from swarmpy.state.cluster_state import ClusterState
-
-MIN_FAILURES, MIN_FAILING = 3, 30 * SECOND
-"""A service has failed once its tasks have failed this often, the last time this long after the release."""
-PENDING_TIMEOUT = 60 * SECOND
-"""How long a task may remain unschedulable."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,7 +56,9 @@ def _judge_service(
     elapsed = now - release.applied_at
     update = service.update
     if wait := hold_status(now, state, service):
-        hopeless = wait.state == "blocked" or (wait.state == "stalled" and elapsed >= PENDING_TIMEOUT)
+        hopeless = wait.state == "blocked" or (
+            wait.state == "stalled" and elapsed >= limits.PENDING_TIMEOUT * SECOND
+        )
         return Verdict("failed" if hopeless else "running", wait.reason)
     if (canary := service.canary) is not None and canary.active:
         return Verdict("running", canary_notes.summary(service, canary))
@@ -98,12 +96,18 @@ def _problem(now: int, state: ClusterState, service: Service, failing: Failing |
         cause = failing.summary if failing else "a task ended"
         return f"{cause}, and its restart policy allows no further attempt"
     live = [task for task in state.tasks_of(service.id) if task.desired <= TaskState.RUNNING]
-    often = failing and ((failing.looping and failing.count >= MIN_FAILURES) or not failing.exact)
-    restarted_late = any(task.created_at >= now - elapsed + MIN_FAILING for task in live)
+    often = failing and ((failing.looping and failing.count >= limits.MAX_SLOT_FAILURES) or not failing.exact)
+    restarted_late = any(
+        task.created_at >= now - elapsed + limits.MIN_FAILING_SECONDS * SECOND for task in live
+    )
     if failing and often and restarted_late:
         return f"its tasks keep failing: {failing.summary}"
     for task in live:
         waited = min(elapsed, now - task.created_at)
-        if task.status.state == TaskState.PENDING and task.status.err and waited >= PENDING_TIMEOUT:
+        if (
+            task.status.state == TaskState.PENDING
+            and task.status.err
+            and waited >= limits.PENDING_TIMEOUT * SECOND
+        ):
             return task.status.err
     return ""

@@ -8,13 +8,14 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from itertools import combinations
 
+from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.labels.volumes import NONE, REQUIRED
 from swarmpy.model.objects import Service, Volume, VolumeUser
 from swarmpy.plan import levels
 from swarmpy.plan.orchestrator.slots import new_task
 from swarmpy.plan.volumes.affinity import affinity_of, shared_by
 from swarmpy.plan.volumes.inference import can_meet, spreads_on_purpose, stays_at_one
-from swarmpy.plan.volumes.mounts import STACK_LABEL, is_local, mounts_volume
+from swarmpy.plan.volumes.mounts import is_local, mounts_volume
 from swarmpy.state.cluster_state import ClusterState
 
 
@@ -74,6 +75,6 @@ def _expect_one_copy(state: ClusterState, name: str, one_id: str, other_id: str)
     """Outside a stack, two services may use one name for unrelated data."""
     one = state.services[one_id]
     other = state.services[other_id]
-    stack = one.view.labels.get(STACK_LABEL)
-    in_one_stack = stack is not None and stack == other.view.labels.get(STACK_LABEL)
+    stack = one.view.labels.get(NAMESPACE_LABEL)
+    in_one_stack = stack is not None and stack == other.view.labels.get(NAMESPACE_LABEL)
     return name in shared_by(state.services) or (in_one_stack and can_meet(state, one, other))

@@ -8,6 +8,7 @@ from functools import lru_cache
 
 from swarmpy.gotemplate.errors import TemplateError
 from swarmpy.model.ids import ID_LENGTH, volume_id
+from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.labels.volumes import IMAGE_PATH_LABEL
 from swarmpy.model.lifecycle import holds_resources
 from swarmpy.model.objects import NodeDescription, Service, Task, Volume, VolumeUser
@@ -15,7 +16,6 @@ from swarmpy.model.specs import ContainerSpec, Mount, template_view
 from swarmpy.plan.template import NodeContext, TemplateContext, expand_container
 from swarmpy.state.cluster_state import ClusterState
 
-STACK_LABEL = "com.docker.stack.namespace"
 ANONYMOUS_LABEL = "io.swarmpy.anonymous"
 """Volume label: the name was made up for an anonymous mount; see anonymous.py."""
 _NON_LOCAL_TYPES = frozenset(
@@ -67,7 +67,7 @@ def requested_volume(mount: Mount) -> NamedVolume:
     config = mount.volume_options.driver_config if mount.volume_options else None
     driver = config.name.removesuffix(":latest") if config else ""
     labels = mount.volume_options.labels if mount.volume_options else {}
-    in_stack = STACK_LABEL in labels or ANONYMOUS_LABEL in labels or IMAGE_PATH_LABEL in labels
+    in_stack = NAMESPACE_LABEL in labels or ANONYMOUS_LABEL in labels or IMAGE_PATH_LABEL in labels
     options = config.options if config else {}
     return NamedVolume(mount.source, driver or "local", options, not mount.read_only, in_stack, labels)
 
@@ -84,7 +84,7 @@ def is_plain(volume: NamedVolume | Volume) -> bool:
 
 def is_external(service: Service | None, volume: NamedVolume) -> bool:
     """Return whether the service's stack file says that the volume exists already."""
-    return service is not None and STACK_LABEL in service.view.labels and not volume.in_stack
+    return service is not None and NAMESPACE_LABEL in service.view.labels and not volume.in_stack
 
 
 def task_volumes(

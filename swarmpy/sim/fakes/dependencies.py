@@ -14,6 +14,8 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from swarmpy.adapters.raft import RaftLog, RaftSettings
 from swarmpy.features.notifications.feature import Notifications
 from swarmpy.features.snapshots.feature import Snapshots
+from swarmpy.features.stacks.feature import Stacks
+from swarmpy.features.users.feature import Users
 from swarmpy.node.dependencies import Interface
 from swarmpy.node.feature import Feature
 from swarmpy.pki import identity as identities
@@ -175,6 +177,8 @@ class SimDependencies:
         """Return the features with their fakes, in the daemon's order."""
         machine = self._machine
         return [
+            Users(),
+            Stacks(),
             Snapshots(),
             Notifications(machine.sim.messenger, self.disk),
         ]

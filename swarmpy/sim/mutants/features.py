@@ -13,6 +13,7 @@ from swarmpy.features.stacks.plan.releases.ledger import Ledger
 from swarmpy.features.users.api.authentication import Authenticator
 from swarmpy.features.wireguard.plan import admission
 from swarmpy.model.objects import Certificate, Release
+from swarmpy.plan.admission.declaration import AdmitStep
 from swarmpy.sim.mutants.base import Patch, bug
 from swarmpy.state.cluster_state import ClusterState
 
@@ -44,8 +45,8 @@ def _certificate_dropped() -> list[Patch]:
 def _steps_dropped() -> list[Patch]:
     advance = execution.advance
 
-    def mutated(ledger: Ledger, release: Release) -> None:
-        advance(ledger, replace(release, steps=b""))
+    def mutated(ledger: Ledger, release: Release, admit: AdmitStep) -> None:
+        advance(ledger, replace(release, steps=b""), admit)
 
     return [(execution, "advance", mutated)]
 

@@ -13,7 +13,10 @@ from swarmpy.features.stacks.plan.releases import rollback, steps
 from swarmpy.features.stacks.plan.releases.execution import MAX_STEPS
 from swarmpy.model.commands import StartRelease
 from swarmpy.model.ids import random_id
+from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.objects import Release
+from swarmpy.plan.access.admission import admit_step
+from swarmpy.plan.admission.admit import CORE
 from swarmpy.plan.orchestrator.progress import compute_progress
 from swarmpy.plan.releases import history
 from swarmpy.ports import ControlPlane
@@ -23,7 +26,7 @@ from swarmpy.state.cluster_state import ClusterState
 STACK = "shop"
 SERVICES = MAX_STEPS + 6
 """More than one Raft log entry takes. Only the first and the last have tasks."""
-_LABELS = {stacks.NAMESPACE_LABEL: STACK}
+_LABELS = {NAMESPACE_LABEL: STACK}
 
 
 def _stack(version: int, *, broken: bool) -> stacks.Stack:
@@ -61,13 +64,17 @@ class ReleaseScenario(LeaderFaultScenario):
         self, control: ControlPlane, state: ClusterState, version: int, *, broken: bool
     ) -> None:
         key = random_id(self._rng.randbytes)
-        planned = steps.from_plan(stacks.plan(state.at, state, _stack(version, broken=broken), key))
+        planned = steps.from_plan(
+            stacks.plan(state.at, state, _stack(version, broken=broken), key, admit=partial(admit_step, CORE))
+        )
         await self._start(control, Release(id=key, stack=STACK, atomic=broken, steps=steps.encode(planned)))
 
     async def _roll_back(self, control: ControlPlane, state: ClusterState) -> None:
         key = random_id(self._rng.randbytes)
         target = rollback.choose_target(state, self._releases()[-1], None)
-        encoded = steps.encode(steps.from_plan(rollback.plan(state.at, state, target, key)))
+        encoded = steps.encode(
+            steps.from_plan(rollback.plan(state.at, state, target, key, admit=partial(admit_step, CORE)))
+        )
         await self._start(control, Release(id=key, stack=STACK, restores=target.number, steps=encoded))
 
     def _releases(self) -> list[Release]:

@@ -3,8 +3,7 @@
 import asyncio
 import json
 
-from swarmpy.features.stacks.plan.deploy import NAMESPACE_LABEL
-from swarmpy.model.labels import dependencies
+from swarmpy.model.labels import NAMESPACE_LABEL, dependencies
 
 
 def stack(image):

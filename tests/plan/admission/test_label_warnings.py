@@ -7,6 +7,7 @@ import pytest
 
 from swarmpy.features.stacks.plan import deploy
 from swarmpy.plan.admission import label_warnings
+from tests.features.rules import ADMIT_STEP
 from tests.plan.admission.test_placement import create
 from tests.plan.harness import PlanHarness, make_node, spec
 
@@ -29,7 +30,9 @@ def test_a_label_without_effect_gets_a_warning(kind, name, advice):
     (warning,) = create(stage, text)
     assert f"{kind} label io.swarmpy.{name} " in warning
     assert advice in warning
-    (step,) = deploy.plan(stage.now, stage.state, deploy.Stack("s", services=((text, ""),)), "seed")
+    (step,) = deploy.plan(
+        stage.now, stage.state, deploy.Stack("s", services=((text, ""),)), "seed", admit=ADMIT_STEP
+    )
     assert step.warnings == (warning,)
 
 

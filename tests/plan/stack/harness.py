@@ -6,15 +6,16 @@ from msgspec.structs import replace
 
 from swarmpy.features.stacks.plan import deploy as stack
 from swarmpy.model.commands import UpdateService
+from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.lifecycle import Role, TaskState, holds_resources
 from swarmpy.model.streams.bind_sources import INSPECT
 from swarmpy.plan import levels
 from swarmpy.plan.admission.admit import admit
 from swarmpy.state.changes import Put
-from tests.features.rules import RULES
+from tests.features.rules import ADMIT_STEP, RULES
 from tests.plan.harness import PlanHarness, make_node
 
-LABELS = {stack.NAMESPACE_LABEL: "s"}
+LABELS = {NAMESPACE_LABEL: "s"}
 
 
 def node(name, level=levels.FEATURE_LEVEL, **fields):
@@ -69,7 +70,7 @@ class StackHarness(PlanHarness):
         }
         volumes = {task.id: self.image_volumes for task in self.state.tasks}
         survey = stack.Survey(sources, local_node="node-m1", image_volumes=volumes)
-        return stack.plan(self.now, self.state, wanted, f"seed{self.state.version}", survey)
+        return stack.plan(self.now, self.state, wanted, f"seed{self.state.version}", survey, admit=ADMIT_STEP)
 
     def submit(self, command):
         if isinstance(command, UpdateService):

@@ -9,9 +9,10 @@ import pytest
 
 from swarmpy.features.stacks.api.handlers import render_step
 from swarmpy.features.stacks.cli import report
-from swarmpy.features.stacks.plan.deploy import NAMESPACE_LABEL, StackError
+from swarmpy.features.stacks.plan.deploy import StackError
 from swarmpy.model.commands import CreateFile, CreateService, RemoveService
 from swarmpy.model.kinds import REGISTRY, SECRET
+from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.lifecycle import NodeState
 from tests.plan.stack.harness import StackHarness, file, network, service
 

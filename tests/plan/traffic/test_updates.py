@@ -20,6 +20,7 @@ from swarmpy.plan.problems.model import Facts
 from swarmpy.plan.problems.traffic import error_problems
 from swarmpy.plan.releases import history
 from swarmpy.plan.traffic.updates import UpdateJudge, due
+from tests.features.rules import ADMIT_STEP
 from tests.plan.stack.harness import node, service
 from tests.plan.test_releases import Releases
 
@@ -256,7 +257,11 @@ def test_a_rollback_is_never_rolled_back(whole_stack):
     h.finish()
     h.run(30)
     if whole_stack:
-        h.start(rollback.plan(h.now, h.state, h.releases[0], "seed"), source="rollback", restores=1)
+        h.start(
+            rollback.plan(h.now, h.state, h.releases[0], "seed", admit=ADMIT_STEP),
+            source="rollback",
+            restores=1,
+        )
     else:
         h.change((h.web.spec, ""), rollback="previous")
     h.run(60)

@@ -9,17 +9,17 @@ from msgspec.structs import replace
 
 from swarmpy.features.stacks.plan import deploy as stacks
 from swarmpy.model import commands as c
-from swarmpy.model.labels import ROUTES_LABEL
+from swarmpy.model.labels import NAMESPACE_LABEL, ROUTES_LABEL
 from swarmpy.model.labels.volumes import LABEL
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.streams.volumes import LocalVolume
 from swarmpy.plan.admission.admit import admit
 from swarmpy.plan.pipeline import reconcile
 from swarmpy.plan.volumes import survey
-from swarmpy.plan.volumes.mounts import STACK_LABEL
 from swarmpy.plan.volumes.moves import startable_moves
 from swarmpy.sim.checkers.invariants import check, check_transition
 from swarmpy.state.changes import Put
+from tests.features.rules import ADMIT_STEP
 from tests.plan.harness import SECOND, PlanHarness, make_node, spec
 
 
@@ -136,10 +136,10 @@ MEDIA = mount("media")
 
 def worker(replicas=1, *, name="worker", image="worker", labels=None, mounts=(MEDIA,), **options) -> str:
     raw = json.loads(stateful(name, replicas, mounts=list(mounts), image=image, **options))
-    raw["Labels"] |= {STACK_LABEL: "shop", **(labels or {})}
+    raw["Labels"] |= {NAMESPACE_LABEL: "shop", **(labels or {})}
     for item in raw["TaskTemplate"]["ContainerSpec"]["Mounts"]:
         if item["Type"] == "volume":
-            item["VolumeOptions"]["Labels"] = {STACK_LABEL: "shop"}
+            item["VolumeOptions"]["Labels"] = {NAMESPACE_LABEL: "shop"}
     return json.dumps(raw)
 
 
@@ -162,7 +162,7 @@ class SharingHarness(VolumeHarness):
     def deploy_stack(self, *texts: str) -> tuple[str, ...]:
         """Deploy the stack `shop` in one batch, and return the warnings."""
         stack = stacks.Stack("shop", services=tuple((text, "") for text in texts))
-        steps = stacks.plan(self.now, self.state, stack, str(self.state.version))
+        steps = stacks.plan(self.now, self.state, stack, str(self.state.version), admit=ADMIT_STEP)
         for step in steps:
             if step.command is not None:
                 self.put(*admit(self.now, self.state, step.command, {})[0])

@@ -13,6 +13,7 @@ from swarmpy.model.lifecycle import NodeState, Role, TaskState
 from swarmpy.plan.diagnostics.drain_progress import departures
 from swarmpy.plan.types import EMPTY_PLAN
 from swarmpy.plan.volumes.copies import is_superseded
+from tests.features.rules import ADMIT_STEP
 from tests.plan.harness import make_node, spec
 from tests.plan.volumes.harness import VolumeHarness, mount, other_than, stateful
 
@@ -311,6 +312,7 @@ def test_stack_does_not_leave_a_renamed_service_on_the_volume(cluster):
             cluster.state,
             stacks.Stack("app", services=((json.dumps(text), ""),), **options),
             name,
+            admit=ADMIT_STEP,
         )
         for step in steps:
             cluster.submit(step.command)

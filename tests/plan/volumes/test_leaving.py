@@ -10,6 +10,7 @@ from swarmpy.model import commands as c
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument
 from swarmpy.model.labels.volumes import LEAVE_LABEL
 from swarmpy.model.lifecycle import TaskState
+from tests.features.rules import ADMIT_STEP
 from tests.plan.harness import spec
 from tests.plan.volumes.harness import SharingHarness, VolumeHarness, mount, stateful, worker
 from tests.plan.volumes.test_kept import NAME, cache, report
@@ -145,7 +146,7 @@ def test_stack_is_refused_even_if_it_recreates_the_service(replicas):
     stack = stacks.Stack("shop", services=((text, ""),), recreate=True)
     survey = stacks.Survey(image_volumes={task.id: () for task in cluster.state.tasks})
     with pytest.raises(stacks.StackError, match="--leave-volume old "):
-        stacks.plan(cluster.now, cluster.state, stack, "seed", survey)
+        stacks.plan(cluster.now, cluster.state, stack, "seed", survey, admit=ADMIT_STEP)
 
 
 def test_label_needs_names(cluster):

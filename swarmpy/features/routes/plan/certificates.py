@@ -5,10 +5,10 @@ from __future__ import annotations
 from swarmpy.features.routes.plan.catalog import cluster_routes
 from swarmpy.model.ids import derive_id
 from swarmpy.model.kinds import SECRET as SECRET_KIND
+from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.labels.routes import AUTO, OFF, SECRET, Route
 from swarmpy.model.objects import AcmeAccount, Certificate, Secret, Service
 from swarmpy.model.specs.dns_provider import DnsProvider, read_dns_provider
-from swarmpy.plan.volumes.mounts import STACK_LABEL
 from swarmpy.state.cluster_state import ClusterState
 
 NO_ACCOUNT = (
@@ -29,7 +29,7 @@ def is_acme(item: Certificate) -> bool:
 
 def secret_name(state: ClusterState, service: Service, route: Route) -> str:
     """Return the name of a route's secret. In a stack, the stack's own secret of that name comes first."""
-    scoped = f"{service.view.labels.get(STACK_LABEL, '')}_{route.secret}"
+    scoped = f"{service.view.labels.get(NAMESPACE_LABEL, '')}_{route.secret}"
     return scoped if state.named(SECRET_KIND, scoped) else route.secret
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from dataclasses import replace
+from functools import partial
 from typing import Annotated, Any, Literal
 
 import msgspec
@@ -34,6 +35,7 @@ from swarmpy.model.specs import (
 )
 from swarmpy.model.warning_keys import MAX_KEYS, about, warning_key
 from swarmpy.plan import levels
+from swarmpy.plan.access.admission import admit_step
 from swarmpy.plan.access.roles import DEPLOY
 from swarmpy.plan.releases import history
 from swarmpy.plan.volumes.image_volumes import deployment_warnings
@@ -115,7 +117,14 @@ class StacksApi:
             stack = replace(stack, known_keys=frozenset(last.optional_keys))
         applied: list[stacks.Step] = []
         try:
-            steps = stacks.plan(state.at, state, stack, self._context.new_id(), survey)
+            steps = stacks.plan(
+                state.at,
+                state,
+                stack,
+                self._context.new_id(),
+                survey,
+                admit=partial(admit_step, self._context.rules()),
+            )
             if user is not None:
                 access.check_directories(state, stack.name, steps)
             steps = list(await asyncio.gather(*map(self._with_volume_warnings, steps)))

@@ -7,12 +7,12 @@ import asyncio
 from swarmpy.api.volumes import image_volumes
 from swarmpy.features.stacks.plan.deploy import Stack, Survey
 from swarmpy.features.stacks.plan.deploy.binds import paths_to_inspect
-from swarmpy.features.stacks.plan.deploy.model import owned
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.kinds import SERVICE
 from swarmpy.model.objects import Node
 from swarmpy.model.streams.bind_sources import CREATE, INSPECT, Request, Source
 from swarmpy.plan import levels
+from swarmpy.plan.lookup.stacks import owned
 from swarmpy.ports import ControlPlane
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.streams.calls import call_node, supports

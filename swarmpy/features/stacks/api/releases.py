@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
+from functools import partial
 from typing import Annotated, Any
 
 import msgspec
@@ -24,6 +25,7 @@ from swarmpy.model.kinds import REGISTRY
 from swarmpy.model.objects import Release, ReleaseSpec
 from swarmpy.model.specs import FileReference, network_view, parse_spec, service_view
 from swarmpy.plan import levels
+from swarmpy.plan.access.admission import admit_step
 from swarmpy.plan.access.roles import DEPLOY, READ
 from swarmpy.plan.dependencies.conditions import awaits_promotion
 from swarmpy.plan.releases import history, outcome, specs
@@ -135,7 +137,13 @@ class ReleasesApi:
         number = None
         try:
             steps = rollback.plan(
-                state.at, state, target, key, run_jobs=params.run_jobs, user=restricted_user()
+                state.at,
+                state,
+                target,
+                key,
+                admit=partial(admit_step, self._context.rules()),
+                run_jobs=params.run_jobs,
+                user=restricted_user(),
             )
             if dry_run or not any(step.command for step in steps):
                 skip_default_line()

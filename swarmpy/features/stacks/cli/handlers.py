@@ -19,8 +19,7 @@ from swarmpy.cli.format.progress import POLL_INTERVAL
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.client.api import ApiError, Client, filter_query, is_tcp
 from swarmpy.client.outage import outlast_outage
-
-NAMESPACE_LABEL = "com.docker.stack.namespace"
+from swarmpy.model.labels import NAMESPACE_LABEL
 
 
 def validate_stack_name(name: str) -> str:

@@ -10,11 +10,12 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 
 from swarmpy.features.routes.plan.admission import check_own_ports
-from swarmpy.features.stacks.plan.deploy import NAMESPACE_LABEL, Stack, StackError, Step, binds
+from swarmpy.features.stacks.plan.deploy import Stack, StackError, Step, binds
 from swarmpy.features.stacks.plan.deploy.bind_placement import checked_mounts
 from swarmpy.model.errors import ClusterError, PermissionDenied
 from swarmpy.model.grants import Grant
 from swarmpy.model.kinds import REGISTRY
+from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.objects import User
 from swarmpy.model.specs import (
     FileSpec,

@@ -25,13 +25,14 @@ from aiohttp import web
 
 from swarmpy.api.context import ApiContext
 from swarmpy.api.errors import ClientErrorLogAdapter, HttpError, error_middleware, error_response, log
+from swarmpy.api.listeners import Backend
 from swarmpy.api.proxy.passthrough import LINGER_TIMEOUT, ConnectionRouter, is_cluster_request
 from swarmpy.api.request import MAX_BODY_BYTES
 from swarmpy.api.router import Request
 from swarmpy.client.tls_connection import TlsConnection
 from swarmpy.features.users.api.authentication import Authenticator, NotServedError, check, credential_digest
 from swarmpy.features.users.api.relay import relay
-from swarmpy.features.users.api.settings import Backend, ListenerSettings, spare_connection
+from swarmpy.features.users.api.settings import ListenerSettings, spare_connection
 from swarmpy.model.audit import Caller
 from swarmpy.model.objects import User
 from swarmpy.model.user_tokens import RETRY_HEADER

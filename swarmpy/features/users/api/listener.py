@@ -10,10 +10,11 @@ from contextvars import Context
 
 from swarmpy.api.context import ApiContext
 from swarmpy.api.errors import log
+from swarmpy.api.listeners import Backend
 from swarmpy.features.users import pki
 from swarmpy.features.users.api.acceptor import Acceptor, listen
 from swarmpy.features.users.api.connections import Connections
-from swarmpy.features.users.api.settings import Backend, ListenerSettings
+from swarmpy.features.users.api.settings import ListenerSettings
 from swarmpy.model.objects import ApiListener
 from swarmpy.ports import ControlPlane
 from swarmpy.state.cluster_state import ClusterState

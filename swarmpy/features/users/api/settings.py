@@ -1,25 +1,13 @@
-"""What the TLS listener is given: its limits and timeouts, and the handlers behind it."""
+"""The TLS listener's limits and timeouts."""
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from contextvars import ContextVar
 from dataclasses import dataclass
 
-from aiohttp import web
-
-from swarmpy.api.router import Request
-
 spare_connection: ContextVar[Callable[[], None]] = ContextVar("spare_connection", default=lambda: None)
 """Lets the current request finish even if it ends its own user's access, as rotating one's token does."""
-
-
-@dataclass(frozen=True, slots=True)
-class Backend:
-    """What serves authenticated requests. `claims` is as in `ConnectionRouter`."""
-
-    serve: Callable[[Request], Awaitable[web.StreamResponse]]
-    claims: Callable[[str], Awaitable[bool]]
 
 
 @dataclass(frozen=True, slots=True)

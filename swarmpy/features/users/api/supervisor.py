@@ -8,7 +8,8 @@ from contextvars import Context
 from typing import TYPE_CHECKING
 
 from swarmpy.api.context import ApiContext
-from swarmpy.features.users.api.settings import Backend, ListenerSettings
+from swarmpy.api.listeners import Backend
+from swarmpy.features.users.api.settings import ListenerSettings
 from swarmpy.ports import ControlPlane
 from swarmpy.state.cluster_state import ClusterState
 

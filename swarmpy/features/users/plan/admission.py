@@ -8,13 +8,11 @@ from collections.abc import Iterable
 from msgspec.structs import replace
 
 from swarmpy.model import commands as c
-from swarmpy.model.audit import Caller
 from swarmpy.model.errors import (
     AlreadyExists,
     FailedPrecondition,
     InvalidArgument,
     NotFound,
-    PermissionDenied,
 )
 from swarmpy.model.kinds import USER
 from swarmpy.model.objects import ApiListener, Credential, User
@@ -32,18 +30,6 @@ MAX_ITEMS = 200
 """The limit on each of a user's stacks, grants, hosts and credentials."""
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.@-]{0,63}")
 _STACK = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,62}")
-
-
-def calling_user(state: ClusterState, caller: Caller | None) -> User | None:
-    """Return the user who sent a command, or None if it came from a local socket or from the cluster itself.
-
-    Raises PermissionDenied if the user was removed while the command was on its way.
-    """
-    if caller is None or not caller.user_id:
-        return None
-    if (user := state.users.get(caller.user_id)) is None:
-        raise PermissionDenied(f"user {caller.user} has been removed")
-    return user
 
 
 def _update_listener(_now: int, state: ClusterState, command: c.UpdateApi) -> Admitted:

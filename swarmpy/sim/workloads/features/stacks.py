@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator
+from functools import partial
 
 from swarmpy.features.stacks.plan import deploy as stacks
 from swarmpy.features.stacks.plan.releases import rollback, steps
 from swarmpy.model.commands import ControlUpdate, StartRelease
 from swarmpy.model.errors import InvalidArgument
-from swarmpy.model.labels import canary
+from swarmpy.model.labels import NAMESPACE_LABEL, canary
 from swarmpy.model.objects import Release
+from swarmpy.plan.access.admission import admit_step
+from swarmpy.plan.admission.admit import CORE
 from swarmpy.plan.releases import history
 from swarmpy.ports import ControlPlane
 from swarmpy.sim.checkers.base import CheckFailure, Transition
@@ -46,7 +49,7 @@ class Stacks(Feature):
 
     def _spec(self, name: str, replicas: int, image: str) -> tuple[str, str]:
         spec = json.loads(service_spec(name, replicas=replicas, image=f"{image}:{self._version}", mark=""))
-        spec["Labels"] = {stacks.NAMESPACE_LABEL: STACK}
+        spec["Labels"] = {NAMESPACE_LABEL: STACK}
         spec["UpdateConfig"]["FailureAction"] = "pause"
         if name == WEB and self._has_canary:
             spec["Labels"][canary.LABEL] = CANARY_STEPS
@@ -57,7 +60,9 @@ class Stacks(Feature):
         image = "crash" if self._version > 1 and self.rng.random() < 0.3 else "web"
         stack = stacks.Stack(STACK, services=(self._spec(API, 0, "web"), self._spec(WEB, 2, image)))
         key = self.new_id()
-        planned = steps.encode(steps.from_plan(stacks.plan(state.at, state, stack, key)))
+        planned = steps.encode(
+            steps.from_plan(stacks.plan(state.at, state, stack, key, admit=partial(admit_step, CORE)))
+        )
         await self._start(
             control, Release(id=key, stack=STACK, atomic=self.rng.random() < 0.5, steps=planned)
         )
@@ -67,7 +72,9 @@ class Stacks(Feature):
             raise InvalidArgument("there is no release")
         key = self.new_id()
         target = rollback.choose_target(state, latest, None)
-        planned = steps.encode(steps.from_plan(rollback.plan(state.at, state, target, key)))
+        planned = steps.encode(
+            steps.from_plan(rollback.plan(state.at, state, target, key, admit=partial(admit_step, CORE)))
+        )
         await self._start(control, Release(id=key, stack=STACK, restores=target.number, steps=planned))
 
     async def _start(self, control: ControlPlane, release: Release) -> None:

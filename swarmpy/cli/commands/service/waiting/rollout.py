@@ -21,13 +21,8 @@ from swarmpy.cli.format.progress import POLL_INTERVAL, ProgressWriter, QuietProg
 from swarmpy.cli.parser.definitions import CommandError
 from swarmpy.client.api import Client
 from swarmpy.client.outage import outlast_outage
+from swarmpy.model.limits import MAX_SLOT_FAILURES, MIN_FAILING_SECONDS, PENDING_TIMEOUT
 
-MAX_SLOT_FAILURES, MIN_FAILING_SECONDS = 3, 30.0
-"""A service fails once one slot has failed this many times over at least this many seconds. Services often
-crash a few times while their database starts.
-"""
-PENDING_TIMEOUT = 60.0
-"""Seconds that a task may remain unschedulable."""
 BRIEF_WAIT = 2.0
 """Seconds for which a restarted task's wait for a node does not replace the line about its failure."""
 MAX_REDRAWN_LINES = 20

@@ -6,7 +6,6 @@ every change, and every difference from the stack that remains afterwards.
 """
 
 from swarmpy.features.stacks.plan.deploy.model import (
-    NAMESPACE_LABEL,
     Bind,
     Difference,
     OptionalKeys,
@@ -18,7 +17,6 @@ from swarmpy.features.stacks.plan.deploy.model import (
 from swarmpy.features.stacks.plan.deploy.planner import plan
 
 __all__ = [
-    "NAMESPACE_LABEL",
     "Bind",
     "Difference",
     "OptionalKeys",

@@ -20,16 +20,8 @@ from swarmpy.features.stacks.plan.deploy.bind_placement import (
     checked_mounts,
     may_hold_data,
 )
-from swarmpy.features.stacks.plan.deploy.model import (
-    NAMESPACE_LABEL,
-    Bind,
-    File,
-    FileKind,
-    OptionalKeys,
-    Stack,
-    Step,
-    Survey,
-)
+from swarmpy.features.stacks.plan.deploy.model import Bind, File, FileKind, OptionalKeys, Stack, Step, Survey
+from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.limits import MAX_FILE_BYTES
 from swarmpy.model.specs import Mount, ServiceSpec, compact_json, parse_spec, service_view
 from swarmpy.model.streams.bind_sources import Source

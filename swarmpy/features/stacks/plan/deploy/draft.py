@@ -6,14 +6,15 @@ from dataclasses import replace
 from typing import Any
 
 from swarmpy.features.stacks.plan.deploy.diff import differences
-from swarmpy.features.stacks.plan.deploy.model import NAMESPACE_LABEL, Difference, Stack, StackError, Step
+from swarmpy.features.stacks.plan.deploy.model import Difference, Stack, StackError, Step
 from swarmpy.model import commands as c
 from swarmpy.model import ids
 from swarmpy.model.errors import AlreadyExists, ClusterError
 from swarmpy.model.kinds import REGISTRY, SERVICE, Kind
+from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service
-from swarmpy.plan.access.admission import admit
+from swarmpy.plan.admission.declaration import AdmitStep
 from swarmpy.plan.orchestrator.modes.registry import mode_of
 from swarmpy.plan.orchestrator.slots import is_dirty
 from swarmpy.state.cluster_state import ClusterState
@@ -22,7 +23,8 @@ from swarmpy.state.cluster_state import ClusterState
 class Draft:
     """Admits commands on `state` and collects them as `steps`."""
 
-    def __init__(self, now: int, state: ClusterState, stack: Stack, seed: str) -> None:
+    def __init__(self, now: int, state: ClusterState, stack: Stack, seed: str, admit: AdmitStep) -> None:
+        self._admit = admit
         self.now = now
         self.state = state
         self.stack = stack
@@ -37,7 +39,7 @@ class Draft:
         """Add the command as a step, unless it would change nothing. Raises StackError."""
         before = self.state
         try:
-            changes, result = admit(self.now, before, command, {}, self.stack.user)
+            changes, result = self._admit(self.now, before, command, self.stack.user)
         except ClusterError as error:
             raise StackError(kind, name, error) from None
         self.state = before.with_changes(changes, at=self.now)

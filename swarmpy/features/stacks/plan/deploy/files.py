@@ -5,11 +5,13 @@ from __future__ import annotations
 from swarmpy.features.routes.plan import certificate_admission
 from swarmpy.features.stacks.plan.deploy.diff import differences
 from swarmpy.features.stacks.plan.deploy.draft import Draft
-from swarmpy.features.stacks.plan.deploy.model import NAMESPACE_LABEL, File, FileKind, Step, owned
+from swarmpy.features.stacks.plan.deploy.model import File, FileKind, Step
 from swarmpy.model import commands as c
 from swarmpy.model.kinds import REGISTRY, SERVICE
+from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.objects import Service
 from swarmpy.model.specs import file_view, service_view
+from swarmpy.plan.lookup.stacks import owned
 from swarmpy.plan.releases import history
 from swarmpy.state.cluster_state import ClusterState
 

@@ -12,15 +12,11 @@ import msgspec
 from swarmpy.model import commands as c
 from swarmpy.model import platforms
 from swarmpy.model.errors import ClusterError
-from swarmpy.model.kinds import Kind
 from swarmpy.model.labels.dependencies import MAX_DEPENDENCIES
 from swarmpy.model.limits import MAX_ALIASES
 from swarmpy.model.objects import User
 from swarmpy.model.specs.base import UInt32
 from swarmpy.model.streams.bind_sources import Source
-from swarmpy.state.cluster_state import ClusterState
-
-NAMESPACE_LABEL = "com.docker.stack.namespace"
 
 FileKind = Literal["secret", "config"]
 File = tuple[FileKind, str, bytes]
@@ -151,12 +147,6 @@ class StackError(Exception):
         self.kind = kind
         self.name = name
         self.error = error
-
-
-def owned(state: ClusterState, kind: Kind[Any], namespace: str) -> list[Any]:
-    """Return a stack's objects of one kind, sorted by name. Old revisions are left out."""
-    latest = (state.named(kind, name) for name in sorted({item.name for item in state.table(kind)}))
-    return [item for item in latest if item and item.view.labels.get(NAMESPACE_LABEL) == namespace]
 
 
 def key_id(service: str, value: str = "") -> str:

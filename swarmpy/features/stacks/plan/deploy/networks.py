@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from swarmpy.features.stacks.plan.deploy.diff import differences
 from swarmpy.features.stacks.plan.deploy.draft import Draft
-from swarmpy.features.stacks.plan.deploy.model import StackError, Step, owned
+from swarmpy.features.stacks.plan.deploy.model import StackError, Step
 from swarmpy.model import commands as c
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.kinds import NETWORK
 from swarmpy.model.objects import Network
 from swarmpy.model.specs import NetworkSpec, network_view
+from swarmpy.plan.lookup.stacks import owned
 from swarmpy.state.cluster_state import ClusterState
 
 _FIELDS = (

@@ -6,26 +6,30 @@ from msgspec.structs import replace
 
 from swarmpy.features.stacks.plan.deploy import binds, files, networks, recreate, services
 from swarmpy.features.stacks.plan.deploy.draft import Draft
-from swarmpy.features.stacks.plan.deploy.model import Stack, StackError, Step, Survey, owned
+from swarmpy.features.stacks.plan.deploy.model import Stack, StackError, Step, Survey
 from swarmpy.model import commands as c
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.kinds import SERVICE
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service
 from swarmpy.model.specs import service_view
+from swarmpy.plan.admission.declaration import AdmitStep
 from swarmpy.plan.admission.network import without_removed
+from swarmpy.plan.lookup.stacks import owned
 from swarmpy.plan.orchestrator.slots import new_task
 from swarmpy.plan.volumes.affinity import contested_volumes
 from swarmpy.state.cluster_state import ClusterState
 
 
-def plan(now: int, state: ClusterState, stack: Stack, seed: str, survey: Survey | None = None) -> list[Step]:
+def plan(
+    now: int, state: ClusterState, stack: Stack, seed: str, survey: Survey | None = None, *, admit: AdmitStep
+) -> list[Step]:
     """Return the steps in submission order. New IDs derive from `seed`. Without `survey`, bind mounts are
     left as they are. Raises StackError.
     """
     bound = binds.resolve(state, stack, survey) if survey else binds.Resolution(stack)
     stack, names = bound.stack, {service_view(spec).name for spec, _ in stack.services}
-    draft = Draft(now, without_removed(state), stack, seed)
+    draft = Draft(now, without_removed(state), stack, seed, admit)
     for step in bound.directories:
         draft.add(step)
     orphans = [service for service in owned(state, SERVICE, stack.name) if service.name not in names]

@@ -6,28 +6,32 @@ from msgspec.structs import replace
 
 from swarmpy.features.stacks.plan.releases import execution, recording
 from swarmpy.features.stacks.plan.releases.ledger import Ledger
-from swarmpy.features.users.plan.admission import calling_user
 from swarmpy.model import commands as c
 from swarmpy.model.audit import Caller
 from swarmpy.plan import levels
-from swarmpy.plan.admission.declaration import ROUTINE, Admitted, Compound, Declaration, Permission
+from swarmpy.plan.access.roles import calling_user
+from swarmpy.plan.admission.declaration import ROUTINE, AdmitStep, Admitted, Compound, Declaration, Permission
 from swarmpy.state.changes import Change
 from swarmpy.state.cluster_state import ClusterState
 
 
-def _start(now: int, state: ClusterState, command: c.StartRelease, caller: Caller | None) -> Admitted:
+def _start(
+    now: int, state: ClusterState, command: c.StartRelease, caller: Caller | None, admit: AdmitStep
+) -> Admitted:
     user = calling_user(state, caller)
     author = recording.author_of(state, caller)
     release = replace(command.release, author=author, user_id=user.id if user else "")
     ledger = Ledger(now, state)
-    execution.start(ledger, release, command.follows)
+    execution.start(ledger, release, admit, command.follows)
     return ledger.changes, c.Result(id=release.id)
 
 
-def _advance(now: int, state: ClusterState, command: c.AdvanceRelease, _caller: Caller | None) -> Admitted:
+def _advance(
+    now: int, state: ClusterState, command: c.AdvanceRelease, _caller: Caller | None, admit: AdmitStep
+) -> Admitted:
     ledger = Ledger(now, state)
     if (found := state.releases.get(command.id)) is not None and found.state == "running":
-        execution.advance(ledger, found)
+        execution.advance(ledger, found, admit)
     return ledger.changes, c.Result(id=command.id)
 
 

@@ -12,7 +12,6 @@ from swarmpy.features.stacks.plan.deploy import StackError
 from swarmpy.features.stacks.plan.releases import rollback, steps
 from swarmpy.features.stacks.plan.releases.ledger import Ledger
 from swarmpy.features.stacks.plan.releases.steps import StoredStep
-from swarmpy.features.users.plan.admission import calling_user
 from swarmpy.model import codec
 from swarmpy.model import commands as c
 from swarmpy.model.audit import Caller
@@ -20,7 +19,8 @@ from swarmpy.model.errors import ClusterError, FailedPrecondition, InvalidArgume
 from swarmpy.model.lifecycle import TaskState, holds_resources
 from swarmpy.model.objects import Release, Service, User
 from swarmpy.model.specs import SECOND
-from swarmpy.plan.access.admission import admit
+from swarmpy.plan.access.roles import calling_user
+from swarmpy.plan.admission.declaration import AdmitStep
 from swarmpy.plan.dependencies.release import without_hold
 from swarmpy.plan.releases import history, outcome
 from swarmpy.plan.volumes.mounts import node_name
@@ -41,7 +41,7 @@ def check_idle(state: ClusterState, stack: str) -> None:
         )
 
 
-def start(ledger: Ledger, release: Release, follows: int | None = None) -> None:
+def start(ledger: Ledger, release: Release, admit: AdmitStep, follows: int | None = None) -> None:
     """Number a release and apply its first steps. Raises ClusterError if one of those is rejected."""
     check_idle(ledger.state, release.stack)
     number = ledger.close_latest(release.stack)
@@ -49,26 +49,26 @@ def start(ledger: Ledger, release: Release, follows: int | None = None) -> None:
         raise FailedPrecondition(
             f"stack {release.stack} has changed meanwhile: see 'swarmpy stack history {release.stack}'"
         )
-    _apply_steps(ledger, replace(release, number=number + 1, applied_at=ledger.now), at_least=0)
+    _apply_steps(ledger, replace(release, number=number + 1, applied_at=ledger.now), admit, at_least=0)
 
 
-def advance(ledger: Ledger, release: Release) -> None:
+def advance(ledger: Ledger, release: Release, admit: AdmitStep) -> None:
     """Do what is due for a running release, if anything."""
     if release.steps:
         attempt = Ledger(ledger.now, ledger.state)
         try:
-            _apply_steps(attempt, release, at_least=1)
+            _apply_steps(attempt, release, admit, at_least=1)
         except ClusterError as error:
-            _fail(ledger, release, outcome.Verdict("failed", error.message))
+            _fail(ledger, release, admit, outcome.Verdict("failed", error.message))
         else:
             ledger.apply(attempt.changes)
     elif (verdict := outcome.judge(ledger.now, ledger.state, release)).state == "failed":
-        _fail(ledger, release, verdict)
+        _fail(ledger, release, admit, verdict)
     elif verdict.state == "succeeded":
         ledger.end(release, verdict)
 
 
-def _apply_steps(ledger: Ledger, release: Release, *, at_least: int) -> None:
+def _apply_steps(ledger: Ledger, release: Release, admit: AdmitStep, *, at_least: int) -> None:
     """Apply as many steps as can be applied now. Raises ClusterError."""
     remaining = steps.decode(release.steps)
     changed = set(release.changed)
@@ -77,7 +77,9 @@ def _apply_steps(ledger: Ledger, release: Release, *, at_least: int) -> None:
     user = _user_of(ledger.state, release)
     for step in remaining[:MAX_STEPS]:
         try:
-            changes = _admit_step(ledger.now, ledger.state, step, ledger.now - release.applied_at, user)
+            changes = _admit_step(
+                ledger.now, ledger.state, step, ledger.now - release.applied_at, user, admit
+            )
         except ClusterError as error:
             raise type(error)(f"{step.subject}: {error.message}") from None
         if changes is None or (
@@ -103,7 +105,7 @@ def _user_of(state: ClusterState, release: Release) -> User | None:
 
 
 def _admit_step(
-    now: int, state: ClusterState, step: StoredStep, waited: int, user: User | None
+    now: int, state: ClusterState, step: StoredStep, waited: int, user: User | None, admit: AdmitStep
 ) -> list[Change] | None:
     """Return the step's changes, or None if it has to wait. Raises ClusterError."""
     for task in (task for key in step.after for task in state.tasks_of(key)):
@@ -119,7 +121,7 @@ def _admit_step(
     if isinstance(command, c.UpdateService) and (service := state.services.get(command.service)):
         command = replace(command, version=service.version)  # it changes during a rollout
     try:
-        changes, _ = admit(now, state, command, {}, user)
+        changes, _ = admit(now, state, command, user)
     except InvalidArgument:  # a removed network keeps its subnet until its last tasks have stopped
         held = isinstance(command, c.CreateNetwork) and any(item.view.removed for item in state.networks)
         if held and waited <= STOP_MARGIN:
@@ -132,7 +134,7 @@ def _admit_step(
     return changes
 
 
-def _fail(ledger: Ledger, release: Release, verdict: outcome.Verdict) -> None:
+def _fail(ledger: Ledger, release: Release, admit: AdmitStep, verdict: outcome.Verdict) -> None:
     """Record the failure and, for an atomic release, start the rollback."""
     failed = ledger.end(release, verdict)
     if not release.atomic:
@@ -142,7 +144,9 @@ def _fail(ledger: Ledger, release: Release, verdict: outcome.Verdict) -> None:
         target = rollback.choose_target(ledger.state, failed, None)
         key = ledger.new_id(release.stack, release.number + 1)
         user = _user_of(ledger.state, release)
-        planned = steps.from_plan(rollback.plan(ledger.now, ledger.state, target, key, user=user))
+        planned = steps.from_plan(
+            rollback.plan(ledger.now, ledger.state, target, key, admit=admit, user=user)
+        )
         undo = Release(
             id=key,
             stack=release.stack,
@@ -155,7 +159,7 @@ def _fail(ledger: Ledger, release: Release, verdict: outcome.Verdict) -> None:
             restores=target.number,
             steps=steps.encode(planned),
         )
-        start(attempt, undo)
+        start(attempt, undo, admit)
     except (ClusterError, StackError) as error:
         ledger.put(replace(failed, reason=f"{failed.reason}; it was not rolled back: {error}"))
     else:

@@ -6,11 +6,11 @@ from collections.abc import Iterable
 
 from msgspec.structs import replace
 
-from swarmpy.features.stacks.plan.deploy.model import owned
 from swarmpy.features.stacks.plan.releases.steps import MAX_BYTES
 from swarmpy.model.ids import derive_id
 from swarmpy.model.kinds import NETWORK
 from swarmpy.model.objects import Release, ReleaseSpec
+from swarmpy.plan.lookup.stacks import owned
 from swarmpy.plan.releases import history, outcome, specs
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.cluster_state import ClusterState

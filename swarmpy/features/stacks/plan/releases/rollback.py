@@ -8,15 +8,16 @@ import msgspec
 
 from swarmpy.features.stacks.plan.deploy import Stack, StackError, Step, networks, services
 from swarmpy.features.stacks.plan.deploy.draft import Draft
-from swarmpy.features.stacks.plan.deploy.model import owned
 from swarmpy.model import commands as c
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.kinds import REGISTRY, SERVICE
 from swarmpy.model.labels import cron, dependencies
 from swarmpy.model.objects import Release, ReleaseSpec, Service, User
 from swarmpy.model.specs import ServiceSpec, service_view
+from swarmpy.plan.admission.declaration import AdmitStep
 from swarmpy.plan.admission.network import without_removed
 from swarmpy.plan.canary.status import wants_canary
+from swarmpy.plan.lookup.stacks import owned
 from swarmpy.plan.releases import history, specs
 from swarmpy.plan.volumes.image_volumes import unkept_paths
 from swarmpy.state.cluster_state import ClusterState
@@ -49,6 +50,7 @@ def plan(
     target: Release,
     seed: str,
     *,
+    admit: AdmitStep,
     run_jobs: bool = False,
     user: User | None = None,
 ) -> list[Step]:
@@ -59,7 +61,7 @@ def plan(
     restored = {name: text for name, text in texts.items() if name not in skipped}
     wanted = tuple((text, _auth(state, kept[name])) for name, text in restored.items())
     stack = Stack(target.stack, services=wanted, exact_files=True, user=user)
-    draft = Draft(now, without_removed(state), stack, seed)
+    draft = Draft(now, without_removed(state), stack, seed, admit)
     for service in owned(state, SERVICE, target.stack):
         if service.name not in kept:
             _remove(draft, service, run_jobs=run_jobs)

@@ -1,0 +1,45 @@
+"""Connects stacks and their releases to a node."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
+from swarmpy.node.feature import Feature
+
+if TYPE_CHECKING:
+    from swarmpy.api.context import ApiContext
+    from swarmpy.api.router import Handlers
+    from swarmpy.manager.parts import ManagerContext, ManagerPart
+    from swarmpy.plan.rules import Rules
+
+
+class Stacks(Feature):
+    """Deploys a stack as a release. Docker's own `stack deploy` is a client, and works without this."""
+
+    @staticmethod
+    def rules() -> Rules:
+        """Return the commands on releases, and the record of other commands in a stack's history."""
+        from swarmpy.features.stacks.plan.releases import admission, problems
+        from swarmpy.plan.rules import Rules
+
+        return Rules(
+            commands=admission.COMMANDS,
+            recorders=(admission.with_record,),
+            problems=(problems.release_problems,),
+        )
+
+    def manager_part(self, manager: ManagerContext) -> ManagerPart:
+        """Return the loop that drives running releases."""
+        from swarmpy.features.stacks.leader import ReleaseDriver
+        from swarmpy.manager.leader_loop import LeaderLoop
+        from swarmpy.manager.parts import ManagerPart
+
+        return ManagerPart(LeaderLoop("releases", lambda leader: ReleaseDriver(leader).run()))
+
+    def api_handlers(self, api: ApiContext) -> Sequence[Handlers]:
+        """Return the handlers for deployments and releases."""
+        from swarmpy.features.stacks.api.handlers import StacksApi
+        from swarmpy.features.stacks.api.releases import ReleasesApi
+
+        return [StacksApi(api), ReleasesApi(api)]

@@ -1,0 +1,36 @@
+"""Releases that failed."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from urllib.parse import quote
+
+from swarmpy.plan.problems.model import EVENT_LIFETIME, Facts, Problem
+from swarmpy.plan.problems.services import with_outage
+from swarmpy.plan.releases import history
+
+
+def release_problems(facts: Facts) -> Iterator[Problem]:
+    """Yield the releases that failed recently. An automatic rollback does not supersede one."""
+    for release in facts.state.releases.rows.values():
+        if release.state != "failed" or facts.now - release.ended_at > EVENT_LIFETIME:
+            continue
+        later = [
+            item for item in history.releases_of(facts.state, release.stack) if item.number > release.number
+        ]
+        problem = Problem(
+            kind="release",
+            subject=release.id,
+            name=release.stack,
+            severity="warning",
+            label=f"Release {release.number} failed",
+            detail=release.reason,
+            fix=f"see 'swarmpy stack history {release.stack}', then deploy again or roll back",
+            link=f"stacks/{quote(release.stack, safe='')}",
+            stack=release.stack,
+            occurred_at=release.ended_at,
+            superseded=any(item.source != "rollback" or item.number > release.number + 1 for item in later),
+        )
+        yield with_outage(
+            facts.state, problem, map(facts.state.service_named, () if later else release.failed)
+        )
