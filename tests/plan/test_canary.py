@@ -24,9 +24,9 @@ from swarmpy.plan.rebalance import obstacles
 from swarmpy.plan.volumes import survey
 from swarmpy.sim.checkers import invariants
 from swarmpy.state.changes import Put
+from tests.features.stacks.harness import file, node, service
+from tests.features.stacks.test_releases import Releases
 from tests.plan.leader import admit, describe_command
-from tests.plan.stack.harness import file, node, service
-from tests.plan.test_releases import Releases
 
 ROUTE = {ROUTES_LABEL: "shop.test,port=80,tls=off"}
 DATA = {"Type": "volume", "Source": "data", "Target": "/data"}

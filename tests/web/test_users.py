@@ -6,7 +6,7 @@ import pytest
 from playwright.async_api import expect
 
 from swarmpy.model.labels import NAMESPACE_LABEL
-from tests.api.users.conftest import USERS, Remote, remote
+from tests.features.users.conftest import USERS, Remote, remote
 from tests.web.browser import act, browser_page, dashboard_process, go, region, row
 from tests.web.test_routes import add_routes
 

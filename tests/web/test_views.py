@@ -30,7 +30,7 @@ from swarmpy.ports import TaskLogFrame
 from swarmpy.state.changes import Put
 from tests.api.conftest import Rig
 from tests.api.fakes import NO_LEADER
-from tests.api.test_releases import deploy, upgrade
+from tests.features.stacks.test_releases_api import deploy, upgrade
 from tests.traffic import counts
 from tests.web.browser import act, browser_page, go, open_tab, region, row
 from tests.web.conftest import serve, update_service

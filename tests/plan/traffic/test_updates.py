@@ -21,8 +21,8 @@ from swarmpy.plan.problems.traffic import error_problems
 from swarmpy.plan.releases import history
 from swarmpy.plan.traffic.updates import UpdateJudge, due
 from tests.features.rules import ADMIT_STEP
-from tests.plan.stack.harness import node, service
-from tests.plan.test_releases import Releases
+from tests.features.stacks.harness import node, service
+from tests.features.stacks.test_releases import Releases
 
 
 def web(version, replicas=1, **update):

@@ -20,8 +20,8 @@ from swarmpy.plan.volumes import survey
 from swarmpy.state import serialization
 from swarmpy.state.changes import Put
 from tests.features.rules import ADMIT_STEP
+from tests.features.stacks.harness import StackHarness, file, network, node, service
 from tests.plan.leader import admit
-from tests.plan.stack.harness import StackHarness, file, network, node, service
 
 ALICE = Caller(node="node-m1", uid=0, user="root", login="alice", pid=7)
 JOB = {"ReplicatedJob": {}}

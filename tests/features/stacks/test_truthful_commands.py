@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from swarmpy.plan.levels import FEATURE_LEVEL
 from swarmpy.state.changes import Put
-from tests.api.test_releases import finish, stack
+from tests.features.stacks.test_releases_api import finish, stack
 
 FILE = """
 services:

@@ -13,7 +13,7 @@ from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.streams.bind_sources import Source
 from swarmpy.plan.scheduler.placement import MISSING_SOURCE
 from swarmpy.state.changes import Put
-from tests.plan.stack.harness import StackHarness, node, service
+from tests.features.stacks.harness import StackHarness, node, service
 
 EMPTY, DATA = Source(kind="directory", empty=True), Source(kind="directory", digest="new")
 OLD_DATA, NFS = Source(kind="directory", digest="old"), Source(kind="directory", shared=True)

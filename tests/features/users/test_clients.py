@@ -16,7 +16,7 @@ from swarmpy.client.errors import CommandError
 from swarmpy.client.tcp import Address, Managers
 from swarmpy.features.users import pki
 from swarmpy.model import user_tokens
-from tests.api.users.conftest import USERS, Remote, read_to_end
+from tests.features.users.conftest import USERS, Remote, read_to_end
 
 
 async def test_user_commands(remote: Remote) -> None:

@@ -17,7 +17,7 @@ from swarmpy.features.images.adapter.store import FileBlobStore
 from swarmpy.features.images.port import ImagePorts
 from swarmpy.plan import images
 from tests.adapters.test_image_archive import LAYERS, export
-from tests.api.users.conftest import Remote, head
+from tests.features.users.conftest import Remote, head
 
 
 def digest(data: bytes) -> str:

@@ -15,7 +15,7 @@ from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import User
 from swarmpy.plan.dependencies.release import hold_status
 from swarmpy.state.changes import Put
-from tests.plan.stack.harness import StackHarness, node, service
+from tests.features.stacks.harness import StackHarness, node, service
 
 DEPLOYER = User(id="ci", name="ci", role="deployer", stacks=("s",))
 SHARED = {"networks": {"proxy": {"external": True}}}

@@ -16,7 +16,7 @@ from swarmpy.model.errors import Unavailable
 from swarmpy.model.specs import SECOND
 from swarmpy.state.serialization import save
 from tests.api.conftest import LOOPBACK
-from tests.api.users.conftest import LISTENER, USERS, Remote, eventually, free_port, head, read_to_end
+from tests.features.users.conftest import LISTENER, USERS, Remote, eventually, free_port, head, read_to_end
 
 
 def limits(**changes: float) -> pytest.MarkDecorator:

@@ -8,7 +8,7 @@ from swarmpy import compose
 from swarmpy.cli.parser.definitions import CommandError
 from swarmpy.features.images.cli import build, own_engine
 from swarmpy.features.stacks.cli import built_images
-from tests.api.test_truthful_commands import deploy
+from tests.features.stacks.test_truthful_commands import deploy
 
 __all__ = ["deploy"]  # a fixture
 

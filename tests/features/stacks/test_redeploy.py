@@ -14,7 +14,7 @@ from swarmpy.model.commands import CreateFile, CreateService, RemoveService
 from swarmpy.model.kinds import REGISTRY, SECRET
 from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.lifecycle import NodeState
-from tests.plan.stack.harness import StackHarness, file, network, service
+from tests.features.stacks.harness import StackHarness, file, network, service
 
 VOLUME = {"Type": "volume", "Source": "data", "Target": "/data"}
 OTHER = {NAMESPACE_LABEL: "other"}
