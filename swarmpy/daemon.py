@@ -71,6 +71,7 @@ from swarmpy.features.snapshots.feature import Snapshots
 from swarmpy.features.snapshots.port.restic import Restic
 from swarmpy.features.stacks.feature import Stacks
 from swarmpy.features.users.feature import Users
+from swarmpy.features.wireguard.feature import WireGuard
 from swarmpy.features.wireguard.port import Tunnels
 from swarmpy.model.labels.devices import MAX_ENTRIES, parse_pattern
 from swarmpy.model.network.tunnels import DEVICE
@@ -185,6 +186,7 @@ class SystemDependencies:
     def _make_features(self) -> Sequence[Feature]:
         """Return the features with their real adapters. The simulator lists them in the same order."""
         return [
+            WireGuard(),
             Users(),
             Stacks(),
             Snapshots(),

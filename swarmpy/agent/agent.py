@@ -257,6 +257,9 @@ class Agent:
             clock=clock,
             entropy=entropy,
             state=state,
+            session=self._session,
+            network=self._reconciler,
+            peers=self._network.peer_monitor,
         )
         self._parts = [part for create in parts if (part := create(context))]
         self._streams.add(handler for part in self._parts for handler in part.handlers())
@@ -303,6 +306,8 @@ class Agent:
         """With autolock, keep the probe and tunnel keys out of the agent's files, which are not encrypted."""
         self._reconciler.persist_probe_key(not enabled)
         self._tunnel.persist_keys(not enabled)
+        for part in self._parts:
+            part.set_autolock(enabled)
 
     def manager_stalled(self, reason: str) -> None:
         """Report why this node's manager has stopped applying the Raft log; "" when it applies it again."""

@@ -6,6 +6,9 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass
 
 from swarmpy.agent.local_state import LocalState
+from swarmpy.agent.network.probes import PeerMonitor
+from swarmpy.agent.network.reconciler import NetworkReconciler
+from swarmpy.agent.session import Session
 from swarmpy.model.messages import LeaderMessage
 from swarmpy.ports import Disk, Engine, Entropy, NodeClock, RpcTransport, Volumes
 from swarmpy.streams.calls import Handler
@@ -24,6 +27,9 @@ class AgentContext:
     clock: NodeClock
     entropy: Entropy
     state: LocalState
+    session: Session
+    network: NetworkReconciler
+    peers: PeerMonitor
 
 
 class AgentPart:
@@ -42,6 +48,9 @@ class AgentPart:
 
     def on_message(self, message: LeaderMessage) -> None:
         """Take note of a message from the leader, after the agent has."""
+
+    def set_autolock(self, enabled: bool) -> None:
+        """With autolock, keep keys out of the agent's files. This may be called before `restore`."""
 
     async def stop(self) -> None:
         """Stop with the daemon, and leave containers running."""

@@ -130,9 +130,18 @@ class Manager:
         )
         self._images = ImageReplica(node_id_of(member_id), blobs, self.control) if blobs else None
         context = ManagerContext(
-            self._node_id, log, store, self._writer, self.control, transport, clock, rules
+            self._node_id,
+            log,
+            store,
+            self._writer,
+            self.control,
+            transport,
+            clock,
+            rules,
+            self._dispatcher.sessions,
         )
         self._parts = [part for create in parts if (part := create(context))]
+        self._dispatcher.feeds += (feed for part in self._parts for feed in part.feeds())
         self._context = LeaderContext(store, submit, self._streams.open, self._writer.now, clock, entropy)
         self._loops = self._leader_loops(blobs, acme, restic)
         self._task: asyncio.Task[None] | None = None

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
+from swarmpy.manager.dispatcher.feed import SessionFeed
+from swarmpy.manager.dispatcher.session import Session
 from swarmpy.manager.leader_loop import LeaderLoop
 from swarmpy.manager.store import Store
 from swarmpy.manager.writer import Writer
@@ -24,6 +26,8 @@ class ManagerContext:
     transport: RpcTransport
     clock: Clock
     rules: Rules
+    sessions: Mapping[str, Session]
+    """The agents' open sessions by node ID; empty unless this manager leads."""
 
 
 class ManagerPart:
@@ -35,6 +39,10 @@ class ManagerPart:
     def calls(self) -> Mapping[str, CallHandler]:
         """Return its RPC handlers by method. Each method needs a row in pki/authorization.py."""
         return {}
+
+    def feeds(self) -> Sequence[SessionFeed]:
+        """Return what it adds to the agents' sessions. Called once."""
+        return ()
 
     def start(self) -> None:
         """Start the work that goes on whether or not this manager leads."""

@@ -7,6 +7,7 @@ from swarmpy.features.snapshots.feature import Snapshots
 from swarmpy.features.stacks.feature import Stacks
 from swarmpy.features.users.api.settings import ListenerSettings
 from swarmpy.features.users.feature import Users
+from swarmpy.features.wireguard.feature import WireGuard
 from tests.api.fakes import FakeClock, FakeEntropy
 from tests.features.rules import RULES
 
@@ -15,6 +16,7 @@ LOOPBACK = ListenerSettings(host="127.0.0.1", check_seconds=0.05)
 
 def api_server(local, engine_url, clock=None, listener=LOOPBACK):
     features = [
+        WireGuard(),
         Users(listener),
         Stacks(),
         Snapshots(),

@@ -6,11 +6,13 @@ from swarmpy.features.notifications.feature import Notifications
 from swarmpy.features.snapshots.feature import Snapshots
 from swarmpy.features.stacks.feature import Stacks
 from swarmpy.features.users.feature import Users
+from swarmpy.features.wireguard.feature import WireGuard
 from swarmpy.node.feature import rules_of
 from swarmpy.plan.access.admission import admit_step
 
 RULES = rules_of(
     [
+        WireGuard,
         Users,
         Stacks,
         Snapshots,

@@ -19,6 +19,7 @@ from swarmpy.features.routes.leader.watch import may_differ
 from swarmpy.manager.dispatcher.adoption import adopt_tasks
 from swarmpy.manager.dispatcher.claims import ClaimArbiter
 from swarmpy.manager.dispatcher.draining import DrainTracker
+from swarmpy.manager.dispatcher.feed import SessionFeed
 from swarmpy.manager.dispatcher.heartbeats import HEARTBEATS_PER_PERIOD, HeartbeatMonitor, Submit
 from swarmpy.manager.dispatcher.limiter import TickLimiter
 from swarmpy.manager.dispatcher.session import Session, needs_resend
@@ -29,7 +30,6 @@ from swarmpy.model import messages as m
 from swarmpy.model.commands import ObserveNode, ReportTasks
 from swarmpy.model.errors import ClusterError
 from swarmpy.model.lifecycle import NodeState, TaskState
-from swarmpy.model.network.tunnels import TunnelConfig, TunnelReport
 from swarmpy.model.objects import Cluster, Node, StandaloneContainer, Task
 from swarmpy.pki.probe_key import derive_probe_key
 from swarmpy.plan.admission.tasks import split_report
@@ -70,6 +70,7 @@ class Dispatcher:
         self._state = state
         self._clock = clock
         self._sessions: dict[str, Session] = {}
+        self.feeds: list[SessionFeed] = []
         self._heartbeats = HeartbeatMonitor(self._sessions, submit, state, clock, log, prober)
         self.claims = ClaimArbiter(self._sessions, state, clock, self._heartbeats, prober, own_instance)
         self._tables = TableCache(state)
@@ -77,9 +78,6 @@ class Dispatcher:
         self._drains = DrainTracker(clock, self._responsive_nodes, self._unresponsive_nodes)
         self._limiter = TickLimiter(MAX_SENDS_PER_TICK)
         self._managers_cache: tuple[object, tuple[m.ManagerPeer, ...]] | None = None
-        self._tunnel_configs: tuple[object, object, dict[str, TunnelConfig | None]] = None, None, {}
-        self._tunnel_task: asyncio.Task[None] | None = None
-        self._tunnel_reported = asyncio.Event()
 
     @property
     def sessions(self) -> dict[str, Session]:
@@ -95,8 +93,6 @@ class Dispatcher:
         finally:
             sessions = list(self._sessions.values())
             self._sessions.clear()
-            if self._tunnel_task is not None:
-                self._tunnel_task.cancel()
             # Close concurrently, because any of the peers may be unresponsive.
             async with asyncio.TaskGroup() as group:
                 for session in sessions:
@@ -104,14 +100,17 @@ class Dispatcher:
 
     def on_state_change(self, before: ClusterState, after: ClusterState) -> None:
         """Wake the sessions affected by a cluster state change."""
-        if before.networks is not after.networks or may_differ(before, after):  # which covers the cluster
+        if (
+            before.cluster is not after.cluster
+            or before.networks is not after.networks
+            or may_differ(before, after)
+        ):
             wake_all = True
         elif before.nodes is not after.nodes:
-            has_tunnel = after.cluster is not None and after.cluster.wireguard is not None
-            wake_all = has_tunnel or self._current_managers(before) != self._current_managers(after)
+            wake_all = self._current_managers(before) != self._current_managers(after)
         else:
             wake_all = False
-        if wake_all:
+        if wake_all or any(feed.affects_all(before, after) for feed in self.feeds):
             for session in self._sessions.values():
                 session.dirty.set()
         else:
@@ -225,35 +224,13 @@ class Dispatcher:
                 if self._drains:
                     for item in self._sessions.values():
                         item.dirty.set()
-            case TunnelReport():
-                session.tunnel = message
-                self._follow_tunnels()
             case m.RunningTask() if session.running_tasks is not None and not session.running_tasks.full():
                 session.running_tasks.put_nowait(message)
             case m.StatusBatch() | m.DescriptionUpdate():
                 await session.uncommitted.put(message)
-
-    def _follow_tunnels(self) -> None:
-        """Wake the loop for tunnels. The first report starts it, so other clusters never import it."""
-        from swarmpy.features.wireguard.leader import follow_tunnels
-
-        self._tunnel_reported.set()
-        if self._sessions and (self._tunnel_task is None or self._tunnel_task.done()):
-            loop = follow_tunnels(self._sessions, self._state, self._submit, self._tunnel_reported)
-            self._tunnel_task = asyncio.create_task(loop, name="tunnels")
-
-    def _tunnel_config(self, state: ClusterState, node: Node | None) -> TunnelConfig | None:
-        """Return the node's tunnel configuration, cached until the cluster or any node changes."""
-        if node is None or node.tunnel is None:
-            return None
-        from swarmpy.features.wireguard.plan.config import build
-
-        cluster, nodes, configs = self._tunnel_configs
-        if cluster is not state.cluster or nodes is not state.nodes:
-            *_, configs = self._tunnel_configs = state.cluster, state.nodes, {}
-        if node.id not in configs:
-            configs[node.id] = build(state, node)
-        return configs[node.id]
+            case _ if message is not None:
+                for feed in self.feeds:
+                    feed.on_message(session, message)
 
     def _log_unreachable_peers(self, session: Session, reported: tuple[str, ...]) -> None:
         """Log changes in the peers that a node cannot reach, the only sign of a partition between two nodes.
@@ -328,6 +305,7 @@ class Dispatcher:
                 if not await self._send_cluster(session):
                     return
                 await self._send_certificates(session)
+                await self._send_feeds(session)
                 await self._send_networks(session, full=first)
                 delay = await self._send_tasks(session, full=first)
                 first = False
@@ -350,15 +328,17 @@ class Dispatcher:
         )
 
     def _cluster_message(self, state: ClusterState, node: Node | None) -> m.ClusterUpdate:
-        return m.ClusterUpdate(
+        update = m.ClusterUpdate(
             node_role=node.role.api_name if node else "worker",
             managers=self._current_managers(state),
             role_version=node.role_version if node else 0,
             heartbeat_seconds=self._heartbeats.period / HEARTBEATS_PER_PERIOD,
             rotation=_rotation_step(state.cluster),
             disk_threshold=disks.threshold(state),
-            tunnel=self._tunnel_config(state, node),
         )
+        for feed in self.feeds:
+            update = feed.amend(state, node, update)
+        return update
 
     async def _send_cluster(self, session: Session) -> bool:
         """Send changes to the managers, role, heartbeat period and CA. Return False for a removed node."""
@@ -371,7 +351,6 @@ class Dispatcher:
         message = self._cluster_message(state, node)
         if message != session.cluster:
             session.cluster = message
-            session.tunnel = session.tunnel if message.tunnel else None
             await session.send(message)
         return True
 
@@ -380,6 +359,11 @@ class Dispatcher:
             sent = session.certificates
             session.certificates = current
             for message in updates(sent, current):
+                await session.send(message)
+
+    async def _send_feeds(self, session: Session) -> None:
+        for feed in self.feeds:
+            for message in feed.messages(self._state(), session):
                 await session.send(message)
 
     async def _send_networks(self, session: Session, *, full: bool) -> None:

@@ -12,7 +12,6 @@ from swarmpy.model import messages as m
 from swarmpy.model.kinds import REGISTRY, Reference
 from swarmpy.model.labels import ROUTES_LABEL
 from swarmpy.model.lifecycle import TERMINAL, TaskState
-from swarmpy.model.network.tunnels import TunnelReport
 from swarmpy.model.objects import ADOPTED_LABEL, Node, Service, Task
 from swarmpy.model.specs import ServiceSpec, endpoint_view, template_view
 from swarmpy.plan import levels
@@ -90,7 +89,7 @@ def _labels_for(node: Node | None, spec: ServiceSpec) -> dict[str, str]:
     return spec.labels | {ROUTES_LABEL: older_label(spec.routes)}
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, weakref_slot=True, eq=False)
 class Session:
     """An open agent session. `sent_tasks` holds the assignment last sent for each task."""
 
@@ -121,7 +120,6 @@ class Session:
     networks: NetworkSync = field(default_factory=NetworkSync)
     unreachable_peers: tuple[str, ...] = ()
     """Addresses of the nodes that this node cannot reach. Used only for logging."""
-    tunnel: TunnelReport | None = None
     send_lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     claim: m.Claim | None = None
     last_ping: int = 0

@@ -6,7 +6,6 @@ from collections.abc import Iterable
 
 from swarmpy.features.disks.plan import problems as disks
 from swarmpy.features.routes.plan import problems as certificates
-from swarmpy.features.wireguard.plan import problems as tunnels
 from swarmpy.plan.problems import nodes, services, traffic, volumes
 from swarmpy.plan.problems.model import SEVERITIES, Facts, Problem, Source
 from swarmpy.plan.rules import Rules
@@ -15,7 +14,6 @@ PROBLEMS: tuple[Source, ...] = (
     nodes.quorum_problems,
     nodes.node_problems,
     disks.disk_problems,
-    tunnels.tunnel_problems,
     services.service_problems,
     services.job_problems,
     services.canary_problems,

@@ -16,6 +16,7 @@ from swarmpy.features.notifications.feature import Notifications
 from swarmpy.features.snapshots.feature import Snapshots
 from swarmpy.features.stacks.feature import Stacks
 from swarmpy.features.users.feature import Users
+from swarmpy.features.wireguard.feature import WireGuard
 from swarmpy.node.dependencies import Interface
 from swarmpy.node.feature import Feature
 from swarmpy.pki import identity as identities
@@ -177,6 +178,7 @@ class SimDependencies:
         """Return the features with their fakes, in the daemon's order."""
         machine = self._machine
         return [
+            WireGuard(),
             Users(),
             Stacks(),
             Snapshots(),
