@@ -65,6 +65,7 @@ from swarmpy.features.notifications.adapter.messenger import AppriseMessenger
 from swarmpy.features.notifications.feature import Notifications
 from swarmpy.features.routes.adapter.acme import AcmeClient
 from swarmpy.features.routes.adapter.proxy.host import HAProxyHost
+from swarmpy.features.routes.feature import Routes
 from swarmpy.features.snapshots.adapter.live_volumes import FROZEN_FILE
 from swarmpy.features.snapshots.adapter.restic import make_restic
 from swarmpy.features.snapshots.feature import Snapshots
@@ -153,7 +154,6 @@ class SystemDependencies:
         self._log_disks = (FileDisk(state_dir), FileDisk(state_dir))
         self.engine = DockerEngine(engine_url)
         self.volumes = EngineVolumes(self.engine.client)
-        self.acme = AcmeClient()
         self.doctor = DoctorCommand(socket)
         blobs = FileBlobStore(state_dir / "images")
         self.images = ImagePorts(blobs, DockerImages(self.engine.client, blobs))
@@ -186,6 +186,7 @@ class SystemDependencies:
     def _make_features(self) -> Sequence[Feature]:
         """Return the features with their real adapters. The simulator lists them in the same order."""
         return [
+            Routes(HAProxyHost(), AcmeClient()),
             WireGuard(),
             Users(),
             Stacks(),

@@ -9,6 +9,7 @@ import pytest
 
 from swarmpy import daemon
 from swarmpy.api.metrics.endpoint import MetricsApi, MetricsListener
+from swarmpy.plan.rules import Rules
 from tests.api.fakes import FakeLocal
 
 
@@ -35,5 +36,5 @@ def test_bad_metrics_address_is_an_invalid_flag(text: str, capsys: pytest.Captur
 async def test_busy_metrics_address_is_reported(capsys: pytest.CaptureFixture[str]) -> None:
     with socket.create_server(("127.0.0.1", 0)) as busy:
         address = f"127.0.0.1:{busy.getsockname()[1]}"
-        assert not await daemon._start_metrics(MetricsListener(MetricsApi(FakeLocal(None))), address)
+        assert not await daemon._start_metrics(MetricsListener(MetricsApi(FakeLocal(None), Rules)), address)
     assert f"cannot serve metrics on {address}: Address already in use; choose" in capsys.readouterr().err

@@ -31,8 +31,6 @@ from swarmpy.api.router import HandlersFactory
 from swarmpy.api.task_access.extensions import TargetsApi
 from swarmpy.features.disks.api import DisksApi
 from swarmpy.features.images.api.handlers import ImagesApi
-from swarmpy.features.routes.api.certificates import CertificatesApi
-from swarmpy.features.routes.api.listing import RoutesApi
 from swarmpy.features.snapshots.api.handlers import SnapshotsApi
 from swarmpy.features.snapshots.api.restores import RestoresApi
 from swarmpy.features.wireguard.api.underlay import UnderlayApi
@@ -41,8 +39,6 @@ HANDLERS: tuple[HandlersFactory, ...] = (
     SwarmApi,
     BackupApi,
     CaApi,
-    CertificatesApi,
-    RoutesApi,
     NodesApi,
     ServicesApi,
     NetworksApi,

@@ -99,7 +99,7 @@ class ApiServer:
             restic=restic,
             volumes=volumes,
         )
-        self.metrics = MetricsApi(local)
+        self.metrics = MetricsApi(local, rules)
         self._remote = RemoteContainers(self._context)
         backend = Backend(lambda request: self.routes.serve(request), self._remote.claims)  # noqa: PLW0108  set by `start`
         self._listeners = [one for create in listeners if (one := create(self._context, backend))]

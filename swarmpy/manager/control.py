@@ -178,7 +178,7 @@ class ManagerControl:
 
     def explain(self, state: ClusterState, reference: str, now: int = 0) -> Mapping[str, Any]:
         """Explain why tasks are placed where they are, or why they are not running."""
-        result: Mapping[str, Any] = msgspec.to_builtins(explain(state, reference, now))
+        result: Mapping[str, Any] = msgspec.to_builtins(explain(state, reference, now, self._writer.rules))
         return result
 
     async def diagnose(self, networks: tuple[str, ...]) -> Diagnosis:

@@ -11,8 +11,6 @@ from collections.abc import Callable, Sequence
 from swarmpy.features.disks.leader import DiskKeeper
 from swarmpy.features.images.manager.replica import ImageReplica
 from swarmpy.features.images.port import BlobStore
-from swarmpy.features.routes.leader.watch import issue_certificates
-from swarmpy.features.routes.port.acme import Acme
 from swarmpy.features.snapshots.leader.restorer import VolumeRestorer
 from swarmpy.features.snapshots.leader.watch import take_snapshots
 from swarmpy.features.snapshots.port.restic import Restic
@@ -99,7 +97,6 @@ class Manager:
         *,
         instance: int = 0,
         blobs: BlobStore | None = None,
-        acme: Acme | None = None,
         rules: Rules = CORE,
         parts: Sequence[Callable[[ManagerContext], ManagerPart | None]] = (),
         restic: Callable[[], Restic | None] = lambda: None,
@@ -143,7 +140,7 @@ class Manager:
         self._parts = [part for create in parts if (part := create(context))]
         self._dispatcher.feeds += (feed for part in self._parts for feed in part.feeds())
         self._context = LeaderContext(store, submit, self._streams.open, self._writer.now, clock, entropy)
-        self._loops = self._leader_loops(blobs, acme, restic)
+        self._loops = self._leader_loops(blobs, restic)
         self._task: asyncio.Task[None] | None = None
         self._unwatch: Callable[[], None] | None = None
         self._resumed = False
@@ -332,9 +329,7 @@ class Manager:
         except* Exception:
             logger.exception("leader service failed, restarting leader services")
 
-    def _leader_loops(
-        self, blobs: BlobStore | None, acme: Acme | None, restic: Callable[[], Restic | None]
-    ) -> list[LeaderLoop]:
+    def _leader_loops(self, blobs: BlobStore | None, restic: Callable[[], Restic | None]) -> list[LeaderLoop]:
         """Return the loops in the order in which they start."""
         loops = [
             LeaderLoop("dispatcher", lambda _: self._dispatcher.run()),
@@ -350,8 +345,6 @@ class Manager:
         ]
         if blobs is not None:
             loops.append(LeaderLoop("disks", lambda leader: DiskKeeper(leader, blobs).run()))
-        if acme is not None:
-            loops.append(LeaderLoop("certificates", lambda leader: issue_certificates(leader, acme)))
         return loops + [loop for part in self._parts for loop in part.loops]
 
     # ------------------------------------------------------------ small handlers

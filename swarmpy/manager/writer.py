@@ -115,7 +115,7 @@ class Writer:
         self._store = store
         self._clock = clock
         self._new_planner = planner
-        self._rules = rules
+        self.rules = rules
         self._queue: list[_PendingCommand] = []
         self._arrived = asyncio.Event()
         self._accepting = False
@@ -289,7 +289,7 @@ class Writer:
             draft.outcomes.append((pending, Result(id=earlier.result_id)))
             return True
         try:
-            changes, result = admit(now, draft.state, command, voters, pending.caller, rules=self._rules)
+            changes, result = admit(now, draft.state, command, voters, pending.caller, rules=self.rules)
             nbytes = sum(map(_encoded_size, changes))
             if draft.total_bytes and draft.total_bytes + nbytes > MAX_ENTRY_BYTES:
                 return False
@@ -298,7 +298,7 @@ class Writer:
                     f"the change is too large: {nbytes} bytes, and the limit is {MAX_ENTRY_BYTES}; "
                     "reduce its size"
                 )
-            draft.audit += describe_command(draft.state, command, changes, pending.caller, self._rules)
+            draft.audit += describe_command(draft.state, command, changes, pending.caller, self.rules)
         except ClusterError as error:
             draft.outcomes.append((pending, error))
             return True

@@ -8,7 +8,6 @@ from typing import Protocol
 
 from swarmpy.features.disks.port import DiskPorts
 from swarmpy.features.images.port import ImagePorts
-from swarmpy.features.routes.port.acme import Acme
 from swarmpy.features.snapshots.port.live_volumes import LiveVolumes
 from swarmpy.features.snapshots.port.restic import Restic
 from swarmpy.node.feature import Feature
@@ -86,10 +85,6 @@ class NodeDependencies(Protocol):
     @property
     def disks(self) -> DiskPorts | None:
         """The host's resources and the Engine's storage; None in the simulator, whose images have no size."""
-
-    @property
-    def acme(self) -> Acme:
-        """The client with which the leader orders certificates for routes."""
 
     @property
     def restic(self) -> Restic | None:

@@ -403,7 +403,6 @@ class ClusterMember:
             on_stalled=self._agent.manager_stalled,
             instance=self._claim().instance,
             blobs=self._deps.images.store if self._deps.images else None,
-            acme=self._deps.acme,
             rules=rules_of(self._deps.features),
             parts=[feature.manager_part for feature in self._deps.features],
             restic=lambda: self._deps.restic,

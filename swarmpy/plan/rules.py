@@ -2,19 +2,34 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, fields
 from functools import cached_property
-from typing import Any
+from typing import Any, NamedTuple
 
 from swarmpy.model.audit import Caller
 from swarmpy.model.commands import AnyCommand
-from swarmpy.plan.admission.declaration import CommandTable, Declaration
+from swarmpy.model.objects import Service
+from swarmpy.plan.admission.declaration import Admitted, CommandTable, Declaration
 from swarmpy.plan.problems.model import Source
 from swarmpy.state.changes import Change
 from swarmpy.state.cluster_state import ClusterState
 
 Recorder = Callable[[int, ClusterState, AnyCommand, list[Change], Caller | None], list[Change]]
+Amendment = Callable[[int, ClusterState, AnyCommand, Admitted], Admitted]
+"""Takes the cluster time (ns), the state before a command, the command and its outcome so far."""
+Notes = Callable[[int, ClusterState, Service], Iterable[str]]
+"""Takes the time (ns), the state and a service."""
+Samples = Iterable[tuple[Mapping[str, str], float]]
+"""The labels and the value of each series of a metric."""
+
+
+class Gauge(NamedTuple):
+    """A Prometheus gauge. Its name lacks the prefix `swarmpy_`."""
+
+    name: str
+    help: str
+    value: float | Samples
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -22,6 +37,12 @@ class Rules:
     """Declarations and pure functions. Each field is a tuple, whose items apply in order."""
 
     commands: tuple[Declaration[Any], ...] = ()
+    amendments: tuple[Amendment, ...] = ()
+    """These see every admitted command, also the steps of a stack, and may refuse it with a ClusterError."""
+    notes: tuple[Notes, ...] = ()
+    """What `explain` adds about a service."""
+    gauges: tuple[Callable[[int, ClusterState], Iterable[Gauge]], ...] = ()
+    """The metrics that the leader adds, given the wall time (ns)."""
     recorders: tuple[Recorder, ...] = ()
     """Extend the changes of a command that is no step of another, knowing who sent it."""
     problems: tuple[Source, ...] = ()

@@ -3,6 +3,7 @@
 from swarmpy.api.server import ApiServer
 from swarmpy.features.notifications.adapter.messenger import AppriseMessenger
 from swarmpy.features.notifications.feature import Notifications
+from swarmpy.features.routes.feature import Routes
 from swarmpy.features.snapshots.feature import Snapshots
 from swarmpy.features.stacks.feature import Stacks
 from swarmpy.features.users.api.settings import ListenerSettings
@@ -16,6 +17,7 @@ LOOPBACK = ListenerSettings(host="127.0.0.1", check_seconds=0.05)
 
 def api_server(local, engine_url, clock=None, listener=LOOPBACK):
     features = [
+        Routes(host=None, acme=None),
         WireGuard(),
         Users(listener),
         Stacks(),

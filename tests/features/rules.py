@@ -3,6 +3,7 @@
 from functools import partial
 
 from swarmpy.features.notifications.feature import Notifications
+from swarmpy.features.routes.feature import Routes
 from swarmpy.features.snapshots.feature import Snapshots
 from swarmpy.features.stacks.feature import Stacks
 from swarmpy.features.users.feature import Users
@@ -12,6 +13,7 @@ from swarmpy.plan.access.admission import admit_step
 
 RULES = rules_of(
     [
+        Routes,
         WireGuard,
         Users,
         Stacks,

@@ -22,6 +22,7 @@ from swarmpy.plan.diagnostics.explain import explain
 from swarmpy.plan.network import tables
 from swarmpy.plan.network.draining import GAP_REQUEST_TIMEOUT, REQUEST_TIMEOUT, request_timeout
 from swarmpy.state.changes import Put
+from tests.features.rules import RULES
 from tests.plan.harness import PlanHarness, make_node, spec
 
 
@@ -339,7 +340,10 @@ def test_explain_finds_the_route_of_a_url(reference, name, summary):
     cluster.settle(80)
     found = explain(cluster.state, reference)
     assert (found.kind, found.name, summary in found.summary) == ("route", name, True)
-    assert any(note.startswith(f"route {name} {summary}") for note in explain(cluster.state, found.id).notes)
+    assert any(
+        note.startswith(f"route {name} {summary}")
+        for note in explain(cluster.state, found.id, rules=RULES).notes
+    )
 
 
 def test_explain_finds_a_catch_all_route_and_says_why_its_task_is_not_ready():

@@ -13,6 +13,7 @@ from swarmpy.plan.diagnostics.explain import explain
 from swarmpy.web.server import Dashboard
 from tests.api.conftest import Rig, rig
 from tests.cli.ssh.conftest import ssh
+from tests.features.rules import RULES
 
 __all__ = ["rig", "ssh"]
 
@@ -20,7 +21,7 @@ __all__ = ["rig", "ssh"]
 @asynccontextmanager
 async def serve(rig: Rig, *, read_only: bool = False) -> AsyncIterator[str]:
     """Yield the URL with the token."""
-    rig.control.explain = lambda *args: msgspec.to_builtins(explain(*args))
+    rig.control.explain = lambda *args: msgspec.to_builtins(explain(*args, rules=RULES))
     with socket.create_server(("127.0.0.1", 0)) as listener:
         async with Dashboard(Client(f"unix://{rig.socket}"), read_only=read_only).serve(listener) as url:
             yield url

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import socket
 from collections.abc import Iterable, Mapping
-from typing import cast
+from typing import TYPE_CHECKING, cast
 
 from aiohttp import web
 
@@ -18,6 +18,9 @@ from swarmpy.plan.access.roles import READ
 from swarmpy.ports import LocalNode, NodeView
 from swarmpy.ports.metrics import NodeMetrics
 
+if TYPE_CHECKING:
+    from swarmpy.plan.rules import RulesSource
+
 PATH = "/metrics"
 CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 MAX_CONNECTIONS = 32
@@ -28,8 +31,9 @@ CONNECTION_LIFETIME = 30.0
 class MetricsApi:
     """Handler for /metrics. It waits for no other node and for no Engine."""
 
-    def __init__(self, local: LocalNode) -> None:
+    def __init__(self, local: LocalNode, rules: RulesSource) -> None:
         self._local = local
+        self._rules = rules
         self._lock = asyncio.Lock()
 
     def routes(self) -> list[Route]:
@@ -41,19 +45,23 @@ class MetricsApi:
         async with self._lock:
             requests = await self._local.request_totals()
             body = await asyncio.to_thread(
-                _render, self._local.view(), self._local.metrics(), requests, restricted_user()
+                _render, self._local.view(), self._local.metrics(), requests, self._rules, restricted_user()
             )
         return web.Response(body=body, headers={"Content-Type": CONTENT_TYPE})
 
 
 def _render(
-    view: NodeView, metrics: NodeMetrics | None, requests: Mapping[str, Versions], user: User | None
+    view: NodeView,
+    metrics: NodeMetrics | None,
+    requests: Mapping[str, Versions],
+    rules: RulesSource,
+    user: User | None,
 ) -> bytes:
     from swarmpy.api.metrics.families import render, render_stacks
 
     if user is not None and user.stacks:
-        return render_stacks(view, metrics, requests, user)
-    return render(view, metrics, requests)
+        return render_stacks(view, metrics, requests, rules, user)
+    return render(view, metrics, requests, rules)
 
 
 class MetricsListener:

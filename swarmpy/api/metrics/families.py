@@ -9,9 +9,10 @@ from __future__ import annotations
 import platform
 import time
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from itertools import accumulate
+from typing import TYPE_CHECKING
 
 from cryptography import x509
 from prometheus_client import CollectorRegistry, ProcessCollector, generate_latest
@@ -20,7 +21,6 @@ from prometheus_client.registry import Collector
 
 from swarmpy import __version__
 from swarmpy.api.render import service_status
-from swarmpy.features.routes.plan import certificates
 from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import Node, Service, User
@@ -32,20 +32,26 @@ from swarmpy.ports import NodeView, RaftRole
 from swarmpy.ports.metrics import DURATION_BOUNDS, Durations, ManagerMetrics, NodeMetrics
 from swarmpy.state.cluster_state import ClusterState
 
-Samples = Iterable[tuple[Mapping[str, str], float]]
-"""The labels and the value of each series."""
+if TYPE_CHECKING:
+    from swarmpy.plan.rules import RulesSource, Samples
 
 
-def render(view: NodeView, metrics: NodeMetrics | None, requests: Mapping[str, Versions]) -> bytes:
+def render(
+    view: NodeView, metrics: NodeMetrics | None, requests: Mapping[str, Versions], rules: RulesSource
+) -> bytes:
     """Return the node's metrics in Prometheus's text format."""
     registry = CollectorRegistry()
-    registry.register(_NodeCollector(view, metrics, requests))
+    registry.register(_NodeCollector(view, metrics, requests, rules))
     ProcessCollector(registry=registry)
     return generate_latest(registry)
 
 
 def render_stacks(
-    view: NodeView, metrics: NodeMetrics | None, requests: Mapping[str, Versions], user: User
+    view: NodeView,
+    metrics: NodeMetrics | None,
+    requests: Mapping[str, Versions],
+    rules: RulesSource,
+    user: User,
 ) -> bytes:
     """Return only the series whose labels name one of the user's services, or a host that they serve."""
     from swarmpy.plan.access.view import Visibility
@@ -55,7 +61,7 @@ def render_stacks(
     names = {service.name for service in services}
     hosts = {route.host for service in services for route in service.view.routes}
     registry = CollectorRegistry()
-    registry.register(_FilteredCollector(_NodeCollector(view, metrics, requests), names, hosts))
+    registry.register(_FilteredCollector(_NodeCollector(view, metrics, requests, rules), names, hosts))
     return generate_latest(registry)
 
 
@@ -80,6 +86,7 @@ class _NodeCollector(Collector):
     view: NodeView
     metrics: NodeMetrics | None
     requests: Mapping[str, Versions]
+    rules: RulesSource
 
     def collect(self) -> Iterator[Metric]:
         yield from _daemon(self.view)
@@ -97,7 +104,8 @@ class _NodeCollector(Collector):
             yield from _cluster(manager.state)
             yield from _nodes(manager.state)
             yield from _services(manager.state)
-            yield from _route_certificates(manager.state)
+            for gauges in self.rules().gauges:
+                yield from (_gauge(*gauge) for gauge in gauges(time.time_ns(), manager.state))
             yield from _snapshots(manager.state)
 
 
@@ -295,17 +303,6 @@ def _snapshots(state: ClusterState) -> Iterator[Metric]:
     yield _gauge("volume_last_snapshot_timestamp_seconds", "The time of its last good snapshot, or 0.", times)
     yield _gauge("volume_snapshot_behind", "Whether its latest snapshot failed or is overdue.", behind)
     yield _gauge("volume_snapshot_freeze_seconds", "How long its writers were last frozen.", frozen)
-
-
-def _route_certificates(state: ClusterState) -> Iterator[Metric]:
-    needed = [({"host": host}, item) for host, item in certificates.needed(state).items()]
-    served = [(labels, one) for labels, item in needed if (one := certificates.served(state, item))]
-    starts = ((labels, item.not_before / SECOND) for labels, item in served)
-    ends = ((labels, item.not_after / SECOND) for labels, item in served)
-    failed = ((labels, bool(item.failure or certificates.obstacle(state, item))) for labels, item in needed)
-    yield _gauge("route_certificate_start_timestamp_seconds", "When the certificate became valid.", starts)
-    yield _gauge("route_certificate_expiry_timestamp_seconds", "When the certificate expires.", ends)
-    yield _gauge("route_certificate_failed", "Whether the last order or renewal has failed.", failed)
 
 
 def _service_labels(service: Service) -> dict[str, str]:

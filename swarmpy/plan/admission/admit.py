@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from swarmpy.features.images.plan import admission
-from swarmpy.features.routes.plan import certificate_admission
 from swarmpy.model.commands import AnyCommand
 from swarmpy.model.errors import InvalidArgument
 from swarmpy.plan import levels
@@ -74,5 +73,6 @@ def admit(
         changes, result = declaration.admit.function(now, state, command, voters)
     else:
         changes, result = declaration.admit(now, state, command)
-    certificate_admission.check_routes(state, changes)
+    for amend in rules.amendments:
+        changes, result = amend(now, state, command, (changes, result))
     return [*feature_changes, *changes], result

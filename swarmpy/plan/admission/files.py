@@ -10,7 +10,6 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from swarmpy.features.routes.plan import certificate_admission
 from swarmpy.model import commands as c
 from swarmpy.model.errors import AlreadyExists, InvalidArgument, NotFound, OutOfSequence, Unimplemented
 from swarmpy.model.kinds import REGISTRY, Kind
@@ -72,8 +71,6 @@ def revise(now: int, state: ClusterState, command: c.ReviseFile) -> Admitted:
             revision=current.revision + 1,
             created_at=current.created_at,
         )
-        if isinstance(current, Secret):
-            certificate_admission.check_revision(state, current)
         changes.append(Put(current, f"{kind.name} update"))
     elif spec.labels != current.view.labels:
         changes.append(Put(replace(current, spec=text), f"{kind.name} update"))
@@ -114,8 +111,6 @@ def remove(_now: int, state: ClusterState, command: c.RemoveFile) -> Admitted:
         raise InvalidArgument(
             f"{kind.name} '{item.name}' is in use by the following {noun}: {', '.join(names)}"
         )
-    if isinstance(item, Secret):
-        certificate_admission.check_removal(state, item)
     return [Delete(kind.name, key, f"{kind.name} remove") for key in ids], c.Result(id=item.id)
 
 

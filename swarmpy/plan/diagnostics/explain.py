@@ -5,7 +5,7 @@ Results are plain, serializable data with user-facing messages.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass, replace
 
 from swarmpy.features.snapshots.plan.notes import snapshot_notes
@@ -14,6 +14,7 @@ from swarmpy.model.images import pushed_id
 from swarmpy.model.lifecycle import NodeState, TaskState, holds_resources
 from swarmpy.model.objects import Node, Service, Task
 from swarmpy.model.specs import SECOND, endpoint_view
+from swarmpy.plan.admission.admit import CORE
 from swarmpy.plan.agent.tasks import readiness
 from swarmpy.plan.allocator import ports as published
 from swarmpy.plan.autoscale.notes import autoscale_notes
@@ -37,6 +38,7 @@ from swarmpy.plan.orchestrator.restart_policy import occupants
 from swarmpy.plan.orchestrator.slots import Slot, new_task, service_slots
 from swarmpy.plan.orchestrator.update_index import build_update_index
 from swarmpy.plan.rebalance.notes import rebalance_notes
+from swarmpy.plan.rules import Notes, Rules
 from swarmpy.plan.scheduler.explain import (
     NodeVerdict,
     cheapest_remedy,
@@ -52,18 +54,7 @@ from swarmpy.plan.volumes.mounts import moving_volume
 from swarmpy.plan.volumes.notes import describe_move, left_behind
 from swarmpy.state.cluster_state import ClusterState
 
-
-def _route_notes(now: int, state: ClusterState, service: Service) -> Iterable[str]:
-    if not service.view.routes:
-        return ()
-    from swarmpy.features.routes.plan.notes import (
-        route_notes,  # a cluster without routes never loads their code
-    )
-
-    return route_notes(now, state, service)
-
-
-FEATURE_NOTES: tuple[Callable[[int, ClusterState, Service], Iterable[str]], ...] = (
+NOTES: tuple[Notes, ...] = (
     autoscale_notes,
     schedule_notes,
     rebalance_notes,
@@ -71,9 +62,8 @@ FEATURE_NOTES: tuple[Callable[[int, ClusterState, Service], Iterable[str]], ...]
     hold_notes,
     canary_notes,
     sharing_notes,
-    _route_notes,
 )
-"""For each feature that a label turns on: its notes on a service, given the time (ns) and the state."""
+"""The core's own; see `Rules.notes`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,7 +102,7 @@ class Explanation:
     """ID of a failed task whose logs may show the cause, or ""."""
 
 
-def explain(state: ClusterState, reference: str, now: int = 0) -> Explanation:
+def explain(state: ClusterState, reference: str, now: int = 0, rules: Rules = CORE) -> Explanation:
     """Explain a service, task or node, given its full ID, name or unique ID prefix, or a route by its URL.
 
     `now` (ns) shows how long tasks have run, because the state's own time stands still in an idle cluster.
@@ -122,11 +112,11 @@ def explain(state: ClusterState, reference: str, now: int = 0) -> Explanation:
     try:
         found = references.find_any(state, reference)
     except NotFound:
-        if of_route := _explain_route(now, state, reference):
+        if of_route := _explain_route(now, state, reference, rules):
             return of_route
         raise
     if isinstance(found, Service):
-        return _with_outage(state, found, explain_service(now, state, found))
+        return _with_outage(state, found, explain_service(now, state, found, rules))
     return explain_task(now, state, found) if isinstance(found, Task) else explain_node(state, found)
 
 
@@ -140,7 +130,7 @@ def _with_outage(state: ClusterState, service: Service, explanation: Explanation
 # ---- services
 
 
-def explain_service(now: int, state: ClusterState, service: Service) -> Explanation:
+def explain_service(now: int, state: ClusterState, service: Service, rules: Rules) -> Explanation:
     """Explain what each of the service's tasks is waiting for, and what blocks the service as a whole."""
     slots = service_slots(state, service)
     mode = mode_of(service)
@@ -186,7 +176,7 @@ def explain_service(now: int, state: ClusterState, service: Service) -> Explanat
         remedy,
         (
             *_update_notes(state, service, slots),
-            *(note for notes in FEATURE_NOTES for note in notes(now, state, service)),
+            *(note for notes in (*NOTES, *rules.notes) for note in notes(now, state, service)),
             *_slot_notes(state, service, slots),
             *_port_notes(state, service),
             *left_behind(state, (task for slot in slots for task in slot.live)),
@@ -196,7 +186,7 @@ def explain_service(now: int, state: ClusterState, service: Service) -> Explanat
     )
 
 
-def _explain_route(now: int, state: ClusterState, reference: str) -> Explanation | None:
+def _explain_route(now: int, state: ClusterState, reference: str, rules: Rules) -> Explanation | None:
     """Explain what a request to this URL meets, with the tasks of the route's service."""
     from swarmpy.features.routes.plan import catalog, lookup, notes, outages
 
@@ -206,7 +196,7 @@ def _explain_route(now: int, state: ClusterState, reference: str) -> Explanation
         return None
     service, route = found
     url = catalog.cluster_settings(state).url(route)
-    of_service = explain_service(now, state, service)
+    of_service = explain_service(now, state, service, rules)
     others = (note for note in of_service.notes if not note.startswith(f"route {url} "))
     of_route = replace(
         of_service,

@@ -5,8 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from swarmpy.features.disks.plan import problems as disks
-from swarmpy.features.routes.plan import problems as certificates
-from swarmpy.plan.problems import nodes, services, traffic, volumes
+from swarmpy.plan.problems import certificates, nodes, services, traffic, volumes
 from swarmpy.plan.problems.model import SEVERITIES, Facts, Problem, Source
 from swarmpy.plan.rules import Rules
 
@@ -19,7 +18,6 @@ PROBLEMS: tuple[Source, ...] = (
     services.canary_problems,
     services.rollback_problems,
     traffic.error_problems,
-    certificates.route_problems,
     certificates.identity_problems,
     volumes.left_volume_problems,
 )

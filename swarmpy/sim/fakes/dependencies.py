@@ -13,6 +13,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from swarmpy.adapters.raft import RaftLog, RaftSettings
 from swarmpy.features.notifications.feature import Notifications
+from swarmpy.features.routes.feature import Routes
 from swarmpy.features.snapshots.feature import Snapshots
 from swarmpy.features.stacks.feature import Stacks
 from swarmpy.features.users.feature import Users
@@ -162,7 +163,6 @@ class SimDependencies:
         self._bulk_disk = machine.make_disk()
         self.engine = machine.make_engine()
         self.images = self.disks = None
-        self.acme = machine.sim.acme
         self.doctor = None
         self.volumes = SimVolumes(machine.volumes, machine.dockerd)
         self.task_access = self.devices = self.bind_sources = None
@@ -178,6 +178,7 @@ class SimDependencies:
         """Return the features with their fakes, in the daemon's order."""
         machine = self._machine
         return [
+            Routes(machine.kernel.proxy, machine.sim.acme),
             WireGuard(),
             Users(),
             Stacks(),

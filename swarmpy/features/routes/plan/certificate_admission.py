@@ -16,7 +16,7 @@ from swarmpy.pki.errors import CertificateError
 from swarmpy.plan.admission.cluster import require_cluster
 from swarmpy.plan.admission.declaration import ROUTINE, Admitted, Declaration
 from swarmpy.plan.levels import ACME_ACCOUNTS, CERTIFICATES, FeatureGate
-from swarmpy.state.changes import Change, Delete, Put
+from swarmpy.state.changes import Delete, Put
 from swarmpy.state.cluster_state import ClusterState
 
 if TYPE_CHECKING:
@@ -81,11 +81,17 @@ def _account(state: ClusterState, cluster: Cluster, command: c.UpdateAcme) -> Ac
     return account
 
 
-def check_routes(state: ClusterState, changes: list[Change]) -> None:
-    """Raise InvalidArgument if a service gets a route whose secret cannot serve its host."""
-    for change in changes:
-        if isinstance(change, Put) and isinstance(change.item, Service):
-            _check_service(state, change.item)
+def check_secrets(_now: int, state: ClusterState, command: c.AnyCommand, admitted: Admitted) -> Admitted:
+    """Raise InvalidArgument if a route or the ACME settings would be left without a suitable secret."""
+    changes, _ = admitted
+    if isinstance(command, c.RemoveFile) and command.kind == SECRET.name:
+        _check_removal(state, state.secrets[command.id])
+    for item in (change.item for change in changes if isinstance(change, Put)):
+        if isinstance(item, Service):
+            _check_service(state, item)
+        elif isinstance(item, Secret) and isinstance(command, c.ReviseFile) and item.id == command.new_id:
+            _check_revision(state, item)
+    return admitted
 
 
 def _check_service(state: ClusterState, service: Service) -> None:
@@ -102,7 +108,7 @@ def _check_service(state: ClusterState, service: Service) -> None:
             _check_bundle(secret, route.host)
 
 
-def check_revision(state: ClusterState, secret: Secret) -> None:
+def _check_revision(state: ClusterState, secret: Secret) -> None:
     """Raise InvalidArgument if new content would not suit the routes or ACME settings that use the secret."""
     if _is_dns_secret(state, secret):
         _check_provider(secret)
@@ -110,7 +116,7 @@ def check_revision(state: ClusterState, secret: Secret) -> None:
         _check_bundle(secret, host)
 
 
-def check_removal(state: ClusterState, secret: Secret) -> None:
+def _check_removal(state: ClusterState, secret: Secret) -> None:
     """Raise InvalidArgument if a route or the ACME settings use the secret."""
     if user := user_of(state, secret):
         raise InvalidArgument(f"secret '{secret.name}' is in use by {user}: change that first")

@@ -1,0 +1,46 @@
+"""Connects routes and their certificates to a node."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
+from swarmpy.node.feature import Feature
+
+if TYPE_CHECKING:
+    from swarmpy.api.context import ApiContext
+    from swarmpy.api.router import Handlers
+    from swarmpy.features.routes.port.acme import Acme
+    from swarmpy.features.routes.port.proxy import ProxyHost
+    from swarmpy.manager.parts import ManagerContext, ManagerPart
+    from swarmpy.plan.rules import Rules
+
+
+class Routes(Feature):
+    """Serves HTTP routes with the proxy of `host`, and orders their certificates through `acme`."""
+
+    def __init__(self, host: ProxyHost, acme: Acme) -> None:
+        self._host = host
+        self._acme = acme
+
+    @staticmethod
+    def rules() -> Rules:
+        """Return the commands on certificates, the checks of routes, and what is reported about both."""
+        from swarmpy.features.routes.plan.rules import RULES
+
+        return RULES
+
+    def manager_part(self, manager: ManagerContext) -> ManagerPart:
+        """Return the loop that issues certificates."""
+        from swarmpy.features.routes.leader.watch import issue_certificates
+        from swarmpy.manager.leader_loop import LeaderLoop
+        from swarmpy.manager.parts import ManagerPart
+
+        return ManagerPart(LeaderLoop("certificates", lambda leader: issue_certificates(leader, self._acme)))
+
+    def api_handlers(self, api: ApiContext) -> Sequence[Handlers]:
+        """Return the handlers for routes, their access log and the ACME settings."""
+        from swarmpy.features.routes.api.certificates import CertificatesApi
+        from swarmpy.features.routes.api.listing import RoutesApi
+
+        return [CertificatesApi(api), RoutesApi(api)]

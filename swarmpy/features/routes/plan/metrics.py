@@ -1,0 +1,23 @@
+"""The metrics of the routes' certificates."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from swarmpy.model.specs import SECOND
+from swarmpy.plan.rules import Gauge
+from swarmpy.state.cluster_state import ClusterState
+
+
+def certificate_gauges(_wall: int, state: ClusterState) -> Iterator[Gauge]:
+    """Yield the validity of each host's certificate, and whether it could not be issued."""
+    from swarmpy.features.routes.plan import certificates
+
+    needed = [({"host": host}, item) for host, item in certificates.needed(state).items()]
+    served = [(labels, one) for labels, item in needed if (one := certificates.served(state, item))]
+    starts = ((labels, item.not_before / SECOND) for labels, item in served)
+    ends = ((labels, item.not_after / SECOND) for labels, item in served)
+    failed = ((labels, bool(item.failure or certificates.obstacle(state, item))) for labels, item in needed)
+    yield Gauge("route_certificate_start_timestamp_seconds", "When the certificate became valid.", starts)
+    yield Gauge("route_certificate_expiry_timestamp_seconds", "When the certificate expires.", ends)
+    yield Gauge("route_certificate_failed", "Whether the last order or renewal has failed.", failed)

@@ -1,0 +1,27 @@
+"""The rules of routes. A cluster without routes loads little more than this list."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from swarmpy.features.routes.plan import certificate_admission, metrics, problems
+from swarmpy.model.objects import Service
+from swarmpy.plan.rules import Rules
+from swarmpy.state.cluster_state import ClusterState
+
+
+def _notes(now: int, state: ClusterState, service: Service) -> Iterable[str]:
+    if not service.view.routes:
+        return ()
+    from swarmpy.features.routes.plan.notes import route_notes
+
+    return route_notes(now, state, service)
+
+
+RULES = Rules(
+    commands=certificate_admission.COMMANDS,
+    amendments=(certificate_admission.check_secrets,),
+    notes=(_notes,),
+    gauges=(metrics.certificate_gauges,),
+    problems=(problems.route_problems,),
+)
