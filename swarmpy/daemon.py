@@ -57,9 +57,11 @@ from swarmpy.cli.format.human import escape_control
 from swarmpy.cli.parser.argparse_errors import DockerStyleParser
 from swarmpy.features.disks.adapter.resources import ProcResources
 from swarmpy.features.disks.adapter.storage import DockerStorage
+from swarmpy.features.disks.feature import Disks
 from swarmpy.features.disks.port import DiskPorts
 from swarmpy.features.images.adapter.engine import DockerImages
 from swarmpy.features.images.adapter.store import FileBlobStore
+from swarmpy.features.images.feature import Images
 from swarmpy.features.images.port import ImagePorts
 from swarmpy.features.notifications.adapter.messenger import AppriseMessenger
 from swarmpy.features.notifications.feature import Notifications
@@ -157,7 +159,6 @@ class SystemDependencies:
         self.doctor = DoctorCommand(socket)
         blobs = FileBlobStore(state_dir / "images")
         self.images = ImagePorts(blobs, DockerImages(self.engine.client, blobs))
-        self.disks = DiskPorts(ProcResources(state_dir), DockerStorage(self.engine.client))
         self.task_access = EngineTaskAccess(engine_url, self.engine.client)
         self.sockets = ProcSockets()
         self.bind_sources = HostBindSources()
@@ -185,7 +186,10 @@ class SystemDependencies:
 
     def _make_features(self) -> Sequence[Feature]:
         """Return the features with their real adapters. The simulator lists them in the same order."""
+        disks = DiskPorts(ProcResources(self._state_dir), DockerStorage(self.engine.client))
         return [
+            Images(self.images),
+            Disks(disks, self.images.store),
             Routes(HAProxyHost(), AcmeClient()),
             WireGuard(),
             Users(),

@@ -36,13 +36,6 @@ from swarmpy.agent.tasks import shutdown
 from swarmpy.agent.tasks.worker import Trigger, Worker
 from swarmpy.agent.usage import UsageStreams
 from swarmpy.agent.volumes import VolumeStreams
-from swarmpy.features.disks.agent.cleanup import DiskStreams
-from swarmpy.features.disks.agent.monitor import DiskMonitor
-from swarmpy.features.disks.port import DiskPorts
-from swarmpy.features.images import streams as image_transfer
-from swarmpy.features.images.agent.fetcher import ImageFetcher
-from swarmpy.features.images.agent.streams import ImageStreams
-from swarmpy.features.images.port import ImagePorts
 from swarmpy.features.routes.agent.certificates import CertificateCache
 from swarmpy.features.routes.agent.proxy import RouteProxy
 from swarmpy.features.snapshots.agent.handlers import snapshot_handlers
@@ -50,12 +43,12 @@ from swarmpy.features.snapshots.port.live_volumes import LiveVolumes
 from swarmpy.features.snapshots.port.restic import Restic
 from swarmpy.features.wireguard.agent.supervisor import TunnelSupervisor
 from swarmpy.model import messages as m
-from swarmpy.model.disks import DiskPressure
 from swarmpy.model.lifecycle import MESSAGE_SHUTTING_DOWN
 from swarmpy.model.network.host_usage import HostUsage
 from swarmpy.model.network.tables import encrypted_port
 from swarmpy.model.objects import NodeDescription
 from swarmpy.model.streams import traffic
+from swarmpy.model.streams.images import PREPARE
 from swarmpy.plan.agent.network.endpoints import LocalNetwork
 from swarmpy.plan.template import NodeContext
 from swarmpy.ports import (
@@ -208,12 +201,10 @@ class Agent:
         on_cluster: OnCluster,
         on_removed: OnRemoved,
         on_duplicate: Callable[[str], None] = lambda _error: None,
-        images: ImagePorts | None = None,
         devices: HostDevices | None = None,
         bind_sources: BindSources | None = None,
         restic: Callable[[], Restic | None] = lambda: None,
         live_volumes: Callable[[], LiveVolumes | None] = lambda: None,
-        disks: DiskPorts | None = None,
         parts: Sequence[Callable[[AgentContext], AgentPart | None]] = (),
     ) -> None:
         self._node_id, self._cluster_id, self._engine, self._disk = node_id, cluster_id, engine, disk
@@ -235,18 +226,6 @@ class Agent:
         )  # fmt: skip
         self._reconciler, peers, session = self._network.reconciler, self._network.peer_monitor, self._session
         self._tunnel = TunnelSupervisor(self._reconciler, peers, disk, clock, entropy, session.report_tunnel)
-        self.disks = DiskMonitor(disks, disk, clock, state, self._on_disk_pressure) if disks else None
-        fetcher = self._image_fetcher(images, transport)
-        self._worker = Worker(
-            cluster_id=cluster_id, engine=engine, sockets=sockets, disk=disk, clock=clock, mounts=mounts,
-            state=state, trigger=trigger, session=self._session, network=self._network,
-            facts=self._node_facts, on_engine_status=self._on_engine_status, fetcher=fetcher,
-            devices=self._devices, volumes=volumes, disks=self.disks,
-        )  # fmt: skip
-        self._volumes = VolumeStreams(volumes, engine, restic)
-        self._streams = StreamServer(transport, self._handlers(task_access, bind_sources, images, fetcher))
-        self._streams.add(snapshot_handlers(volumes, live_volumes, restic))
-        self._certificates, self._logs = CertificateCache(), LogSender(transport, engine, self._worker)
         context = AgentContext(
             node_id=node_id,
             cluster_id=cluster_id,
@@ -257,11 +236,23 @@ class Agent:
             clock=clock,
             entropy=entropy,
             state=state,
+            facts=self._node_facts,
+            description_changed=self._describe_parts,
             session=self._session,
             network=self._reconciler,
             peers=self._network.peer_monitor,
         )
         self._parts = [part for create in parts if (part := create(context))]
+        self._worker = Worker(
+            cluster_id=cluster_id, engine=engine, sockets=sockets, disk=disk, clock=clock, mounts=mounts,
+            state=state, trigger=trigger, session=self._session, network=self._network,
+            facts=self._node_facts, on_engine_status=self._on_engine_status,
+            devices=self._devices, volumes=volumes, hooks=self._parts,
+        )  # fmt: skip
+        self._volumes = VolumeStreams(volumes, engine, restic)
+        self._streams = StreamServer(transport, self._handlers(task_access, bind_sources))
+        self._streams.add(snapshot_handlers(volumes, live_volumes, restic))
+        self._certificates, self._logs = CertificateCache(), LogSender(transport, engine, self._worker)
         self._streams.add(handler for part in self._parts for handler in part.handlers())
 
     @property
@@ -286,8 +277,10 @@ class Agent:
     def metrics(self, manager: ManagerMetrics | None) -> NodeMetrics:
         """Return the agent's measurements, together with those of the node's manager."""
         lost = len(self._lost_peers())
-        usage = self.disks.usage if self.disks else None
-        return NodeMetrics(self._session.connected, self._reconciler.drift.total, lost, manager, usage)
+        metrics = NodeMetrics(self._session.connected, self._reconciler.drift.total, lost, manager)
+        for part in self._parts:
+            metrics = part.measure(metrics)
+        return metrics
 
     async def request_totals(self) -> Mapping[str, traffic.Versions]:
         """Return what this node's proxy has served, by service name."""
@@ -334,14 +327,13 @@ class Agent:
         except NetworkError as error:  # for example, a transient memory shortage
             raise OSError(str(error)) from error
         await self._devices.refresh()  # before the worker runs: it stops the tasks that are not allowed
-        if self.disks:
-            await self.disks.restore()
         if engine_info is not None:
             self.description = await self._describe(engine_info)
             self._described.set()
         await self._tunnel.restore()
         for part in self._parts:
             await part.restore()
+        self._describe_parts()
         # Start the driver first: the Engine may call it as soon as it restarts a container.
         await self._reconciler.ports.driver.start(AgentEndpointHandler(self._reconciler))
         await self._mounts.restore()
@@ -361,7 +353,6 @@ class Agent:
             asyncio.create_task(supervise(self._network.host_ports.run), name="host-ports"),
             asyncio.create_task(supervise(self._network.routes.run), name="routes"),
             asyncio.create_task(supervise(self._volumes.remove_abandoned), name="volume-cleanup"),
-            *([asyncio.create_task(supervise(self._monitor_disks), name="disks")] if self.disks else []),
         ]
         for part in self._parts:
             for name, loop in part.loops().items():
@@ -439,13 +430,7 @@ class Agent:
 
     # ------------------------------------------------------------ components
 
-    def _handlers(
-        self,
-        access: TaskAccess | None,
-        bind_sources: BindSources | None,
-        images: ImagePorts | None,
-        fetcher: ImageFetcher | None,
-    ) -> list[Handler]:
+    def _handlers(self, access: TaskAccess | None, bind_sources: BindSources | None) -> list[Handler]:
         """Return the handlers of the calls that the agent's own parts serve."""
         handlers = [
             *UsageStreams(self._engine, self._worker.container_of).handlers(),
@@ -453,12 +438,8 @@ class Agent:
             *self._network.routes.handlers(),
             *self._tunnel.handlers(),
             *self._volumes.handlers(),
-            handle(image_transfer.PREPARE, self._worker.images.serve_prepare),
+            handle(PREPARE, self._worker.images.serve_prepare),
         ]
-        if images and fetcher:
-            handlers += [*ImageStreams(images).handlers(), handle(image_transfer.RECEIVE, fetcher.accept)]
-        if self.disks:
-            handlers += DiskStreams(self.disks, self._cluster_id).handlers()
         if bind_sources:
             handlers += BindSourceStreams(bind_sources).handlers()
         if access:
@@ -469,12 +450,6 @@ class Agent:
     def tunnel_state(self) -> str:
         """Return `NodeView.tunnel`."""
         return self._tunnel.state([key for key, _ in self.managers if key != self._node_id])
-
-    def _image_fetcher(self, ports: ImagePorts | None, transport: RpcTransport) -> ImageFetcher | None:
-        def managers() -> list[tuple[str, str]]:
-            return [(one, self._session.dial_address(at)) for one, at in self.managers]
-
-        return ImageFetcher(ports, self._engine, transport, managers, self._node_facts) if ports else None
 
     def _node_facts(self) -> NodeContext:
         description = self.description
@@ -519,8 +494,6 @@ class Agent:
             self._on_welcome(message)
         self._network.rotate_probe_key(message.rotation)
         self._tunnel.update(message.tunnel)
-        if self.disks:
-            self.disks.set_threshold(message.disk_threshold)
         self._worker.save_soon()
         self._on_cluster(message)
 
@@ -563,33 +536,32 @@ class Agent:
         if self._session_started:
             self._session.report_description()
 
-    async def _monitor_disks(self) -> None:
-        assert self.disks is not None
-        await self._described.wait()  # which locates the Engine's directory
-        await self.disks.run()
+    def _with_parts(self, description: NodeDescription) -> NodeDescription:
+        for part in self._parts:
+            description = part.describe(description)
+        return description
 
-    def _on_disk_pressure(self, pressure: DiskPressure | None) -> None:
-        self.description = replace(self.description, disk=pressure)
+    def _describe_parts(self) -> None:
+        self.description = self._with_parts(self.description)
         if self._session_started:
             self._session.report_description()
 
     async def _describe(self, engine_info: Mapping[str, Any]) -> NodeDescription:
         """Describe the node: its Engine, devices, kernel features, MTU, stall reason and host usage."""
         description = replace(describe_node(engine_info), devices=await self._devices.refresh(engine_info))
-        if self.disks:
-            self.disks.host.locate(engine_info)
+        for part in self._parts:
+            part.on_engine_info(engine_info)
         local = self._reconciler.local_address()
         mtu = 0
         with suppress(NetworkError):  # retried at the next refresh
             if local:  # in a thread: reading links blocks while the kernel is removing many
                 mtu = await asyncio.to_thread(self._reconciler.ports.overlay.underlay_mtu, local)
         return replace(
-            description,
+            self._with_parts(description),
             mtu=mtu,
             features=tuple(sorted(self._features)),
             stalled=self._stall_reason,
             host=self._host.reported,
-            disk=self.disks.pressure if self.disks else None,
         )
 
     async def _record_baseline(self) -> None:

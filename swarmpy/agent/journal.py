@@ -1,4 +1,4 @@
-"""The agent's on-disk journal: tasks with their last statuses, the managers, network tables and image ledger.
+"""The agent's on-disk journal: tasks with their last statuses, the managers and network tables.
 
 The files are small and replaced atomically. The journal is not authoritative: if it is lost or damaged,
 containers are adopted by label and the next full assignment supplies the rest. Registry credentials and the
@@ -14,9 +14,7 @@ from collections.abc import Mapping
 import msgspec
 from msgspec.structs import replace
 
-from swarmpy.features.disks.plan.ledger import Ledger
 from swarmpy.model import codec
-from swarmpy.model.disks import DiskPressure
 from swarmpy.model.messages import AssignedTask, ManagerPeer
 from swarmpy.model.network.tables import NetworkTable
 from swarmpy.model.network.tunnels import TunnelConfig
@@ -30,7 +28,6 @@ DIRECTORY = "agent"
 TASKS_FILE = "agent/tasks"
 TUNNEL_FILE = f"{DIRECTORY}/tunnel"
 NETWORKS_FILE = "agent/networks"
-DISKS_FILE = "agent/disks"
 _CHECKSUM_SIZE = 4
 """Size in bytes of the CRC-32 that precedes the content."""
 
@@ -65,31 +62,6 @@ class SavedNetworks(msgspec.Struct, frozen=True, kw_only=True):
     """Upstream DNS servers of standalone containers, by ID."""
 
 
-class SavedDisks(msgspec.Struct, frozen=True, kw_only=True):
-    """The content of the disks file."""
-
-    ledger: Ledger = Ledger()
-    pressure: DiskPressure | None = None
-    threshold: int = 0
-
-
-def load_disks(disk: Disk) -> SavedDisks:
-    """Load the disks file. A missing or damaged one reads as empty, which makes all images the user's."""
-    try:
-        return codec.decode(SavedDisks, _verify_checksum(disk.read(DISKS_FILE)))
-    except FileNotFoundError:
-        return SavedDisks()
-    except (codec.CodecError, OSError) as error:
-        logger.warning("cannot read the image ledger, keeping all pulled images: error=%s", error)
-        return SavedDisks()
-
-
-def save_disks(disk: Disk, saved: SavedDisks) -> None:
-    """Durably save the disks file. Raises OSError."""
-    disk.mkdir(DIRECTORY)
-    disk.replace(DISKS_FILE, _add_checksum(codec.encode(saved)))
-
-
 class SavedTunnel(msgspec.Struct, frozen=True, kw_only=True):
     """The content of the tunnel file: private keys, oldest first, and working endpoints by node ID."""
 
@@ -104,7 +76,7 @@ class SavedTunnel(msgspec.Struct, frozen=True, kw_only=True):
 def load_tunnel(disk: Disk) -> SavedTunnel:
     """Load the tunnel file. A missing or damaged one reads as empty; the leader resends the configuration."""
     try:
-        return codec.decode(SavedTunnel, _verify_checksum(disk.read(TUNNEL_FILE)))
+        return codec.decode(SavedTunnel, verify_checksum(disk.read(TUNNEL_FILE)))
     except FileNotFoundError:
         return SavedTunnel()
     except (codec.CodecError, OSError) as error:
@@ -115,7 +87,7 @@ def load_tunnel(disk: Disk) -> SavedTunnel:
 def save_tunnel(disk: Disk, saved: SavedTunnel) -> None:
     """Durably save the tunnel file. Raises OSError."""
     disk.mkdir(DIRECTORY)
-    disk.replace(TUNNEL_FILE, _add_checksum(codec.encode(saved)))
+    disk.replace(TUNNEL_FILE, add_checksum(codec.encode(saved)))
 
 
 def remove_tunnel(disk: Disk) -> None:
@@ -128,7 +100,7 @@ def remove_tunnel(disk: Disk) -> None:
 def load_networks(disk: Disk) -> SavedNetworks:
     """Load the saved networks. A missing or damaged file reads as empty; the leader resends the tables."""
     try:
-        return codec.decode(SavedNetworks, _verify_checksum(disk.read(NETWORKS_FILE)))
+        return codec.decode(SavedNetworks, verify_checksum(disk.read(NETWORKS_FILE)))
     except FileNotFoundError:
         return SavedNetworks()
     except (codec.CodecError, OSError) as error:
@@ -145,7 +117,7 @@ def save_networks(disk: Disk, saved: SavedNetworks) -> None:
     """
     tables = {key: replace(table, keys=(), sending=0) for key, table in saved.tables.items()}
     disk.mkdir(DIRECTORY)
-    disk.replace(NETWORKS_FILE, _add_checksum(codec.encode(replace(saved, tables=tables))))
+    disk.replace(NETWORKS_FILE, add_checksum(codec.encode(replace(saved, tables=tables))))
 
 
 def build_saved_state(tasks: Mapping[str, LocalTask], managers: tuple[ManagerPeer, ...]) -> SavedState:
@@ -161,7 +133,7 @@ def build_saved_state(tasks: Mapping[str, LocalTask], managers: tuple[ManagerPee
 def load(disk: Disk) -> SavedState:
     """Load the saved tasks and managers. A missing or damaged file reads as empty."""
     try:
-        return codec.decode(SavedState, _verify_checksum(disk.read(TASKS_FILE)))
+        return codec.decode(SavedState, verify_checksum(disk.read(TASKS_FILE)))
     except FileNotFoundError:
         return SavedState()
     except (codec.CodecError, OSError) as error:
@@ -172,15 +144,16 @@ def load(disk: Disk) -> SavedState:
 def save(disk: Disk, saved: SavedState) -> None:
     """Durably save the tasks and managers. Raises OSError."""
     disk.mkdir(DIRECTORY)
-    disk.replace(TASKS_FILE, _add_checksum(codec.encode(saved)))
+    disk.replace(TASKS_FILE, add_checksum(codec.encode(saved)))
 
 
-def _add_checksum(data: bytes) -> bytes:
+def add_checksum(data: bytes) -> bytes:
+    """Prefix the CRC-32."""
     return zlib.crc32(data).to_bytes(_CHECKSUM_SIZE, "big") + data
 
 
-def _verify_checksum(data: bytes) -> bytes:
+def verify_checksum(data: bytes) -> bytes:
     """Verify and strip the CRC-32, since one flipped bit can change a task's state. Raises CodecError."""
-    if _add_checksum(data[_CHECKSUM_SIZE:]) != data:
+    if add_checksum(data[_CHECKSUM_SIZE:]) != data:
         raise codec.CodecError("checksum mismatch")
     return data[_CHECKSUM_SIZE:]

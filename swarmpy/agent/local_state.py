@@ -12,11 +12,9 @@ from dataclasses import dataclass, field
 from msgspec.structs import replace
 
 from swarmpy.agent.observed import Sandbox, running_task
-from swarmpy.features.disks.plan.needs import image_keys
-from swarmpy.model.lifecycle import TERMINAL, TaskState
+from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.messages import RunningTask
 from swarmpy.model.objects import TaskStatus
-from swarmpy.model.specs import template_view
 from swarmpy.plan.agent.tasks.container import TASK_LABEL
 from swarmpy.plan.agent.tasks.model import LocalTask
 from swarmpy.ports import ObservedContainer
@@ -55,13 +53,6 @@ class LocalState:
             for key, local in sorted(self.tasks.items())
             if local.status.state >= TaskState.ACCEPTED and not local.unassigned
         ]
-
-    def wanted_images(self) -> set[str]:
-        """Return the keys of the images of the tasks that have not ended."""
-        live = {
-            local.assigned.template for local in self.tasks.values() if local.status.state not in TERMINAL
-        }
-        return {key for template in live for key in image_keys(template_view(template).container)}
 
     def running_tasks(self) -> list[RunningTask] | None:
         """Return the tasks that are serving and are meant to, or None if that is not known yet."""

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 
-from swarmpy.features.disks.plan.logs import is_unlimited
 from swarmpy.model.ids import ID_LENGTH
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.messages import AssignedTask, RunningTask
@@ -44,7 +43,7 @@ def to_container(container: ObservedContainer) -> Container:
         covered_volumes=container.covered_volumes,
         image_id=container.image_id,
         exposed_ports=container.exposed_ports,
-        unlimited_logs=is_unlimited(container.log_driver),
+        unlimited_logs=container.log_driver.is_unlimited,
         written_volumes=container.written_volumes,
         networks=tuple(name for name, _ in container.networks),
     )

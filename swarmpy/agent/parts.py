@@ -4,13 +4,18 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass
+from typing import Any
 
 from swarmpy.agent.local_state import LocalState
 from swarmpy.agent.network.probes import PeerMonitor
 from swarmpy.agent.network.reconciler import NetworkReconciler
 from swarmpy.agent.session import Session
+from swarmpy.agent.tasks.hooks import TaskHooks
 from swarmpy.model.messages import LeaderMessage
+from swarmpy.model.objects import NodeDescription
+from swarmpy.plan.template import NodeContext
 from swarmpy.ports import Disk, Engine, Entropy, NodeClock, RpcTransport, Volumes
+from swarmpy.ports.metrics import NodeMetrics
 from swarmpy.streams.calls import Handler
 
 
@@ -27,12 +32,16 @@ class AgentContext:
     clock: NodeClock
     entropy: Entropy
     state: LocalState
+    facts: Callable[[], NodeContext]
+    """Returns what is known about the node so far."""
+    description_changed: Callable[[], None]
+    """Asks each part to `describe` the node again, and reports the result."""
     session: Session
     network: NetworkReconciler
     peers: PeerMonitor
 
 
-class AgentPart:
+class AgentPart(TaskHooks):
     """A feature's part of one agent. It overrides what it needs."""
 
     def handlers(self) -> Iterable[Handler]:
@@ -51,6 +60,17 @@ class AgentPart:
 
     def set_autolock(self, enabled: bool) -> None:
         """With autolock, keep keys out of the agent's files. This may be called before `restore`."""
+
+    def on_engine_info(self, info: Mapping[str, Any]) -> None:
+        """Take note of the Engine's GET /info, which is read before the first session and then regularly."""
+
+    def describe(self, description: NodeDescription) -> NodeDescription:
+        """Return the node's description with this part's fields up to date."""
+        return description
+
+    def measure(self, metrics: NodeMetrics) -> NodeMetrics:
+        """Return the node's measurements with this part's added."""
+        return metrics
 
     async def stop(self) -> None:
         """Stop with the daemon, and leave containers running."""

@@ -29,8 +29,6 @@ from swarmpy.api.resources.usage import StatsApi
 from swarmpy.api.resources.volumes import VolumesApi
 from swarmpy.api.router import HandlersFactory
 from swarmpy.api.task_access.extensions import TargetsApi
-from swarmpy.features.disks.api import DisksApi
-from swarmpy.features.images.api.handlers import ImagesApi
 from swarmpy.features.snapshots.api.handlers import SnapshotsApi
 from swarmpy.features.snapshots.api.restores import RestoresApi
 from swarmpy.features.wireguard.api.underlay import UnderlayApi
@@ -60,8 +58,6 @@ HANDLERS: tuple[HandlersFactory, ...] = (
     VolumesApi,
     SnapshotsApi,
     RestoresApi,
-    ImagesApi,
-    DisksApi,
     InfoApi,
     SystemApi,
     LogsApi,

@@ -8,8 +8,6 @@ import copy
 import logging
 from collections.abc import Callable, Sequence
 
-from swarmpy.features.disks.leader import DiskKeeper
-from swarmpy.features.images.manager.replica import ImageReplica
 from swarmpy.features.images.port import BlobStore
 from swarmpy.features.snapshots.leader.restorer import VolumeRestorer
 from swarmpy.features.snapshots.leader.watch import take_snapshots
@@ -125,7 +123,6 @@ class Manager:
         self.control = ManagerControl(
             log, store, self._writer, self.leader, entropy, self._broker, self._diagnostics, self._streams
         )
-        self._images = ImageReplica(node_id_of(member_id), blobs, self.control) if blobs else None
         context = ManagerContext(
             self._node_id,
             log,
@@ -195,8 +192,6 @@ class Manager:
         on_call("node.leave", self._leader_only(self._original_only(self._serve_leave)))
         on_call("node.ends", self._leader_only(self._original_only(self._serve_shutdown)))
         on_call("node.probe", self._reachability.serve)
-        if self._images is not None:
-            on_call("image.request", self._images.serve_request)
         for part in self._parts:
             for method, handler in part.calls().items():
                 on_call(method, handler)
@@ -219,8 +214,6 @@ class Manager:
                 raise
         context = contextvars.Context()  # its work is not that of the API caller who started it
         self._task = context.run(asyncio.create_task, self._follow_leadership(), name="leadership")
-        if self._images is not None:
-            context.run(self._images.start, self._store)
         for part in self._parts:
             context.run(part.start)
 
@@ -234,8 +227,6 @@ class Manager:
 
     async def stop(self) -> None:
         """Stop the leader services and the Raft log."""
-        if self._images is not None:
-            await self._images.stop()
         for part in self._parts:
             await part.stop()
         if self._task is not None:
@@ -343,8 +334,6 @@ class Manager:
             LeaderLoop("update-judge", _judge_updates),
             LeaderLoop("reachability", lambda _: self._reachability.run()),
         ]
-        if blobs is not None:
-            loops.append(LeaderLoop("disks", lambda leader: DiskKeeper(leader, blobs).run()))
         return loops + [loop for part in self._parts for loop in part.loops]
 
     # ------------------------------------------------------------ small handlers

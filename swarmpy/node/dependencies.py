@@ -6,7 +6,6 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Protocol
 
-from swarmpy.features.disks.port import DiskPorts
 from swarmpy.features.images.port import ImagePorts
 from swarmpy.features.snapshots.port.live_volumes import LiveVolumes
 from swarmpy.features.snapshots.port.restic import Restic
@@ -81,10 +80,6 @@ class NodeDependencies(Protocol):
     @property
     def bind_sources(self) -> BindSources | None:
         """The paths that tasks bind-mount; None in the simulator, whose nodes have no such files."""
-
-    @property
-    def disks(self) -> DiskPorts | None:
-        """The host's resources and the Engine's storage; None in the simulator, whose images have no size."""
 
     @property
     def restic(self) -> Restic | None:

@@ -15,7 +15,6 @@ from swarmpy.agent.agent import Agent
 from swarmpy.agent.backoff import Backoff
 from swarmpy.agent.doctor import doctor_handlers
 from swarmpy.agent.network.attachments import AttachmentManager
-from swarmpy.features.disks.agent.monitor import DiskMonitor
 from swarmpy.manager.store import Store
 from swarmpy.model import messages as m
 from swarmpy.model.errors import Unavailable
@@ -124,12 +123,10 @@ class ClusterMember:
             sockets=deps.sockets,
             mounts=deps.make_mounts(record.node_id),
             volumes=deps.volumes,
-            images=deps.images,
             devices=deps.devices,
             bind_sources=deps.bind_sources,
             restic=lambda: deps.restic,
             live_volumes=lambda: deps.live_volumes,
-            disks=deps.disks,
             task_access=deps.task_access,
             transport=self._transport,
             disk=deps.disk,
@@ -202,11 +199,6 @@ class ClusterMember:
     def managers(self) -> tuple[tuple[str, str], ...]:
         """(node ID, address) of each known manager."""
         return tuple(self._manager_addresses(self._address_monitor.current.advertise))
-
-    @property
-    def disks(self) -> DiskMonitor | None:
-        """The monitor of this node's disks."""
-        return self._agent.disks
 
     def metrics(self) -> NodeMetrics:
         """Return this node's measurements."""

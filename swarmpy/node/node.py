@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from typing import Any
 
 from swarmpy.agent.cleanup import remove_leftovers
@@ -147,11 +147,6 @@ class Node:
     async def request_totals(self) -> Mapping[str, Versions]:
         """Return what this node's proxy has served, by service name."""
         return await self._member.request_totals() if self._member else {}
-
-    async def record_build(self, seconds: float, tags: Sequence[str], steps: Sequence[str] | None) -> None:
-        """Record what a build on this node's Engine has left."""
-        if self._member and self._member.disks:
-            await self._member.disks.record_build(seconds, tags, steps)
 
     async def start(self) -> None:
         """Resume the membership stored on disk, if any.

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from contextlib import AbstractAsyncContextManager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
@@ -232,9 +232,6 @@ class LocalNode(Protocol):
 
     async def request_totals(self) -> Mapping[str, Versions]:
         """Return what this node's proxy has served, by service name. Needs no quorum."""
-
-    async def record_build(self, seconds: float, tags: Sequence[str], steps: Sequence[str] | None) -> None:
-        """Record what a build that has just ended on this node's Engine has left. Raises EngineError."""
 
     async def init(self, request: InitRequest) -> str:
         """Create a cluster and return this node's ID."""

@@ -14,7 +14,6 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from swarmpy.features.images import streams as transfer
 from swarmpy.model.commands import ReleaseVolume
 from swarmpy.model.errors import (
     AlreadyExists,
@@ -27,6 +26,7 @@ from swarmpy.model.errors import (
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import MovePhase, Node, VolumeMove
 from swarmpy.model.streams import volumes as vs
+from swarmpy.model.streams.images import PREPARE, PrepareParams
 from swarmpy.plan import levels
 from swarmpy.plan.agent.tasks.container import engine_image, image_copy_key
 from swarmpy.plan.images import successors
@@ -35,6 +35,7 @@ from swarmpy.plan.volumes.mounts import tasks_using
 from swarmpy.plan.volumes.moves import check_move, volumes_moving_with
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.streams.calls import OpenStream, open_call, supports
+from swarmpy.streams.keep_alive import next_message
 from swarmpy.streams.volume_copy import VolumeCopy, expect, find_volumes, open_copy
 from swarmpy.streams.volume_lease import Control, Lease
 
@@ -130,15 +131,15 @@ class Move:
     async def _prepare_images(self, names: tuple[str, ...], source: Node, target: Node) -> None:
         """Have the target get the images of the tasks that the move will stop. An older one cannot."""
         state = await self._control.read_state()
-        if not supports(target, transfer.PREPARE) or not levels.is_available(state, levels.IMAGE_COPIES):
+        if not supports(target, PREPARE) or not levels.is_available(state, levels.IMAGE_COPIES):
             return
         tasks = (task for name in names for task in successors(state, name, source.id))
         for key, task in {image_copy_key(one.service_id, one.template): one for one in tasks}.items():
             try:
                 image = engine_image(task.view.container, target.description.architecture)
-                params = transfer.PrepareParams(image=image, auth=task.auth, copy_key=key)
-                async with open_call(self._open_stream, target, transfer.PREPARE, params) as stream:
-                    while not await transfer.next_message(stream):
+                params = PrepareParams(image=image, auth=task.auth, copy_key=key)
+                async with open_call(self._open_stream, target, PREPARE, params) as stream:
+                    while not await next_message(stream):
                         pass
             except (FailedPrecondition, ValueError) as error:
                 raise FailedPrecondition(

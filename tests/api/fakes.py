@@ -275,9 +275,6 @@ class FakeLocal:
     async def request_totals(self) -> dict[str, Versions]:
         return {"web": Versions(Counts.of([0, 7, 0, 0, 1, 5, 2, *[0] * 17, 1]))}
 
-    async def record_build(self, seconds: float, tags: object, steps: object) -> None:
-        self._call((seconds, tags, steps))
-
     def metrics(self) -> None:
         return None
 

@@ -1,6 +1,8 @@
 """An ApiServer with the handlers of every feature."""
 
 from swarmpy.api.server import ApiServer
+from swarmpy.features.disks.feature import Disks
+from swarmpy.features.images.feature import Images
 from swarmpy.features.notifications.adapter.messenger import AppriseMessenger
 from swarmpy.features.notifications.feature import Notifications
 from swarmpy.features.routes.feature import Routes
@@ -17,6 +19,8 @@ LOOPBACK = ListenerSettings(host="127.0.0.1", check_seconds=0.05)
 
 def api_server(local, engine_url, clock=None, listener=LOOPBACK):
     features = [
+        Images(ports=None),
+        Disks(ports=None, blobs=None),
         Routes(host=None, acme=None),
         WireGuard(),
         Users(listener),

@@ -2,6 +2,8 @@
 
 from functools import partial
 
+from swarmpy.features.disks.feature import Disks
+from swarmpy.features.images.feature import Images
 from swarmpy.features.notifications.feature import Notifications
 from swarmpy.features.routes.feature import Routes
 from swarmpy.features.snapshots.feature import Snapshots
@@ -13,6 +15,8 @@ from swarmpy.plan.access.admission import admit_step
 
 RULES = rules_of(
     [
+        Images,
+        Disks,
         Routes,
         WireGuard,
         Users,

@@ -8,7 +8,6 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.features.images.plan.admission import checked_name
 from swarmpy.features.stacks.plan import deploy
 from swarmpy.model import commands as c
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument, NotFound
@@ -19,6 +18,7 @@ from swarmpy.model.objects import Blob, Image
 from swarmpy.model.specs import ContainerSpec
 from swarmpy.plan import images
 from swarmpy.plan.admission.admit import admit
+from swarmpy.plan.admission.image_references import checked_name
 from swarmpy.state.changes import Put
 from tests.features.rules import ADMIT_STEP
 from tests.plan.harness import PlanHarness, make_node, spec

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any
@@ -12,11 +12,8 @@ from typing import Any
 from swarmpy.agent.devices import DeviceGrants
 from swarmpy.agent.limiter import MAX_HOLD_TIME, ConcurrencyLimiter
 from swarmpy.agent.network.engine_networks import EngineNetworks
+from swarmpy.agent.tasks.hooks import TaskHooks
 from swarmpy.agent.tasks.image_supply import ImageSupply
-from swarmpy.agent.tasks.images import untracked
-from swarmpy.features.disks.agent.log_rotation import LogRotation
-from swarmpy.features.disks.agent.monitor import DiskMonitor
-from swarmpy.features.images.agent.fetcher import ImageFetcher
 from swarmpy.model.streams.volumes import MarkParams
 from swarmpy.plan.agent.tasks import image_volumes, publishing
 from swarmpy.plan.agent.tasks.container import CLUSTER_LABEL, TASK_LABEL, ContainerError
@@ -63,18 +60,17 @@ class MissingVolumesError(Exception):
 class TaskExecutor:
     """Executes a task's Engine actions. `networks` creates the Engine networks that a container needs."""
 
-    def __init__(  # noqa: PLR0913  ports and collaborators
+    def __init__(
         self,
         engine: Engine,
         networks: EngineNetworks,
         sockets: Sockets,
         mounts: TaskMounts,
-        fetcher: ImageFetcher | None = None,
         on_progress: Callable[[str, str], None] = lambda _task_id, _message: None,
         *,
         devices: DeviceGrants,
         volumes: Volumes | None = None,
-        disks: DiskMonitor | None = None,
+        hooks: Sequence[TaskHooks] = (),
     ) -> None:
         self._devices = devices
         self._volumes = volumes
@@ -83,8 +79,8 @@ class TaskExecutor:
         self._engine = engine
         self._networks = networks
         self._sockets = sockets
-        self.images = ImageSupply(engine, fetcher, disks.fetching if disks else untracked)
-        self.log_rotation = LogRotation(engine) if disks else None
+        self.images = ImageSupply(engine, hooks)
+        self._hooks = hooks
         self._creates = ConcurrencyLimiter(MAX_CONCURRENT_CREATES, CREATE_MAX_HOLD)
         self._starts = ConcurrencyLimiter(MAX_CONCURRENT_STARTS)
         self.stalled_creates: set[str] = set()
@@ -160,8 +156,8 @@ class TaskExecutor:
         if paths := image_volumes.kept_paths(config):
             shipped = await self.shipped_paths(InspectImage(action.key, config["Image"], paths))
             config = image_volumes.without_mounts(config, shipped)
-        if action.rotate_logs and self.log_rotation:
-            config = await self.log_rotation.apply(config)
+        for hook in self._hooks:
+            config = await hook.amend_container(action, config)
         if action.mounts is not None:
             config = with_mounts(config, action.mounts, await self._prepare_mounts(action.key, action.mounts))
         for connection in action.connections:

@@ -4,14 +4,17 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import AsyncIterator, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager
 
-from swarmpy.agent.tasks.images import ImagePuller, TrackFetch
-from swarmpy.features.images import streams as transfer
-from swarmpy.features.images.agent.fetcher import ImageFetcher, Progress
+from swarmpy.agent.tasks.hooks import Progress, TaskHooks
+from swarmpy.agent.tasks.images import ImagePuller
 from swarmpy.model.calls import DONE
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.images import engine_tag, id_in_tag
+from swarmpy.model.streams.images import PREPARE, PrepareParams
 from swarmpy.ports import Channel, DownloadError, Engine, EngineError, EngineUnavailableError
+from swarmpy.streams.keep_alive import KEEP_ALIVE_INTERVAL
 
 logger = logging.getLogger(__name__)
 
@@ -19,22 +22,22 @@ MAX_REMEMBERED_COPIES = 1000
 
 
 class ImageSupply:
-    """Provides images. Without a `fetcher`, it only pulls."""
+    """Provides images. Unless one of the `hooks` has an image source, it only pulls."""
 
-    def __init__(self, engine: Engine, fetcher: ImageFetcher | None, track: TrackFetch) -> None:
+    def __init__(self, engine: Engine, hooks: Sequence[TaskHooks]) -> None:
         self._engine = engine
-        self._fetcher = fetcher
-        self._track = track
-        self._puller = ImagePuller(engine, track)
+        self._hooks = hooks
+        self._source = next((hook.image_source for hook in hooks if hook.image_source), None)
+        self._puller = ImagePuller(engine, self._track)
         self._copies: dict[str, str] = {}
         """The Engine's tag of each copy from another node, by its key."""
         self._copying = asyncio.Lock()
 
     async def provide(self, image: str, auth: str, copy_key: str, progress: Progress) -> str:
         """Ensure that the Engine has the image, and return its name there. Raises EngineError."""
-        if self._fetcher is not None and (image_id := id_in_tag(image)):
+        if self._source is not None and (image_id := id_in_tag(image)):
             async with self._track(image):
-                await self._fetcher.fetch(image_id, progress)
+                await self._source.fetch(image_id, progress)
             return image
         try:
             await self._puller.fetch(image, auth)
@@ -47,9 +50,16 @@ class ImageSupply:
             return tag
         return image
 
+    @asynccontextmanager
+    async def _track(self, reference: str) -> AsyncIterator[None]:
+        async with AsyncExitStack() as stack:
+            for hook in self._hooks:
+                await stack.enter_async_context(hook.fetching(reference))
+            yield
+
     async def _copy(self, key: str, refusal: EngineError, progress: Progress) -> str:
         """Return the tag of a copy from another node, or "" if none has the image."""
-        if self._fetcher is None or not key:
+        if self._source is None or not key:
             return ""
         if tag := await self._earlier_copy(key):
             return tag
@@ -57,7 +67,7 @@ class ImageSupply:
             if tag := await self._earlier_copy(key):
                 return tag
             try:
-                image_id = await self._fetcher.copy(key, progress)
+                image_id = await self._source.copy(key, progress)
             except EngineUnavailableError:
                 raise
             except EngineError as error:
@@ -73,17 +83,17 @@ class ImageSupply:
         tag = self._copies.get(key, "")
         return tag if tag and await self._engine.has_image(tag) else ""
 
-    async def serve_prepare(self, channel: Channel, wanted: transfer.PrepareParams) -> None:
+    async def serve_prepare(self, channel: Channel, wanted: PrepareParams) -> None:
         """Serve the stream `PREPARE`."""
         work = asyncio.create_task(
             self.provide(wanted.image, wanted.auth, wanted.copy_key, lambda _: None), name="image-prepare"
         )
         try:
-            while not (await asyncio.wait([work], timeout=transfer.KEEP_ALIVE_INTERVAL))[0]:
+            while not (await asyncio.wait([work], timeout=KEEP_ALIVE_INTERVAL))[0]:
                 await channel.send({})
             await work
         except EngineError as error:
             raise FailedPrecondition(str(error)) from None
         finally:
             work.cancel()
-        await channel.send(transfer.PREPARE.encode_reply(DONE))
+        await channel.send(PREPARE.encode_reply(DONE))

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Protocol
 
@@ -25,9 +25,8 @@ from swarmpy.agent.poll_interval import Throttle
 from swarmpy.agent.tasks.answers import AnswerMonitor
 from swarmpy.agent.tasks.executor import AlreadyCreatedError, MissingVolumesError, TaskExecutor
 from swarmpy.agent.tasks.exit_tracker import ExitTracker
+from swarmpy.agent.tasks.hooks import TaskHooks
 from swarmpy.agent.tasks.readiness import ReadinessMonitor
-from swarmpy.features.disks.agent.monitor import DiskMonitor
-from swarmpy.features.images.agent.fetcher import ImageFetcher
 from swarmpy.model.lifecycle import TERMINAL, TaskState
 from swarmpy.model.messages import Assignments, ManagerPeer, Payload, Payloads
 from swarmpy.model.objects import TaskStatus
@@ -149,10 +148,9 @@ class Worker:
         session: ManagerSession,
         facts: Callable[[], NodeContext],
         on_engine_status: Callable[[str], None],
-        fetcher: ImageFetcher | None = None,
         devices: DeviceGrants | None = None,
         volumes: Volumes | None = None,
-        disks: DiskMonitor | None = None,
+        hooks: Sequence[TaskHooks] = (),
     ) -> None:
         self._cluster_id, self._engine, self._disk, self._clock = cluster_id, engine, disk, clock
         self._mounts, self._state, self._trigger = mounts, state, trigger
@@ -175,9 +173,16 @@ class Worker:
         self.polled = asyncio.Event()
         """Set, and then replaced, after each container listing."""
         self._executor = TaskExecutor(
-            engine, network.engine_networks, sockets, mounts, fetcher, self._report_progress,
-            devices=self._devices, volumes=volumes, disks=disks,
-        )  # fmt: skip
+            engine,
+            network.engine_networks,
+            sockets,
+            mounts,
+            self._report_progress,
+            devices=self._devices,
+            volumes=volumes,
+            hooks=hooks,
+        )
+        self._hooks = hooks
         self.images = self._executor.images
         self.readiness = ReadinessMonitor(sockets, trigger.wake, trigger.refresh)
         """Polls the sockets of starting tasks. Its `run` must be running alongside the worker's."""
@@ -357,8 +362,8 @@ class Worker:
                 logger.debug("Engine event stream ended: error=%s", error)
             finally:
                 refresh_timer.cancel()
-            if self._executor.log_rotation:
-                self._executor.log_rotation.engine_restarted()
+            for hook in self._hooks:
+                hook.engine_disconnected()
             self._trigger.refresh()
             await asyncio.sleep(RETRY_INTERVAL)
 

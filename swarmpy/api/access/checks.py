@@ -7,10 +7,10 @@ from aiohttp import web
 from swarmpy.api import request as body
 from swarmpy.api.context import ApiContext
 from swarmpy.api.task_access.docker import task_of_exec
-from swarmpy.features.images.plan.admission import checked_name
 from swarmpy.model.errors import NotFound, PermissionDenied
 from swarmpy.model.objects import Task, User
 from swarmpy.plan.access import commands, specs
+from swarmpy.plan.admission.image_references import checked_name
 from swarmpy.plan.admission.validate import check_image
 from swarmpy.plan.lookup import task_targets
 

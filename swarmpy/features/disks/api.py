@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Annotated
 
 import msgspec
@@ -15,6 +16,7 @@ from swarmpy.api.errors import HttpError
 from swarmpy.api.router import Route
 from swarmpy.features.disks import streams as disks
 from swarmpy.features.disks.plan import needs
+from swarmpy.features.images.port import BlobStore
 from swarmpy.model.commands import PruneImages
 from swarmpy.model.objects import Image, Node
 from swarmpy.model.streams.disks import NodeUsage, PruneParams
@@ -25,6 +27,8 @@ from swarmpy.ports import EngineError
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.streams.fan_out import ask_each
 
+RecordBuild = Callable[[float, Sequence[str], Sequence[str] | None], Awaitable[None]]
+"""Takes the fields of `_Build`. Raises EngineError."""
 _Names = Annotated[
     tuple[Annotated[str, msgspec.Meta(pattern=r"\A\w[\w.:/-]{0,400}\Z")], ...], msgspec.Meta(max_length=2000)
 ]
@@ -39,8 +43,10 @@ class _Build(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 class DisksApi:
     """Handlers for /swarmpy/v1/system, the nodes' usage, and the record of builds."""
 
-    def __init__(self, context: ApiContext) -> None:
+    def __init__(self, context: ApiContext, blobs: BlobStore | None, record_build: RecordBuild) -> None:
         self._context = context
+        self._blobs = blobs
+        self._record_build = record_build
 
     def routes(self) -> list[Route]:
         """Declare the routes."""
@@ -86,7 +92,7 @@ class DisksApi:
             await self._context.submit(PruneImages(ids=tuple(image.id for image in removed)))
             state = await control.read_state()
             removed = [image for image in removed if image.id not in state.images]
-        stored = self._context.images.store.digests() if self._context.images else set()
+        stored = self._blobs.digests() if self._blobs else set()
         needed = needs.on_nodes(state, stored) - {image.id for image in removed}
         reports = {node.id: disks.PruneReport() for node in state.nodes}
 
@@ -117,7 +123,7 @@ class DisksApi:
         self._context.control()
         build = body.convert(_Build, await body.read_required_object(request))
         try:
-            await shielded(self._context.local.record_build(build.seconds, build.tags, build.steps))
+            await shielded(self._record_build(build.seconds, build.tags, build.steps))
         except EngineError as error:
             raise HttpError(503, f"cannot record the build: {error}") from None
         return web.Response()

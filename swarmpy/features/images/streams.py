@@ -7,7 +7,6 @@ so that the sender drops a corrupt copy. Any other message ends the transfer.
 
 from __future__ import annotations
 
-import asyncio
 import hashlib
 from collections.abc import AsyncGenerator, Callable, Collection
 from contextlib import aclosing
@@ -21,20 +20,9 @@ from swarmpy.model.calls import Done, Empty, NodeCall
 from swarmpy.model.errors import ClusterError, PermissionDenied, Unavailable
 from swarmpy.model.objects import Blob, Image
 from swarmpy.ports import Body, Stream
-
-IDLE_TIMEOUT = 120.0
-"""Seconds that a receiver waits for the next message."""
-KEEP_ALIVE_INTERVAL = IDLE_TIMEOUT / 4
+from swarmpy.streams.keep_alive import next_message
 
 _REQUESTS = ("blob", "verify")
-
-
-class PrepareParams(msgspec.Struct, frozen=True, kw_only=True):
-    """The parameters of `PREPARE`. `image` is its name in the node's Engine."""
-
-    image: str
-    auth: str = ""
-    copy_key: str = ""
 
 
 class ReceiveParams(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -91,8 +79,6 @@ RECEIVE = NodeCall("image.receive", ReceiveParams, Done, level=1, timeout=None)
 """Answers a node's `image.request` call. The node receives blobs for its Engine. For a copy from another
 node, the stream begins with what that node sends on `EXPORT`.
 """
-PREPARE = NodeCall("image.prepare", PrepareParams, Done, level=3, timeout=None)
-"""The node gets an image as it would for a task. Until it replies, it sends `{}`."""
 STORE = NodeCall("image.store", StoreParams, Done, level=1, timeout=None)
 """Another manager receives an image's blobs for its store, and holds them until the stream ends."""
 SERVE = NodeCall("image.serve", Empty, Empty, level=1, timeout=None)
@@ -212,15 +198,6 @@ async def relay_blobs(sender: Stream, receiver: Stream) -> None:
             await receiver.send({"data": message["data"]})
         await receiver.send({"failed": str(message.get("failed"))} if message else {})
     await sender.send({"end": True})
-
-
-async def next_message(stream: Stream) -> Body:
-    """Receive a message from a sender. Raises Unavailable if it is silent for too long."""
-    try:
-        async with asyncio.timeout(IDLE_TIMEOUT):
-            return await stream.recv()
-    except TimeoutError:
-        raise Unavailable(f"the sender was silent for {IDLE_TIMEOUT:g} s") from None
 
 
 async def _chunks(stream: Stream) -> AsyncGenerator[bytes, None]:

@@ -85,11 +85,20 @@ class Ulimit(Spec, frozen=True):
     soft: Int64 = 0
 
 
+JSON_FILE = "json-file"
+"""The only driver whose files have no limit by default. `local` rotates by itself."""
+
+
 class LogDriver(Spec, frozen=True):
     """A log driver and its options."""
 
     name: str = ""
     options: dict[str, str] = {}
+
+    @property
+    def is_unlimited(self) -> bool:
+        """Whether a container's log file can grow without limit."""
+        return self.name == JSON_FILE and "max-size" not in self.options
 
 
 class SELinuxContext(Spec, frozen=True):

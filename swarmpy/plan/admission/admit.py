@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from swarmpy.features.images.plan import admission
 from swarmpy.model.commands import AnyCommand
 from swarmpy.model.errors import InvalidArgument
 from swarmpy.plan import levels
@@ -52,7 +51,6 @@ _COMMANDS = (
     *standalone.COMMANDS,
     *commands.COMMANDS,
     *moves.COMMANDS,
-    *admission.COMMANDS,
 )
 CORE = Rules(commands=_COMMANDS)
 """The rules of a cluster without features."""

@@ -11,7 +11,6 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from swarmpy.features.images.plan import admission
 from swarmpy.model.commands import CreateService, RemoveService, Result, UpdateService
 from swarmpy.model.errors import (
     AlreadyExists,
@@ -28,7 +27,15 @@ from swarmpy.model.limits import MAX_SPEC_BYTES
 from swarmpy.model.objects import Network, Service, UpdateStatus
 from swarmpy.model.specs import Port, ServiceSpec, compact_json, convert_spec, parse_spec, service_view
 from swarmpy.plan import levels
-from swarmpy.plan.admission import autoscale, cron, dependencies, limits, placement, validate
+from swarmpy.plan.admission import (
+    autoscale,
+    cron,
+    dependencies,
+    image_references,
+    limits,
+    placement,
+    validate,
+)
 from swarmpy.plan.admission.declaration import Admitted, Declaration, Permission
 from swarmpy.plan.admission.volume import departures, shared, single_writer
 from swarmpy.plan.admission.warnings import service_warnings
@@ -53,7 +60,7 @@ _MODES = {"Replicated", "Global", "ReplicatedJob", "GlobalJob"}
 def create(now: int, state: ClusterState, command: CreateService) -> Admitted:
     """Admit POST /services/create at cluster time `now` (ns). Raises ClusterError."""
     raw = normalise(parse_spec(command.spec), command.fallback_name)
-    admission.pin(state, raw)
+    image_references.pin(state, raw)
     text, spec = _validate(state, raw)
     limits.check(state, None, spec)
     placement.check_satisfiable(None, spec)
@@ -167,7 +174,7 @@ def _read_update(
     latest = service.requested
     preserve_port_extensions(raw, latest)
     drop_stale_platforms(raw, latest)
-    admission.pin(state, raw, latest.view.task_template.container.image)
+    image_references.pin(state, raw, latest.view.task_template.container.image)
     text, spec = _validate(state, raw)
     if spec.mode.api_name != service.view.mode.api_name:
         raise Unimplemented("service mode change is not allowed")

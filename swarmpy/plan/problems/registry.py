@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from swarmpy.features.disks.plan import problems as disks
 from swarmpy.plan.problems import certificates, nodes, services, traffic, volumes
 from swarmpy.plan.problems.model import SEVERITIES, Facts, Problem, Source
 from swarmpy.plan.rules import Rules
@@ -12,7 +11,6 @@ from swarmpy.plan.rules import Rules
 PROBLEMS: tuple[Source, ...] = (
     nodes.quorum_problems,
     nodes.node_problems,
-    disks.disk_problems,
     services.service_problems,
     services.job_problems,
     services.canary_problems,

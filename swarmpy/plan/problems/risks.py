@@ -4,13 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from swarmpy.features.disks.plan import logs
 from swarmpy.features.snapshots.plan.exclusion import excluded_names
 from swarmpy.features.snapshots.plan.schedule import settings_of
 from swarmpy.features.snapshots.plan.status import protections
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service
-from swarmpy.plan.cluster.disk_settings import threshold
 from swarmpy.plan.network.isolation import is_ingress_isolated
 from swarmpy.plan.network.tables import cluster_wide_networks
 from swarmpy.plan.problems.model import DAY, Facts, Problem, Severity, Source
@@ -31,7 +29,8 @@ UNCONFIGURED = "snapshots are not configured"
 _UNSAVED = {"pending": "none was taken yet", "failed": "the last attempt failed", "overdue": "one is overdue"}
 
 
-def _of_cluster(kind: str, severity: Severity, label: str, detail: str, fix: str) -> Problem:
+def of_cluster(kind: str, severity: Severity, label: str, detail: str, fix: str) -> Problem:
+    """Return a risk to the whole cluster."""
     return Problem(
         kind=kind,
         subject="cluster",
@@ -44,7 +43,8 @@ def _of_cluster(kind: str, severity: Severity, label: str, detail: str, fix: str
     )
 
 
-def _of_service(kind: str, service: Service, label: str, detail: str, fix: str) -> Problem:
+def of_service(kind: str, service: Service, label: str, detail: str, fix: str) -> Problem:
+    """Return a warning about one service."""
     return Problem(
         kind=kind,
         subject=service.id,
@@ -63,7 +63,7 @@ def even_managers(facts: Facts) -> Iterator[Problem]:
     if (count := len(managers_of(facts.state))) and count % 2 == 0:
         detail = f"{count} managers tolerate no more failures than {count - 1}"
         fix = "run 'swarmpy node promote NODE' or 'swarmpy node demote NODE'"
-        yield _of_cluster("managers", "warning", "Even number of managers", detail, fix)
+        yield of_cluster("managers", "warning", "Even number of managers", detail, fix)
 
 
 def mixed_versions(facts: Facts) -> Iterator[Problem]:
@@ -74,7 +74,7 @@ def mixed_versions(facts: Facts) -> Iterator[Problem]:
             names.setdefault(node.description.swarmpy_version or "0.1.0", []).append(node.hostname)
     if len(names) > 1:
         detail = "; ".join(f"{version} on {listed(names[version])}" for version in sorted(names))
-        yield _of_cluster("versions", "warning", "Mixed versions", detail, "upgrade the older nodes")
+        yield of_cluster("versions", "warning", "Mixed versions", detail, "upgrade the older nodes")
 
 
 def replicas_on_one_node(facts: Facts) -> Iterator[Problem]:
@@ -89,7 +89,7 @@ def replicas_on_one_node(facts: Facts) -> Iterator[Problem]:
         if (count := len({task.slot_key for task in running if not task.is_canary})) > 1:
             detail = f"its {count} running replicas are on {node_name(facts.state, running[0].node_id)}"
             fix = f"run 'swarmpy service rebalance {service.name}', which says what keeps them there"
-            yield _of_service("placement", service, "All replicas on one node", detail, fix)
+            yield of_service("placement", service, "All replicas on one node", detail, fix)
 
 
 def unsafe_affinity(facts: Facts) -> Iterator[Problem]:
@@ -111,7 +111,7 @@ def unsafe_affinity(facts: Facts) -> Iterator[Problem]:
             affinity = affinity_of(facts.state, service)
             detail = f"with the affinity {affinity}, it can start on an empty or old copy of {listed(names)}"
             fix = f"run 'swarmpy service update --volume-affinity auto {service.name}'"
-            yield _of_service("volume-affinity", service, "Unsafe volume affinity", detail, fix)
+            yield of_service("volume-affinity", service, "Unsafe volume affinity", detail, fix)
 
 
 def unnamed_volumes(facts: Facts) -> Iterator[Problem]:
@@ -125,7 +125,7 @@ def unnamed_volumes(facts: Facts) -> Iterator[Problem]:
             else:
                 detail = image_volumes.describe_kept(kept)
             if lost or kept:
-                yield _of_service("volume-unnamed", service, "Unnamed volume", detail, image_volumes.NAME_IT)
+                yield of_service("volume-unnamed", service, "Unnamed volume", detail, image_volumes.NAME_IT)
 
 
 def unshared_volumes(facts: Facts) -> Iterator[Problem]:
@@ -136,7 +136,7 @@ def unshared_volumes(facts: Facts) -> Iterator[Problem]:
         if names:
             detail = f"a replica on another node would get an empty copy of {listed(names)}"
             fix = f"run 'swarmpy service update --volume-affinity shared {service.name}'"
-            yield _of_service("volume-unshared", service, "Volume is not shared", detail, fix)
+            yield of_service("volume-unshared", service, "Volume is not shared", detail, fix)
 
 
 def diverged_volumes(facts: Facts) -> Iterator[Problem]:
@@ -205,35 +205,19 @@ def unsaved_volumes(facts: Facts) -> Iterator[Problem]:
             )
 
 
-def unlimited_logs(facts: Facts) -> Iterator[Problem]:
-    """Yield the services whose logs can fill a disk."""
-    for service in facts.state.services:
-        if logs.has_unlimited_logs(facts.state, service):
-            detail = "its containers' logs grow until the disk is full"
-            yield _of_service("logs", service, "Unlimited logs", detail, logs.remedy(facts.state, service))
-
-
 def open_ingress(facts: Facts) -> Iterator[Problem]:
     """Yield a risk if the ingress network is in use and not isolated."""
     if cluster_wide_networks(facts.state) and not is_ingress_isolated(facts.state):
         detail = "tasks with a published port or a route can reach each other's unpublished ports"
         fix = "run 'swarmpy swarm update --ingress-isolation on'; services that do so need an overlay network"
-        yield _of_cluster("ingress", "warning", "Ingress network not isolated", detail, fix)
-
-
-def no_cleanup(facts: Facts) -> Iterator[Problem]:
-    """Yield a note if the nodes keep every image."""
-    if not threshold(facts.state):
-        detail = "unused images stay on the nodes"
-        fix = "run 'swarmpy swarm update --disk-threshold 85'"
-        yield _of_cluster("disk-cleanup", "note", "Disk cleanup is off", detail, fix)
+        yield of_cluster("ingress", "warning", "Ingress network not isolated", detail, fix)
 
 
 def no_receiver(facts: Facts) -> Iterator[Problem]:
     """Yield a note if nobody is notified."""
     if not len(facts.state.receivers):
         detail = "problems are not sent to anybody"
-        yield _of_cluster("notifications", "note", "No notifications", detail, "run 'swarmpy notify add URL'")
+        yield of_cluster("notifications", "note", "No notifications", detail, "run 'swarmpy notify add URL'")
 
 
 RISKS: tuple[Source, ...] = (
@@ -245,8 +229,6 @@ RISKS: tuple[Source, ...] = (
     unshared_volumes,
     diverged_volumes,
     unsaved_volumes,
-    unlimited_logs,
     open_ingress,
-    no_cleanup,
     no_receiver,
 )

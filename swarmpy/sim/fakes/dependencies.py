@@ -12,6 +12,8 @@ from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from swarmpy.adapters.raft import RaftLog, RaftSettings
+from swarmpy.features.disks.feature import Disks
+from swarmpy.features.images.feature import Images
 from swarmpy.features.notifications.feature import Notifications
 from swarmpy.features.routes.feature import Routes
 from swarmpy.features.snapshots.feature import Snapshots
@@ -162,7 +164,7 @@ class SimDependencies:
         self.disk = machine.make_disk()
         self._bulk_disk = machine.make_disk()
         self.engine = machine.make_engine()
-        self.images = self.disks = None
+        self.images = None
         self.doctor = None
         self.volumes = SimVolumes(machine.volumes, machine.dockerd)
         self.task_access = self.devices = self.bind_sources = None
@@ -178,6 +180,8 @@ class SimDependencies:
         """Return the features with their fakes, in the daemon's order."""
         machine = self._machine
         return [
+            Images(ports=None),
+            Disks(ports=None, blobs=None),
             Routes(machine.kernel.proxy, machine.sim.acme),
             WireGuard(),
             Users(),

@@ -6,12 +6,12 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
+from swarmpy.cli.commands.node.usage import USAGE_HEADERS, usage_columns
 from swarmpy.cli.format.human import capitalize, escape_control, natural_sort_key
 from swarmpy.cli.format.output import echo, print_inspect, print_list, remove_each, warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.cli.parser.values import parse_key_values
 from swarmpy.client.api import ApiError, Client, filter_query, path_segment
-from swarmpy.features.disks.cli.handlers import USAGE_HEADERS, usage_columns
 
 _WRITE_ATTEMPTS = 5
 _HEADERS = {

@@ -70,7 +70,7 @@ class DiskStreams:
             keys = ledger.keys_of(image)
             used_since = any(monitor.ledger.used_at.get(key, 0) > known.used_at.get(key, 0) for key in keys)
             if used_since or not keys.isdisjoint(
-                monitor.state.wanted_images()
+                monitor.wanted_images()
             ):  # the manager's list is out of date
                 continue
             error = ""

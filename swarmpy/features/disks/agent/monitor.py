@@ -7,14 +7,16 @@ import logging
 from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import asynccontextmanager, suppress
 
-from swarmpy.agent import journal
 from swarmpy.agent.backoff import Backoff
 from swarmpy.agent.local_state import LocalState
+from swarmpy.features.disks.agent import journal
 from swarmpy.features.disks.plan import ledger, pressure
-from swarmpy.features.disks.plan.needs import image_key
+from swarmpy.features.disks.plan.needs import image_key, image_keys
 from swarmpy.features.disks.port import DiskPorts
 from swarmpy.model.disks import FILLING, DiskPressure
 from swarmpy.model.images import id_in_tag
+from swarmpy.model.lifecycle import TERMINAL
+from swarmpy.model.specs import template_view
 from swarmpy.model.streams.disks import NodeUsage
 from swarmpy.ports import Clock, Disk, EngineError
 
@@ -81,7 +83,7 @@ class DiskMonitor:
         async with self._lock:
             self.usage = await self.host.measure()
             self._assess()
-            if (wanted := self.state.wanted_images()) != self._in_use:
+            if (wanted := self.wanted_images()) != self._in_use:
                 self.ledger = ledger.with_uses(self.ledger, self._clock.now(), wanted | self._in_use)
                 self._in_use = wanted
             state = journal.SavedDisks(ledger=self.ledger, pressure=self.pressure, threshold=self._threshold)
@@ -90,6 +92,15 @@ class DiskMonitor:
             ):
                 self._saved = state
             return self.usage
+
+    def wanted_images(self) -> set[str]:
+        """Return the keys of the images of the tasks that have not ended."""
+        live = {
+            local.assigned.template
+            for local in self.state.tasks.values()
+            if local.status.state not in TERMINAL
+        }
+        return {key for template in live for key in image_keys(template_view(template).container)}
 
     def _assess(self) -> None:
         disks = self.usage.disks

@@ -1,13 +1,13 @@
-"""Handlers for `swarmpy system df` and `prune`, and the usage columns of `node ls`."""
+"""Handlers for `swarmpy system df` and `prune`."""
 
 from __future__ import annotations
 
 import json
-import math
 import re
 import sys
 from typing import Any
 
+from swarmpy.cli.commands.node.usage import percent_used
 from swarmpy.cli.format.human import escape_control, format_bytes, natural_sort_key
 from swarmpy.cli.format.output import align_columns, echo, echo_lines, echo_verbatim, warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
@@ -15,45 +15,7 @@ from swarmpy.client.api import ApiError, Client
 
 SYSTEM = "/swarmpy/v1/system"
 TIMEOUT = 3600.0
-USAGE_HEADERS = {
-    "CPU": "CPU",
-    "Memory": "MEMORY",
-    "Disk": "DISK",
-    "DiskFree": "DISK FREE",
-    "Inodes": "INODES",
-}
 _DF_HEADER = ["NODE", "DIRECTORY", "SIZE", "FREE", "USE%", "INODES%", "TASK LOGS", "RECLAIMABLE", "STATE"]
-
-
-def _share(disk: dict[str, Any], unit: str) -> float:
-    used = disk[f"used_{unit}"]
-    free = disk[f"free_{unit}"]
-    return 100 * used / (used + free) if used > 0 and free >= 0 else 0.0
-
-
-def _percent(disk: dict[str, Any], unit: str) -> str:
-    """Round up, as `df` does."""
-    return f"{math.ceil(_share(disk, unit))}%" if disk[f"used_{unit}"] or disk[f"free_{unit}"] else "-"
-
-
-def usage_columns(client: Client) -> dict[str, dict[str, str]]:
-    """Return the cells of `USAGE_HEADERS` by node ID. Docker and older managers have none."""
-    try:
-        nodes = client.get(f"{SYSTEM}/usage")["nodes"]
-    except ApiError:
-        return {}
-    return {node["id"]: _usage_cells(node) for node in nodes if node["usage"]}
-
-
-def _usage_cells(node: dict[str, Any]) -> dict[str, str]:
-    usage = node["usage"]
-    memory = 100 * usage["memory_used_bytes"] / max(1, usage["memory_total_bytes"])
-    cells = {"CPU": f"{usage['cpu_percent'] or 0:.0f}%", "Memory": f"{memory:.0f}%"}
-    if disks := usage["disks"]:
-        fullest = max(disks, key=lambda disk: _share(disk, "bytes"))
-        cells["Disk"], cells["DiskFree"] = _percent(fullest, "bytes"), format_bytes(fullest["free_bytes"])
-        cells["Inodes"] = _percent(max(disks, key=lambda disk: _share(disk, "inodes")), "inodes")
-    return cells
 
 
 def _call(parsed: ParsedArgs, method: str, name: str, **query: str) -> Any:
@@ -104,8 +66,8 @@ def _df_rows(node: dict[str, Any]) -> list[list[str]]:
             disk["path"],
             format_bytes(disk["used_bytes"] + disk["free_bytes"]),
             format_bytes(disk["free_bytes"]),
-            _percent(disk, "bytes"),
-            _percent(disk, "inodes"),
+            percent_used(disk, "bytes"),
+            percent_used(disk, "inodes"),
             *(totals if index == 0 else ()),
         ]
         for index, disk in enumerate(node["usage"]["disks"])

@@ -5,18 +5,12 @@ from __future__ import annotations
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task
 from swarmpy.model.specs import LogDriver
+from swarmpy.model.specs.container import JSON_FILE
 from swarmpy.plan import levels
 from swarmpy.plan.cluster import disk_settings
 from swarmpy.state.cluster_state import ClusterState
 
-JSON_FILE = "json-file"
-"""The only driver whose files have no limit by default. `local` rotates by itself."""
 ROTATION = LogDriver(name=JSON_FILE, options={"max-size": "20m", "max-file": "5"})
-
-
-def is_unlimited(driver: LogDriver) -> bool:
-    """Return whether a container's log file can grow without limit."""
-    return driver.name == JSON_FILE and "max-size" not in driver.options
 
 
 def may_rotate(requested: LogDriver) -> bool:
@@ -45,7 +39,7 @@ def _is_presumed_unlimited(state: ClusterState, task: Task) -> bool:
     driver = task.view.log_driver or LogDriver()
     if node is None or levels.node_level(node.description) >= levels.DISKS.level:
         return False
-    return is_unlimited(LogDriver(name=driver.name or JSON_FILE, options=driver.options))
+    return LogDriver(name=driver.name or JSON_FILE, options=driver.options).is_unlimited
 
 
 def remedy(state: ClusterState, service: Service) -> str:

@@ -1,10 +1,13 @@
-"""Disks that are filling."""
+"""Disks that are filling, and the settings that let them fill."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 
+from swarmpy.features.disks.plan import logs
+from swarmpy.plan.cluster.disk_settings import threshold
 from swarmpy.plan.problems.model import MINUTE, Facts, Problem
+from swarmpy.plan.problems.risks import of_cluster, of_service
 
 
 def disk_problems(facts: Facts) -> Iterator[Problem]:
@@ -23,3 +26,19 @@ def disk_problems(facts: Facts) -> Iterator[Problem]:
                 node_id=node.id,
                 delay=MINUTE,
             )
+
+
+def unlimited_logs(facts: Facts) -> Iterator[Problem]:
+    """Yield the services whose logs can fill a disk."""
+    for service in facts.state.services:
+        if logs.has_unlimited_logs(facts.state, service):
+            detail = "its containers' logs grow until the disk is full"
+            yield of_service("logs", service, "Unlimited logs", detail, logs.remedy(facts.state, service))
+
+
+def no_cleanup(facts: Facts) -> Iterator[Problem]:
+    """Yield a note if the nodes keep every image."""
+    if not threshold(facts.state):
+        detail = "unused images stay on the nodes"
+        fix = "run 'swarmpy swarm update --disk-threshold 85'"
+        yield of_cluster("disk-cleanup", "note", "Disk cleanup is off", detail, fix)

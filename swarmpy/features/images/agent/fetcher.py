@@ -15,6 +15,7 @@ from dataclasses import dataclass, field
 
 import msgspec
 
+from swarmpy.agent.tasks.hooks import Progress
 from swarmpy.features.images import streams as transfer
 from swarmpy.features.images.port import ImagePorts
 from swarmpy.model import platforms
@@ -44,8 +45,6 @@ RETRY_DELAYS = (0.0, 1.0, 2.0, 4.0, 8.0, 15.0)
 """Seconds before each round over all managers. The task is rejected after the last."""
 PROGRESS_INTERVAL = 3.0
 """Minimum seconds between progress reports, each of which is a write to the Raft log."""
-
-Progress = Callable[[str], None]
 
 
 @dataclass(slots=True)

@@ -12,6 +12,7 @@ from swarmpy.model.calls import DONE, Empty
 from swarmpy.model.images import engine_tag
 from swarmpy.ports import Channel, EngineError
 from swarmpy.streams.calls import Handler, handle
+from swarmpy.streams.keep_alive import KEEP_ALIVE_INTERVAL
 
 logger = logging.getLogger(__name__)
 
@@ -26,7 +27,7 @@ def _keep_alive(channel: Channel) -> Callable[[int], None]:
 
     def on_progress(_size: int) -> None:
         nonlocal sent_at
-        if loop.time() - sent_at > transfer.KEEP_ALIVE_INTERVAL:
+        if loop.time() - sent_at > KEEP_ALIVE_INTERVAL:
             sent_at = loop.time()
             channel.try_send({})
 

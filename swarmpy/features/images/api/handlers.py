@@ -21,7 +21,6 @@ from swarmpy.api.request import strict_flag
 from swarmpy.api.router import Route, Target
 from swarmpy.features.images.api import inventory
 from swarmpy.features.images.api.push import Emit, Push
-from swarmpy.features.images.plan.admission import checked_name
 from swarmpy.features.images.port import ImagePorts
 from swarmpy.model import platforms
 from swarmpy.model.commands import PruneImages, UntagImage
@@ -30,6 +29,7 @@ from swarmpy.model.lifecycle import Role
 from swarmpy.model.objects import Image, Node, Variant
 from swarmpy.plan import images, levels
 from swarmpy.plan.access.roles import DEPLOY, READ
+from swarmpy.plan.admission.image_references import checked_name
 
 CONFIG_MEDIA_TYPE = "application/vnd.oci.image.config.v1+json"
 """Tells the CLI that an image is a pushed one. A registry answers with the type of a manifest."""
@@ -42,8 +42,9 @@ class _Layers(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 class ImagesApi:
     """Handlers for /swarmpy/v1/images, and for the registry lookup of Docker's clients."""
 
-    def __init__(self, context: ApiContext) -> None:
+    def __init__(self, context: ApiContext, ports: ImagePorts | None) -> None:
         self._context = context
+        self._images = ports
 
     def routes(self) -> list[Route]:
         """Declare the routes."""
@@ -148,9 +149,9 @@ class ImagesApi:
 
     def _ports(self) -> ImagePorts:
         self._context.control()
-        if self._context.images is None:
+        if self._images is None:
             raise HttpError(501, "this node has no image store")
-        return self._context.images
+        return self._images
 
     async def _run_push(
         self, request: web.Request, new_push: Callable[[ApiContext, ImagePorts, str, Emit], Push]

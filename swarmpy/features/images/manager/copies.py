@@ -10,6 +10,7 @@ from swarmpy.model.lifecycle import Role
 from swarmpy.model.objects import Node, Task
 from swarmpy.ports import ControlPlane
 from swarmpy.streams.calls import open_call
+from swarmpy.streams.keep_alive import next_message
 
 logger = logging.getLogger(__name__)
 
@@ -42,6 +43,6 @@ async def relay(control: ControlPlane, target: Node, key: str, sources: list[tup
                     )
                     return
             await receiver.send({"failed": "; ".join(errors)})
-            await transfer.next_message(receiver)  # closing would discard what has not been sent
+            await next_message(receiver)  # closing would discard what has not been sent
     except ClusterError as error:
         logger.info("image transfer ended: node=%s reason=%s", target.hostname, error)

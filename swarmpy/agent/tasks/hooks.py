@@ -1,0 +1,40 @@
+"""Where features take part in running a task."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from contextlib import AbstractAsyncContextManager, nullcontext
+from typing import Any, Protocol
+
+from swarmpy.plan.agent.tasks.model import Create
+
+Progress = Callable[[str], None]
+"""Sets the message of a task that waits for its image."""
+
+
+class ImageSource(Protocol):
+    """Gets images from within the cluster. Both methods raise EngineError."""
+
+    async def fetch(self, image_id: str, progress: Progress) -> None:
+        """Ensure that the Engine has a pushed image."""
+
+    async def copy(self, key: str, progress: Progress) -> str:
+        """Load another node's copy of a registry's image. Return its ID, or "" if no node has it."""
+
+
+class TaskHooks:
+    """Called by the task executor, in the order of the features. Each does nothing unless overridden."""
+
+    image_source: ImageSource | None = None
+    """The executor uses the first that it finds. Without any, it only pulls."""
+
+    def fetching(self, _reference: str, /) -> AbstractAsyncContextManager[object]:
+        """Return a context in which an image is pulled or loaded. It may raise EngineError."""
+        return nullcontext()
+
+    async def amend_container(self, _action: Create, config: Mapping[str, Any], /) -> Mapping[str, Any]:
+        """Return the request that creates a task's container. Raises EngineError."""
+        return config
+
+    def engine_disconnected(self) -> None:
+        """Forget what is known about the Engine, which may be restarting."""

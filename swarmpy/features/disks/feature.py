@@ -1,0 +1,69 @@
+"""Connects the care of disk space to a node."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
+from swarmpy.node.feature import Feature
+
+if TYPE_CHECKING:
+    from swarmpy.agent.parts import AgentContext, AgentPart
+    from swarmpy.api.context import ApiContext
+    from swarmpy.api.router import Handlers
+    from swarmpy.features.disks.agent.monitor import DiskMonitor
+    from swarmpy.features.disks.port import DiskPorts
+    from swarmpy.features.images.port import BlobStore
+    from swarmpy.manager.parts import ManagerContext, ManagerPart
+    from swarmpy.plan.rules import Rules
+
+
+class Disks(Feature):
+    """`ports` and `blobs` are None in the simulator, whose images have no size. Only the rules apply then."""
+
+    def __init__(self, ports: DiskPorts | None, blobs: BlobStore | None) -> None:
+        self._ports = ports
+        self._blobs = blobs
+        self._monitor: DiskMonitor | None = None
+
+    @staticmethod
+    def rules() -> Rules:
+        """Return the expiry of pushed images, and the problems and risks of disks."""
+        from swarmpy.features.disks.plan import admission, problems
+        from swarmpy.plan.rules import Rules
+
+        return Rules(
+            commands=admission.COMMANDS,
+            problems=(problems.disk_problems,),
+            risks=(problems.unlimited_logs, problems.no_cleanup),
+        )
+
+    def manager_part(self, manager: ManagerContext) -> ManagerPart | None:
+        """Return the leader's cleanup."""
+        from swarmpy.features.disks.leader import DiskKeeper
+        from swarmpy.manager.leader_loop import LeaderLoop
+        from swarmpy.manager.parts import ManagerPart
+
+        if (blobs := self._blobs) is None:
+            return None
+        return ManagerPart(LeaderLoop("disks", lambda leader: DiskKeeper(leader, blobs).run()))
+
+    def agent_part(self, agent: AgentContext) -> AgentPart | None:
+        """Return what watches and frees the node's disks."""
+        from swarmpy.features.disks.agent.part import DisksPart
+
+        if self._ports is None:
+            return None
+        part = DisksPart(agent, self._ports)
+        self._monitor = part.monitor
+        return part
+
+    def api_handlers(self, api: ApiContext) -> Sequence[Handlers]:
+        """Return the handlers for usage, pruning and builds."""
+        from swarmpy.features.disks.api import DisksApi
+
+        return [DisksApi(api, self._blobs, self._record_build)]
+
+    async def _record_build(self, seconds: float, tags: Sequence[str], steps: Sequence[str] | None) -> None:
+        if self._monitor is not None:
+            await self._monitor.record_build(seconds, tags, steps)
