@@ -203,7 +203,7 @@ class Cluster(Object, frozen=True, kw_only=True, tag="cluster"):
     """
     disk_threshold: int = 0
     log_rotation: bool = False
-    """Like `disk_threshold`, off in a cluster from before 0.3.0. Read both with `plan.disks.settings`."""
+    """Like `disk_threshold`, off in a cluster from before 0.3.0. `plan.cluster.disk_settings` reads both."""
     ingress_isolation: bool = False
     """Off in a cluster from before 0.4.0. Read it with `plan.network.isolation`."""
     acme: AcmeAccount | None = None

@@ -54,7 +54,10 @@ class Rig:
 
 @pytest.fixture
 async def rig(request: pytest.FixtureRequest) -> AsyncIterator[Rig]:
-    """An indirect parameter replaces the settings of the TLS listener."""
+    """An indirect parameter replaces the settings of the TLS listener.
+
+    The node has an image store if the test has the fixture `image_ports`.
+    """
     # Not tmp_path: a Unix socket path is limited to 107 characters.
     directory = Path(tempfile.mkdtemp(prefix="swarmpy-api-"))
     engine = FakeEngine(directory / "engine.sock")
@@ -63,7 +66,8 @@ async def rig(request: pytest.FixtureRequest) -> AsyncIterator[Rig]:
     local = FakeLocal(control)
     local.engine_networks = engine.networks
     clock = FakeClock()
-    server = api_server(local, f"unix://{engine.path}", clock, getattr(request, "param", LOOPBACK))
+    images = request.getfixturevalue("image_ports") if "image_ports" in request.fixturenames else None
+    server = api_server(local, f"unix://{engine.path}", clock, getattr(request, "param", LOOPBACK), images)
     await server.start(directory / "api.sock")
     session = aiohttp.ClientSession(connector=aiohttp.UnixConnector(path=str(directory / "api.sock")))
     try:

@@ -17,9 +17,9 @@ from tests.features.rules import RULES
 LOOPBACK = ListenerSettings(host="127.0.0.1", check_seconds=0.05)
 
 
-def api_server(local, engine_url, clock=None, listener=LOOPBACK):
+def api_server(local, engine_url, clock=None, listener=LOOPBACK, images=None):
     features = [
-        Images(ports=None),
+        Images(images),
         Disks(ports=None, blobs=None),
         Routes(host=None, acme=None),
         WireGuard(),

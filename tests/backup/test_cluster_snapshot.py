@@ -21,7 +21,7 @@ from swarmpy.model.specs import SECOND
 from swarmpy.plan.images import blob_sizes
 from swarmpy.state.changes import Put
 from swarmpy.state.cluster_state import ClusterState
-from tests.adapters.test_image_archive import export
+from tests.features.images.test_archive import export
 from tests.restic_servers import path_repository
 
 pytestmark = [pytest.mark.restic, pytest.mark.full]

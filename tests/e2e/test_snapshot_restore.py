@@ -16,8 +16,8 @@ from swarmpy.lab import lab as labs
 from swarmpy.lab.layout import CLIENT
 from tests import postgres
 from tests.e2e.cluster import Cluster, wait_until
-from tests.e2e.test_builds import write
 from tests.e2e.test_database import Database
+from tests.e2e.test_images_builds import write
 from tests.e2e.traffic import wait_for_response
 
 pytestmark = [pytest.mark.lab, pytest.mark.restic]

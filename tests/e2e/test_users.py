@@ -17,8 +17,8 @@ from swarmpy.lab.layout import CLIENT
 from swarmpy.lab.processes import timeout_scale
 from tests.e2e.cluster import Cluster, CommandResult, wait_until
 from tests.e2e.test_autolock import printed_key
-from tests.e2e.test_builds import write
 from tests.e2e.test_images import log
+from tests.e2e.test_images_builds import write
 from tests.e2e.test_restore import pair
 
 __all__ = ["pair"]

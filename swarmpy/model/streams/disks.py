@@ -66,7 +66,7 @@ class PruneParams(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Needed(msgspec.Struct, frozen=True, kw_only=True):
-    """Images that the node must keep; see `plan.disks.needs.image_keys`."""
+    """Images that the node must keep; see `features.disks.plan.needs.image_keys`."""
 
     keys: tuple[str, ...] = ()
     last: bool = False

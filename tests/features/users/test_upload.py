@@ -16,7 +16,7 @@ from aiohttp.test_utils import RawTestServer
 from swarmpy.features.images.adapter.store import FileBlobStore
 from swarmpy.features.images.port import ImagePorts
 from swarmpy.plan import images
-from tests.adapters.test_image_archive import LAYERS, export
+from tests.features.images.test_archive import LAYERS, export
 from tests.features.users.conftest import Remote, head
 
 
@@ -47,10 +47,13 @@ async def send(remote: Remote, token: str, name: str, data: bytes) -> tuple[int,
 
 
 @pytest.fixture(autouse=True)
-def store(remote: Remote, tmp_path: Path) -> FileBlobStore:
-    made = FileBlobStore(tmp_path / "images")
-    remote.rig.server._context.images = ImagePorts(made, None)  # an upload must not touch the Engine
-    return made
+def image_ports(store: FileBlobStore) -> ImagePorts:
+    return ImagePorts(store, None)  # an upload must not touch the Engine
+
+
+@pytest.fixture
+def store(tmp_path: Path) -> FileBlobStore:
+    return FileBlobStore(tmp_path / "images")
 
 
 @pytest.fixture

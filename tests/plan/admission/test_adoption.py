@@ -19,8 +19,8 @@ from swarmpy.plan import images
 from swarmpy.ports import Body
 from swarmpy.sim.checkers import invariants
 from swarmpy.state.changes import Put
+from tests.features.images.test_admission import A, Cluster
 from tests.plan.harness import START, make_node, spec
-from tests.plan.test_images import A, Cluster
 
 NEWER = derive_id("newer")
 

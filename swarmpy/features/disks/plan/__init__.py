@@ -1,1 +1,1 @@
-"""Decisions about disk space: thresholds, which images to remove, and limits on logs."""
+"""Decisions about disk space: when a disk is filling, which images to remove, and limits on logs."""

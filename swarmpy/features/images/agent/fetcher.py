@@ -104,7 +104,7 @@ class ImageFetcher:
                 del self._fetches[image_id]
 
     async def copy(self, key: str, progress: Progress) -> str:
-        """Load the image that `key` stands for from another node (see `plan.image_copies`), under the tag of
+        """Load the image that `key` stands for from another node (see `plan.copies`), under the tag of
         a pushed image. Return its ID, or "" if no node has it. Raises EngineError.
         """
         fetch = _Fetch(listeners=[progress])

@@ -1,4 +1,4 @@
-"""Stream handlers for this node's blob store and the pushed images in its Engine (see `image_transfer`)."""
+"""Stream handlers for this node's blob store and the pushed images in its Engine (see `images.streams`)."""
 
 from __future__ import annotations
 

@@ -10,8 +10,8 @@ from swarmpy.model import commands as c
 from swarmpy.model.disks import FILLING, DiskPressure
 from swarmpy.model.objects import Canary, DependencyHold, ReleaseSpec
 from swarmpy.state.changes import Put
+from tests.features.images.test_admission import A, B, C, Cluster
 from tests.plan.harness import spec
-from tests.plan.test_images import A, B, C, Cluster
 
 D = "d" * 64
 

@@ -22,9 +22,9 @@ from swarmpy.model.errors import Unavailable
 from swarmpy.model.objects import Image, Node
 from swarmpy.plan.levels import FEATURE_LEVEL
 from swarmpy.ports import Body
-from tests.adapters.test_image_archive import export
-from tests.node.test_image_fetch import End
-from tests.plan.test_images import Cluster
+from tests.features.images.test_admission import Cluster
+from tests.features.images.test_archive import export
+from tests.features.images.test_fetch import End
 
 COMPRESSED, PLAIN = export(), export(top=b"top")
 

@@ -21,9 +21,9 @@ from swarmpy.features.images.api.push import Push
 from swarmpy.features.images.port import ImagePorts
 from swarmpy.model.lifecycle import Role
 from swarmpy.state.changes import Put
-from tests.adapters.test_image_archive import export
+from tests.features.images.test_admission import Cluster
+from tests.features.images.test_archive import export
 from tests.plan.harness import make_node
-from tests.plan.test_images import Cluster
 
 
 async def test_all_managers_hold_the_blobs_until_a_cancelled_push_has_committed(

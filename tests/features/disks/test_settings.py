@@ -20,8 +20,8 @@ from swarmpy.plan.agent.tasks.container import create_body
 from swarmpy.plan.cluster import disk_settings
 from swarmpy.plan.template import NodeContext
 from swarmpy.state.changes import Put
+from tests.features.images.test_admission import Cluster
 from tests.plan.harness import spec
-from tests.plan.test_images import Cluster
 
 SYSLOG = {"LogDriver": {"Name": "syslog", "Options": {"tag": "a"}}}
 

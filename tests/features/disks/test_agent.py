@@ -22,7 +22,7 @@ from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.specs import LogDriver
 from swarmpy.model.streams.disks import ENGINE, DiskUsage, NodeUsage, PruneParams
 from swarmpy.ports import EngineError, EngineUnavailableError, NameConflictError, ObservedContainer
-from tests.node.test_image_fetch import End
+from tests.features.images.test_fetch import End
 from tests.plan.harness import make_node
 
 

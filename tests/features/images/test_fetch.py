@@ -25,8 +25,8 @@ from swarmpy.model.objects import Blob, Image, Node
 from swarmpy.plan.template import NodeContext
 from swarmpy.ports import Body, EngineError, Peer
 from swarmpy.state.changes import Put
-from tests.adapters.test_image_archive import LAYERS, export
-from tests.plan.test_images import Cluster
+from tests.features.images.test_admission import Cluster
+from tests.features.images.test_archive import LAYERS, export
 
 WORKER = Peer("node-w1", "worker", "", "")
 
