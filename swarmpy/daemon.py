@@ -178,7 +178,6 @@ class SystemDependencies:
             driver=NetworkDriver(),
             prober=UdpProber(),
             path_prober=KernelPathProber(),
-            proxy=HAProxyHost(),
             tunnels=make_tunnels,
             has_tunnel=lambda: has_interface(DEVICE),
         )

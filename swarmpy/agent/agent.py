@@ -27,6 +27,7 @@ from swarmpy.agent.network.host_ports import HostPortFlusher
 from swarmpy.agent.network.link_monitor import LinkMonitor
 from swarmpy.agent.network.probes import PeerMonitor
 from swarmpy.agent.network.reconciler import NetworkReconciler
+from swarmpy.agent.network.task_proxy import TaskProxy
 from swarmpy.agent.parts import AgentContext, AgentPart
 from swarmpy.agent.session import DuplicateNodeError, NodeRemovedError, Session
 from swarmpy.agent.streams import StreamServer
@@ -36,8 +37,6 @@ from swarmpy.agent.tasks import shutdown
 from swarmpy.agent.tasks.worker import Trigger, Worker
 from swarmpy.agent.usage import UsageStreams
 from swarmpy.agent.volumes import VolumeStreams
-from swarmpy.features.routes.agent.certificates import CertificateCache
-from swarmpy.features.routes.agent.proxy import RouteProxy
 from swarmpy.features.snapshots.agent.handlers import snapshot_handlers
 from swarmpy.features.snapshots.port.live_volumes import LiveVolumes
 from swarmpy.features.snapshots.port.restic import Restic
@@ -105,9 +104,10 @@ class _NodeNetwork:
         read_host: Callable[[], Awaitable[HostUsage]],
     ) -> None:
         self.link_monitor = LinkMonitor(state, refresh=trigger.refresh, on_lost=trigger.wake)
-        self.routes: RouteProxy = RouteProxy(node_id, ports, lambda: self.reconciler, on_applied)
+        self.proxy: TaskProxy | None = None
+        self._on_applied = on_applied
         self.reconciler = reconciler = NetworkReconciler(
-            node_id, address, ports, disk, state, self.link_monitor, trigger.wake, self.routes.tables_applied
+            node_id, address, ports, disk, state, self.link_monitor, trigger.wake, self._tables_applied
         )
         self.peer_monitor = PeerMonitor(
             ports.prober,
@@ -128,14 +128,19 @@ class _NodeNetwork:
             self.peer_monitor,
             lambda: state.standalone_sandboxes,
             read_host,
-            lambda: self.routes.problems,
+            lambda: self.proxy.problems if self.proxy else (),
         )
         self.host_ports = HostPortFlusher(ports.mesh, state)
         self._trigger = trigger
 
+    def _tables_applied(self, seq: int) -> None:
+        if self.proxy is None:
+            self._on_applied(seq, ())
+        else:
+            self.proxy.tables_applied(seq)
+
     def begin_session(self, probe_key: bytes) -> None:
         self.reconciler.begin_session(probe_key)
-        self.routes.begin_session()
         self.peer_monitor.set_key(probe_key)
 
     def rotate_probe_key(self, step: m.RotationStep | None) -> None:
@@ -150,7 +155,6 @@ class _NodeNetwork:
         self._trigger.wake()
         self.peer_monitor.wake_up()
         self.attachments.tables_changed()
-        self.routes.changed()
 
     def local_networks(self) -> Mapping[str, LocalNetwork]:
         return self.reconciler.local_networks()
@@ -243,6 +247,7 @@ class Agent:
             peers=self._network.peer_monitor,
         )
         self._parts = [part for create in parts if (part := create(context))]
+        self._network.proxy = next(filter(None, (part.task_proxy() for part in self._parts)), None)
         self._worker = Worker(
             cluster_id=cluster_id, engine=engine, sockets=sockets, disk=disk, clock=clock, mounts=mounts,
             state=state, trigger=trigger, session=self._session, network=self._network,
@@ -252,7 +257,7 @@ class Agent:
         self._volumes = VolumeStreams(volumes, engine, restic)
         self._streams = StreamServer(transport, self._handlers(task_access, bind_sources))
         self._streams.add(snapshot_handlers(volumes, live_volumes, restic))
-        self._certificates, self._logs = CertificateCache(), LogSender(transport, engine, self._worker)
+        self._logs = LogSender(transport, engine, self._worker)
         self._streams.add(handler for part in self._parts for handler in part.handlers())
 
     @property
@@ -284,7 +289,7 @@ class Agent:
 
     async def request_totals(self) -> Mapping[str, traffic.Versions]:
         """Return what this node's proxy has served, by service name."""
-        return await self._network.routes.totals()
+        return await self._network.proxy.totals() if self._network.proxy else {}
 
     def claim(self) -> m.Claim:
         """Return this agent's claim to the node's identity."""
@@ -351,7 +356,6 @@ class Agent:
             asyncio.create_task(supervise(self.attachments.run), name="attachments"),
             asyncio.create_task(supervise(self._host.run), name="host-monitor"),
             asyncio.create_task(supervise(self._network.host_ports.run), name="host-ports"),
-            asyncio.create_task(supervise(self._network.routes.run), name="routes"),
             asyncio.create_task(supervise(self._volumes.remove_abandoned), name="volume-cleanup"),
         ]
         for part in self._parts:
@@ -421,7 +425,8 @@ class Agent:
         await self._mounts.retain(frozenset())
         await self.attachments.wipe()
         self._reconciler.clear_tables()
-        await self._network.routes.wipe()
+        if self._network.proxy is not None:
+            await self._network.proxy.leave_networks()
         await self._reconciler.wipe()
         await self._tunnel.wipe()
         for part in self._parts:
@@ -435,7 +440,6 @@ class Agent:
         handlers = [
             *UsageStreams(self._engine, self._worker.container_of).handlers(),
             *ImageVolumeStreams(self._engine, self._worker.container_of).handlers(),
-            *self._network.routes.handlers(),
             *self._tunnel.handlers(),
             *self._volumes.handlers(),
             handle(PREPARE, self._worker.images.serve_prepare),
@@ -471,9 +475,6 @@ class Agent:
                 self._reconciler.tasks_changed()
             case m.Payloads():
                 self._worker.update_payloads(message)
-            case m.RouteCertificates():
-                if (complete := self._certificates.update(message)) is not None:
-                    self._network.routes.set_certificates(complete)
             case m.NetworkUpdates():
                 self._network.update_tables(message)
             case m.Welcome() | m.ClusterUpdate():

@@ -9,6 +9,7 @@ from typing import Any
 from swarmpy.agent.local_state import LocalState
 from swarmpy.agent.network.probes import PeerMonitor
 from swarmpy.agent.network.reconciler import NetworkReconciler
+from swarmpy.agent.network.task_proxy import TaskProxy
 from swarmpy.agent.session import Session
 from swarmpy.agent.tasks.hooks import TaskHooks
 from swarmpy.model.messages import LeaderMessage
@@ -47,6 +48,10 @@ class AgentPart(TaskHooks):
     def handlers(self) -> Iterable[Handler]:
         """Return the handlers of its calls from managers."""
         return ()
+
+    def task_proxy(self) -> TaskProxy | None:
+        """Return its proxy, which must let go of a task before the task is stopped."""
+        return None
 
     async def restore(self) -> None:
         """Read what it saved, before any task runs. If this raises OSError, it is called again."""

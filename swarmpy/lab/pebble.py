@@ -8,8 +8,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
-from swarmpy.features.routes import pki
 from swarmpy.lab.layout import REGISTRY, Lab
+from swarmpy.pki import server_certs
 
 LIFETIME = 90 * 24 * 3600
 """Of the certificates that it issues, in seconds."""
@@ -57,8 +57,8 @@ class Pebble:
         server = self.folder / "pebble-server.pem"
         config = self.folder / "pebble.json"
         if not server.exists():
-            cert, key = pki.create_ca("swarmpy lab", time.time_ns())
-            issued = pki.issue(cert, key, self.name, time.time_ns())
+            cert, key = server_certs.create_ca("swarmpy lab", time.time_ns())
+            issued = server_certs.issue(cert, key, self.name, time.time_ns())
             self.ca_file.write_text(cert)
             server.write_text(issued.chain + issued.key)
         settings = {

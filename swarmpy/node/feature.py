@@ -37,6 +37,9 @@ class Feature:
         """Return its own way for clients to reach `backend`."""
         return None
 
+    async def stop_leftovers(self) -> None:
+        """Stop its processes in the networks that a node without an agent is about to remove."""
+
     def api_handlers(self, api: ApiContext) -> Sequence[Handlers]:
         """Return its handlers. Called at the first request that the core has no route for."""
         return ()

@@ -341,7 +341,7 @@ class Node:
                 if self._error and not force and (self._locked or self._has_raft_log()):
                     raise Unavailable(LEAVE_WITH_RAFT_LOG.format(why=self._error))
                 if self._error:
-                    await remove_leftovers(self._deps.engine, self._deps.network)
+                    await self._remove_leftovers()
                     self._deps.wipe_mounts()
                 await self._end_locked()
                 self._wipe_state()
@@ -370,9 +370,7 @@ class Node:
                 self._error = reason or DUPLICATE
                 logger.error("node identity is in use on another machine: error=%s", self._error)
                 # The daemon may have stopped before it had removed the duplicate containers.
-                self._resume_task = asyncio.create_task(
-                    remove_leftovers(self._deps.engine, self._deps.network)
-                )
+                self._resume_task = asyncio.create_task(self._remove_leftovers())
                 return True
             try:
                 encryptor = self._keyring = self._keyring or self._deps.make_encryptor(create=False)
@@ -517,6 +515,12 @@ class Node:
             await self._member.stop()
         self._member = None
         self._wipe_state()
+
+    async def _remove_leftovers(self) -> None:
+        """Remove what an earlier agent has set up."""
+        for feature in self._deps.features:
+            await feature.stop_leftovers()
+        await remove_leftovers(self._deps.engine, self._deps.network)
 
     def _wipe_state(self) -> None:
         if self._resume_task is not None:

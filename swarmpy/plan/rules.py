@@ -11,6 +11,7 @@ from swarmpy.model.audit import Caller
 from swarmpy.model.commands import AnyCommand
 from swarmpy.model.objects import Service
 from swarmpy.plan.admission.declaration import Admitted, CommandTable, Declaration
+from swarmpy.plan.diagnostics.explanation import Explanation
 from swarmpy.plan.problems.model import Source
 from swarmpy.state.changes import Change
 from swarmpy.state.cluster_state import ClusterState
@@ -41,6 +42,8 @@ class Rules:
     """These see every admitted command, also the steps of a stack, and may refuse it with a ClusterError."""
     notes: tuple[Notes, ...] = ()
     """What `explain` adds about a service."""
+    explainers: tuple[Callable[[int, ClusterState, str, Rules], Explanation | None], ...] = ()
+    """These explain a reference that names no service, task or node, or return None."""
     gauges: tuple[Callable[[int, ClusterState], Iterable[Gauge]], ...] = ()
     """The metrics that the leader adds, given the wall time (ns)."""
     recorders: tuple[Recorder, ...] = ()

@@ -12,7 +12,6 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Protocol
 
-from swarmpy.features.routes.port.proxy import ProxyHost
 from swarmpy.features.wireguard.port import Tunnels
 from swarmpy.model.network.dataplane import (
     DnsAnswer,
@@ -312,7 +311,6 @@ class NetworkPorts:
     driver: Driver
     prober: Prober
     path_prober: PathProber
-    proxy: ProxyHost | None = None
     tunnels: Callable[[], Tunnels] | None = None
     """Imports the adapter, so call it only on a node that has or had a tunnel."""
     has_tunnel: Callable[[], bool] = bool

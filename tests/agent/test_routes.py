@@ -35,9 +35,9 @@ class Node:
             complete=False,
             lost_peers=frozenset(),
             links=SimpleNamespace(cached={"in": None}),
+            ports=SimpleNamespace(overlay=SimpleNamespace(namespace=str)),
         )
-        ports = SimpleNamespace(proxy=self.proxy, overlay=SimpleNamespace(namespace=str))
-        self.routes = RouteProxy("n", ports, lambda: self.source, lambda *ack: self.acks.append(ack))
+        self.routes = RouteProxy("n", self.proxy, self.source, lambda *ack: self.acks.append(ack))
 
     async def receive(self, seq, new):
         self.source.effective_tables, self.source.complete = {"in": new}, True

@@ -1,6 +1,6 @@
 """The recent requests to each task."""
 
-from swarmpy.agent.task_traffic import CHECKPOINTS, INTERVAL, TaskHistory
+from swarmpy.features.routes.agent.task_traffic import CHECKPOINTS, INTERVAL, TaskHistory
 from swarmpy.model.streams.traffic import Outcomes, TaskTraffic
 
 

@@ -13,8 +13,8 @@ import re
 import time
 
 from swarmpy.adapters.linux.netns import run_in_netns
-from swarmpy.features.routes import pki
 from swarmpy.lab import nodes
+from swarmpy.pki import server_certs
 from tests.bench import nginx
 from tests.bench.results import OURS, Samples, table
 from tests.bench_lab import temporary_lab
@@ -49,7 +49,7 @@ tls:
 
 def start_proxies(cluster: Cluster) -> None:
     """All three run on m1, behind its routing mesh, with one certificate and one nginx on w1."""
-    issued = pki.issue(*pki.create_ca("bench", time.time_ns()), HOST, time.time_ns())
+    issued = server_certs.issue(*server_certs.create_ca("bench", time.time_ns()), HOST, time.time_ns())
     pem, config = cluster.lab.folder / "bench.pem", cluster.lab.folder / "by-hand.cfg"
     pem.write_text(issued.chain + issued.key)
     cluster.swarmpy("secret", "create", "tls", str(pem))

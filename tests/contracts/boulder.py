@@ -13,7 +13,7 @@ from aiohttp import web
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from swarmpy.features.routes import pki
+from swarmpy.pki import server_certs
 
 TOKEN = "A" * 43
 CHALLENGES = ("dns-persist-01", "tls-alpn-01", "dns-account-01", "dns-01", "http-01")
@@ -61,7 +61,7 @@ class Boulder:
         """The endpoints that answer 500."""
         self.registered = False
         self.requests = Counter()
-        self._authority = pki.create_ca("Boulder", time.time_ns())
+        self._authority = server_certs.create_ca("Boulder", time.time_ns())
         self.app = web.Application()
         self.app.router.add_route("*", "/{endpoint}{rest:.*}", self._handle)
 
@@ -177,7 +177,7 @@ class Boulder:
         request = x509.load_der_x509_csr(josepy.b64decode(body["csr"])).public_bytes(Encoding.PEM).decode()
         now = time.time_ns()
         order.finalized = True
-        order.chain = pki.sign(*self._authority, request, now, now + pki.INTERNAL_LIFETIME)
+        order.chain = server_certs.sign(*self._authority, request, now, now + server_certs.INTERNAL_LIFETIME)
         return self._show(int(number))
 
     def _cert(self, _body, number):

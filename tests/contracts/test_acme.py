@@ -18,7 +18,6 @@ import pytest
 from aiohttp import web
 from msgspec.structs import replace
 
-from swarmpy.features.routes import pki
 from swarmpy.features.routes.adapter.acme import AcmeClient
 from swarmpy.features.routes.port.acme import Acme, AcmeError, OrderStatus
 from swarmpy.lab.pebble import Pebble
@@ -26,6 +25,7 @@ from swarmpy.lab.processes import wait_until
 from swarmpy.model.objects import AcmeAccount
 from swarmpy.model.specs import SECOND
 from swarmpy.model.specs.dns_provider import DnsProvider
+from swarmpy.pki import server_certs
 from swarmpy.sim.fakes import acme as fake
 from tests.plugins.prerequisites import require
 
@@ -65,13 +65,13 @@ def running_pebble(folder, bindings=None) -> Iterator[Pebble]:
 
 
 def new_account(directory: str, bundle: str = "") -> AcmeAccount:
-    key = pki.new_key()
+    key = server_certs.new_key()
     return AcmeAccount(
         email="ops@example.test",
         directory=directory,
         ca_bundle=bundle,
         key=key,
-        thumbprint=pki.thumbprint(key),
+        thumbprint=server_certs.thumbprint(key),
     )
 
 
@@ -116,9 +116,9 @@ async def stop(runner: web.AppRunner) -> None:
     await runner.cleanup()
 
 
-def server_identity(folder) -> tuple[str, pki.Bundle, ssl.SSLContext]:
-    root, root_key = pki.create_ca("test", time.time_ns())
-    own = pki.issue(root, root_key, "localhost", time.time_ns())
+def server_identity(folder) -> tuple[str, server_certs.Bundle, ssl.SSLContext]:
+    root, root_key = server_certs.create_ca("test", time.time_ns())
+    own = server_certs.issue(root, root_key, "localhost", time.time_ns())
     (folder / "own.pem").write_text(own.chain + own.key)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(folder / "own.pem")
@@ -178,12 +178,12 @@ async def test_each_step_of_an_order_can_be_repeated_by_a_new_leader(site):
     assert status.state == "finalize"
     if isinstance(site.acme, AcmeClient):
         site.acme = AcmeClient()
-    key = pki.new_key()
+    key = server_certs.new_key()
     for _ in range(2):
-        await site.acme.finalize(site.account, order, pki.signing_request(key, HOST))
+        await site.acme.finalize(site.account, order, server_certs.signing_request(key, HOST))
     first, again = await site.settled(order), await site.settled(order)
     assert (first.state, first.chain) == ("valid", again.chain)
-    bundle = pki.read_bundle((first.chain + key).encode(), HOST)
+    bundle = server_certs.read_bundle((first.chain + key).encode(), HOST)
     assert round((bundle.not_after - bundle.not_before) / SECOND / 86400) == 90
     assert await site.acme.renewal_time(site.account, first.chain) == 0
     assert await site.acme.place(site.account, HOST, first.chain) != order
@@ -208,7 +208,9 @@ async def test_a_wildcard_is_validated_by_its_dns_record(site, removed):
         await site.acme.set_record(site.provider, host, status.record, present=present)
     await site.answer(order, status, "dns-01")
     if not removed:
-        await site.acme.finalize(site.account, order, pki.signing_request(pki.new_key(), host))
+        await site.acme.finalize(
+            site.account, order, server_certs.signing_request(server_certs.new_key(), host)
+        )
     ended = await site.settled(order, "dns-01")
     assert (ended.state, ended.record) == ("invalid" if removed else "valid", status.record)
 
@@ -231,7 +233,7 @@ async def test_an_abandoned_order_is_invalid(site):
 
 @pytest.mark.pebble
 async def test_an_external_account_binding_is_needed_only_to_create_the_account(tmp_path):
-    key, wrong = pki.base64url(b"\xff" * 32), pki.base64url(b"x" * 32)
+    key, wrong = server_certs.base64url(b"\xff" * 32), server_certs.base64url(b"x" * 32)
     with running_pebble(tmp_path, {"kid": key}) as ca:
         plain = replace(new_account(ca.directory, ca.ca_file.read_text()), email="", agreed=True)
         for account in (
@@ -248,7 +250,7 @@ async def test_an_external_account_binding_is_needed_only_to_create_the_account(
 
 @pytest.mark.pebble
 async def test_connection_errors_name_their_cause_and_keep_the_order(real, pebble):
-    other_root, _ = pki.create_ca("other", time.time_ns())
+    other_root, _ = server_certs.create_ca("other", time.time_ns())
     plain = f"https://localhost:{pebble.http_port}/dir"
     for account, message in (
         (replace(real.account, ca_bundle=other_root), "cannot verify .*--acme-ca-file"),
@@ -334,7 +336,7 @@ async def test_renewal_information_replaces_and_retry_after(tmp_path):
         if request.path == "/dir":
             names = ("newNonce", "newAccount", "newOrder", "renewalInfo")
             return web.json_response({name: f"{base}/{name}" for name in names})
-        if request.path == f"/renewalInfo/{pki.renewal_id(own.chain)}":
+        if request.path == f"/renewalInfo/{server_certs.renewal_id(own.chain)}":
             window = {"start": "2040-01-01T00:00:00Z", "end": "2040-01-02T00:00:00Z"}
             return web.json_response({"suggestedWindow": window})
         if request.path == "/newOrder":
@@ -353,7 +355,7 @@ async def test_renewal_information_replaces_and_retry_after(tmp_path):
         assert 0 <= await acme.renewal_time(account, own.chain) // SECOND - 2208988800 <= 86400
         refusals.append((409, "alreadyReplaced"))
         await acme.place(account, HOST, own.chain)
-        assert [order.get("replaces") for order in orders] == [pki.renewal_id(own.chain), None]
+        assert [order.get("replaces") for order in orders] == [server_certs.renewal_id(own.chain), None]
         refusals.append((429, "rateLimited"))
         with pytest.raises(AcmeError, match="too many; this is a rate limit") as caught:
             await acme.place(account, HOST, own.chain)

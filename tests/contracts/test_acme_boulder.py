@@ -6,12 +6,12 @@ from types import SimpleNamespace
 
 import pytest
 
-from swarmpy.features.routes import pki
 from swarmpy.features.routes.adapter.acme import AcmeClient, client
 from swarmpy.features.routes.leader import certificates as issuer
 from swarmpy.features.routes.plan import certificates, orders
 from swarmpy.manager.leader_loop import LeaderContext
 from swarmpy.model.commands import UpdateAcme
+from swarmpy.pki import server_certs
 from tests.contracts.boulder import Boulder
 from tests.contracts.test_acme import serve, server_identity, stop
 from tests.plan.routes.test_certificates import HOST, Routed
@@ -44,8 +44,8 @@ class Cluster(Routed):
         self.ca, self.records, self.dead, self.dies = ca, set(), [], False
 
     def configure(self, **settings):
-        key = pki.new_key()
-        self.submit(UpdateAcme(key=key, thumbprint=pki.thumbprint(key), **settings))
+        key = server_certs.new_key()
+        self.submit(UpdateAcme(key=key, thumbprint=server_certs.thumbprint(key), **settings))
 
     def use_dns(self):
         provider = {"provider": "any", "zones": ["example.test"], "propagation_seconds": 0}

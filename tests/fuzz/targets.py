@@ -74,7 +74,6 @@ from swarmpy.features.images.adapter.store import FileBlobStore
 from swarmpy.features.images.api.upload import BodyReader
 from swarmpy.features.images.cli import dockerignore
 from swarmpy.features.images.cli.upload import read_export
-from swarmpy.features.routes import pki as route_pki
 from swarmpy.features.routes.adapter.proxy import access_log as proxy_log
 from swarmpy.features.routes.adapter.proxy import config as proxy_files
 from swarmpy.features.routes.adapter.proxy import runtime as proxy_runtime
@@ -104,6 +103,7 @@ from swarmpy.model.routes import Backend, CanaryServers, ProxyConfig
 from swarmpy.model.specs import ContainerSpec, compact_json, network_view, node_view, service_view, swarm_view
 from swarmpy.model.specs.dns_provider import read_dns_provider
 from swarmpy.pki import backup, ca, certs, identity, roots, tokens
+from swarmpy.pki import server_certs as route_pki
 from swarmpy.pki.encryption import PlaintextEncryptor
 from swarmpy.pki.errors import CertificateError, CsrError, TokenError
 from swarmpy.plan import template

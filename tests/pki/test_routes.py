@@ -8,7 +8,7 @@ import pytest
 from cryptography import x509
 from cryptography.x509.verification import PolicyBuilder, Store
 
-from swarmpy.features.routes import pki
+from swarmpy.pki import server_certs
 from swarmpy.pki.errors import CertificateError
 
 HOST = "shop.example.test"
@@ -16,22 +16,24 @@ HOST = "shop.example.test"
 
 @pytest.mark.parametrize("name", [HOST, "*.example.test"])
 def test_the_internal_ca_passes_a_strict_verifier(name):
-    root, key = pki.create_ca("internal", time.time_ns())
-    leaf = x509.load_pem_x509_certificate(pki.issue(root, key, name, time.time_ns()).chain.encode())
+    root, key = server_certs.create_ca("internal", time.time_ns())
+    leaf = x509.load_pem_x509_certificate(server_certs.issue(root, key, name, time.time_ns()).chain.encode())
     policy = PolicyBuilder().store(Store([x509.load_pem_x509_certificate(root.encode())]))
     assert len(policy.build_server_verifier(x509.DNSName(HOST)).verify(leaf, [])) == 2
 
 
 def test_the_thumbprint_is_the_acme_librarys():
-    key = pki.new_key()
-    assert pki.thumbprint(key) == pki.base64url(josepy.JWKEC.load(key.encode()).thumbprint())
+    key = server_certs.new_key()
+    assert server_certs.thumbprint(key) == server_certs.base64url(
+        josepy.JWKEC.load(key.encode()).thumbprint()
+    )
 
 
 def test_a_bundle_is_reordered_and_stripped_of_other_text():
-    root, key = pki.create_ca("own", time.time_ns())
-    issued = pki.issue(root, key, HOST, time.time_ns())
+    root, key = server_certs.create_ca("own", time.time_ns())
+    issued = server_certs.issue(root, key, HOST, time.time_ns())
     text = f"\ufeffBag Attributes\n{issued.key}{root}\nsubject=x\n{issued.chain}".replace("\n", "\r\n")
-    bundle = pki.read_bundle(text.encode(), HOST)
+    bundle = server_certs.read_bundle(text.encode(), HOST)
     assert (bundle.chain, bundle.key) == (issued.chain + root, issued.key)
     for data, message in (
         (issued.key, "no valid PEM certificate"),
@@ -41,7 +43,7 @@ def test_a_bundle_is_reordered_and_stripped_of_other_text():
         (text * 100, "larger than"),
     ):
         with pytest.raises(CertificateError, match=message):
-            pki.read_bundle(data.encode(), HOST)
+            server_certs.read_bundle(data.encode(), HOST)
 
 
 @pytest.mark.parametrize(
@@ -59,6 +61,6 @@ def test_output_of_openssl(options, message):
     pem = subprocess.run(command.split(), capture_output=True, check=True).stdout
     if message:
         with pytest.raises(CertificateError, match=message):
-            pki.read_bundle(pem, HOST)
+            server_certs.read_bundle(pem, HOST)
     else:
-        assert pki.read_bundle(pem, HOST).not_after > time.time_ns()
+        assert server_certs.read_bundle(pem, HOST).not_after > time.time_ns()

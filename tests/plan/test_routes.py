@@ -5,7 +5,6 @@ import json
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.features.routes.plan.catalog import cluster_routes
 from swarmpy.features.routes.plan.proxy import proxy_config
 from swarmpy.manager.dispatcher.session import build_assignment
 from swarmpy.model import commands as c
@@ -19,6 +18,7 @@ from swarmpy.model.specs.defaults import service_with_defaults
 from swarmpy.plan.admission.admit import admit
 from swarmpy.plan.agent.network.local_tables import desired_mesh
 from swarmpy.plan.diagnostics.explain import explain
+from swarmpy.plan.http_routes.catalog import cluster_routes
 from swarmpy.plan.network import tables
 from swarmpy.plan.network.draining import GAP_REQUEST_TIMEOUT, REQUEST_TIMEOUT, request_timeout
 from swarmpy.state.changes import Put
@@ -338,7 +338,7 @@ def test_explain_finds_the_route_of_a_url(reference, name, summary):
     cluster.deploy("web", "a.test,tls=off;*.b.test,redirect=a.test;c.test,tls=off,maintenance=true", 2)
     cluster.deploy("api", "a.test/api,tls=off", 0)
     cluster.settle(80)
-    found = explain(cluster.state, reference)
+    found = explain(cluster.state, reference, rules=RULES)
     assert (found.kind, found.name, summary in found.summary) == ("route", name, True)
     assert any(
         note.startswith(f"route {name} {summary}")
@@ -352,7 +352,7 @@ def test_explain_finds_a_catch_all_route_and_says_why_its_task_is_not_ready():
     [task] = cluster.tasks()
     status = replace(task.status, state=TaskState.STARTING, message="waiting: the port speaks TLS")
     cluster.put(Put(replace(task, status=status)))
-    assert explain(cluster.state, "http://any.test/x").summary.endswith(
+    assert explain(cluster.state, "http://any.test/x", rules=RULES).summary.endswith(
         "answers 503 after holding a request for 30 s, because no task of service web is ready for it "
         "(the port speaks TLS)"
     )
@@ -363,4 +363,4 @@ def test_explain_says_that_no_route_serves_a_url():
     cluster.deploy("api", "a.test/api;*.a.test")
     for url in ("https://a.test/", "https://x.y.a.test"):
         with pytest.raises(ClusterError, match="no route serves"):
-            explain(cluster.state, url)
+            explain(cluster.state, url, rules=RULES)

@@ -6,7 +6,6 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable
 
-from swarmpy.features.routes.port.proxy import ProxyError
 from swarmpy.model.network.dataplane import FirewallTable, IpsecTable
 from swarmpy.plan.agent.network import firewall
 from swarmpy.ports import NetworkError, NetworkPorts
@@ -89,8 +88,6 @@ async def read_fingerprint(observation: Awaitable[str]) -> str:
 
 async def clear_dataplane(ports: NetworkPorts) -> None:
     """Remove all of swarmpy's network state from the kernel, logging failures."""
-    if ports.proxy is not None and ports.proxy.in_use():  # it would keep the ingress namespace alive
-        await _try_clear(ports.proxy.open().stop)
     await _try_clear(ports.mesh.clear)
     for _ in range(CLEAR_ATTEMPTS):
         if await _try_clear(ports.overlay.clear):
@@ -112,7 +109,7 @@ async def clear_tunnel(ports: NetworkPorts) -> None:
 async def _try_clear(clear: Callable[[], Awaitable[None]]) -> bool:
     try:
         await clear()
-    except (NetworkError, ProxyError) as error:
+    except NetworkError as error:
         logger.warning("network cleanup failed: error=%s", error)
         return False
     return True

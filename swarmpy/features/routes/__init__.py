@@ -1,1 +1,1 @@
-"""HTTP routes: HAProxy on every node, and the certificates of its hosts."""
+"""HTTP routes: a proxy on every node, and the certificates that it serves."""

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from swarmpy.node.feature import Feature
 
 if TYPE_CHECKING:
+    from swarmpy.agent.parts import AgentContext, AgentPart
     from swarmpy.api.context import ApiContext
     from swarmpy.api.router import Handlers
     from swarmpy.features.routes.port.acme import Acme
@@ -31,12 +32,22 @@ class Routes(Feature):
         return RULES
 
     def manager_part(self, manager: ManagerContext) -> ManagerPart:
-        """Return the loop that issues certificates."""
-        from swarmpy.features.routes.leader.watch import issue_certificates
-        from swarmpy.manager.leader_loop import LeaderLoop
-        from swarmpy.manager.parts import ManagerPart
+        """Return the part that issues certificates and sends them to the nodes."""
+        from swarmpy.features.routes.leader.certificate_feed import CertificatesPart
 
-        return ManagerPart(LeaderLoop("certificates", lambda leader: issue_certificates(leader, self._acme)))
+        return CertificatesPart(self._acme)
+
+    def agent_part(self, agent: AgentContext) -> AgentPart:
+        """Return the part that drives the proxy."""
+        from swarmpy.features.routes.agent.proxy import RouteProxy
+
+        return RouteProxy(agent.node_id, self._host, agent.network, agent.session.report_applied)
+
+    async def stop_leftovers(self) -> None:
+        """Stop the proxy, if there is one."""
+        from swarmpy.features.routes.agent.proxy import stop_leftover
+
+        await stop_leftover(self._host)
 
     def api_handlers(self, api: ApiContext) -> Sequence[Handlers]:
         """Return the handlers for routes, their access log and the ACME settings."""

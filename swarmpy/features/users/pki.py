@@ -17,11 +17,11 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from swarmpy.features.routes.pki import certificate_builder, key_pem
 from swarmpy.model import user_tokens
 from swarmpy.pki.ca import BACKDATE, ROOT_LIFETIME, key_usage
 from swarmpy.pki.certs import to_instant
 from swarmpy.pki.identity import base_context, load_key
+from swarmpy.pki.server_certs import certificate_builder, key_pem
 
 _PEM = serialization.Encoding.PEM
 _DNS_NAME = re.compile(r"(?=.{1,253}\Z)[A-Za-z0-9_-]{1,63}(?:\.[A-Za-z0-9_-]{1,63})*")

@@ -14,8 +14,6 @@ from contextlib import suppress
 
 from msgspec.structs import replace
 
-from swarmpy.features.routes.leader.certificate_feed import CertificateFeed, updates
-from swarmpy.features.routes.leader.watch import may_differ
 from swarmpy.manager.dispatcher.adoption import adopt_tasks
 from swarmpy.manager.dispatcher.claims import ClaimArbiter
 from swarmpy.manager.dispatcher.draining import DrainTracker
@@ -74,7 +72,6 @@ class Dispatcher:
         self._heartbeats = HeartbeatMonitor(self._sessions, submit, state, clock, log, prober)
         self.claims = ClaimArbiter(self._sessions, state, clock, self._heartbeats, prober, own_instance)
         self._tables = TableCache(state)
-        self._certificates = CertificateFeed()
         self._drains = DrainTracker(clock, self._responsive_nodes, self._unresponsive_nodes)
         self._limiter = TickLimiter(MAX_SENDS_PER_TICK)
         self._managers_cache: tuple[object, tuple[m.ManagerPeer, ...]] | None = None
@@ -100,11 +97,7 @@ class Dispatcher:
 
     def on_state_change(self, before: ClusterState, after: ClusterState) -> None:
         """Wake the sessions affected by a cluster state change."""
-        if (
-            before.cluster is not after.cluster
-            or before.networks is not after.networks
-            or may_differ(before, after)
-        ):
+        if before.cluster is not after.cluster or before.networks is not after.networks:
             wake_all = True
         elif before.nodes is not after.nodes:
             wake_all = self._current_managers(before) != self._current_managers(after)
@@ -304,7 +297,6 @@ class Dispatcher:
                 session.dirty.clear()
                 if not await self._send_cluster(session):
                     return
-                await self._send_certificates(session)
                 await self._send_feeds(session)
                 await self._send_networks(session, full=first)
                 delay = await self._send_tasks(session, full=first)
@@ -353,13 +345,6 @@ class Dispatcher:
             session.cluster = message
             await session.send(message)
         return True
-
-    async def _send_certificates(self, session: Session) -> None:
-        if (current := self._certificates.current(self._state())) is not None:
-            sent = session.certificates
-            session.certificates = current
-            for message in updates(sent, current):
-                await session.send(message)
 
     async def _send_feeds(self, session: Session) -> None:
         for feed in self.feeds:

@@ -74,7 +74,7 @@ def _expected_answers(
 ) -> tuple[tuple[str, str], ...]:
     if service is None or task.status.state >= TaskState.RUNNING or not endpoint_view(task.endpoint).routed:
         return ()
-    from swarmpy.features.routes.plan.expectations import expected_answers
+    from swarmpy.plan.http_routes.expectations import expected_answers
 
     return expected_answers(state, service, task)
 
@@ -102,8 +102,6 @@ class Session:
     """The last assignment built for each task, with the task and service it was built from."""
     payloads: set[Reference] = field(default_factory=set)
     """Secrets and configs sent to the agent."""
-    certificates: m.RouteCertificates | None = None
-    """The certificates that the agent has."""
     seq: int = 0
     period: float = 0.0
     """The agent's heartbeat period in seconds: that of the Welcome until a heartbeat confirms another."""

@@ -73,7 +73,7 @@ def init(now: int, state: ClusterState, command: InitCluster) -> Admitted:
 def _check_routes(state: ClusterState, text: str) -> None:
     spec = swarm_view(text)
     if any(key.startswith("io.swarmpy.route-") for key in spec.labels) or ports.has_routes(state):
-        from swarmpy.features.routes.plan.admission import check_settings
+        from swarmpy.plan.http_routes.admission import check_settings
 
         check_settings(state, spec)
 

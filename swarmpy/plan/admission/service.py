@@ -438,7 +438,7 @@ def _resolve_network(state: ClusterState, reference: str) -> Network:
 
 def _check_mesh(state: ClusterState, spec: ServiceSpec) -> None:
     if spec.routes or (spec.ports and ports.has_routes(state)):
-        from swarmpy.features.routes.plan.admission import check_service
+        from swarmpy.plan.http_routes.admission import check_service
 
         check_service(state, spec)
     uses_ingress = spec.endpoint_spec is not None and attachments.uses_ingress(spec.endpoint_spec)

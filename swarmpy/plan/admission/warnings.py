@@ -48,7 +48,7 @@ def _ineffective_placement(_state: ClusterState, _old: Service | None, new: Serv
 def _route_warnings(state: ClusterState, old: Service | None, new: Service) -> Iterable[str]:
     if not new.view.routes:
         return ()
-    from swarmpy.features.routes.plan.admission import warnings
+    from swarmpy.plan.http_routes.admission import warnings
 
     return warnings(state, old, new)
 

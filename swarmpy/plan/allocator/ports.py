@@ -83,7 +83,7 @@ def route_ports(state: ClusterState) -> tuple[int, ...]:
     """Return the TCP ports on which the nodes serve routes; none while there is no route."""
     if not has_routes(state):
         return ()
-    from swarmpy.features.routes.plan.catalog import cluster_settings
+    from swarmpy.plan.http_routes.catalog import cluster_settings
 
     settings = cluster_settings(state)
     return settings.http_port, settings.https_port

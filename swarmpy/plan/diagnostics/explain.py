@@ -1,12 +1,9 @@
-"""Explanations of service, task and node state: what is blocking progress and what would help.
-
-Results are plain, serializable data with user-facing messages.
-"""
+"""Explanations of service, task and node state: what is blocking progress and what would help."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, replace
+from dataclasses import replace
 
 from swarmpy.features.snapshots.plan.notes import snapshot_notes
 from swarmpy.model.errors import NotFound
@@ -23,6 +20,7 @@ from swarmpy.plan.canary.notes import canary_notes
 from swarmpy.plan.cron.notes import schedule_notes, status_line
 from swarmpy.plan.cron.runs import is_idle
 from swarmpy.plan.dependencies.release import hold_notes
+from swarmpy.plan.diagnostics.explanation import Explanation, TaskReport
 from swarmpy.plan.diagnostics.failures import Failing, find_failing, is_failure, log_task
 from swarmpy.plan.diagnostics.outages import outage_of
 from swarmpy.plan.lookup import references
@@ -40,7 +38,6 @@ from swarmpy.plan.orchestrator.update_index import build_update_index
 from swarmpy.plan.rebalance.notes import rebalance_notes
 from swarmpy.plan.rules import Notes, Rules
 from swarmpy.plan.scheduler.explain import (
-    NodeVerdict,
     cheapest_remedy,
     evaluate_nodes,
     format_bytes,
@@ -66,44 +63,8 @@ NOTES: tuple[Notes, ...] = (
 """The core's own; see `Rules.notes`."""
 
 
-@dataclass(frozen=True, slots=True)
-class TaskReport:
-    """A task and what it is waiting for. `until` is when the wait expires (cluster time, ns), or 0."""
-
-    id: str
-    name: str
-    state: str
-    desired: str
-    node: str
-    waits: tuple[str, ...] = ()
-    until: int = 0
-    err: str = ""
-
-
-@dataclass(frozen=True, slots=True)
-class Explanation:
-    """The result of `explain`. `nodes` are the verdicts for a pending task, or else for a hypothetical
-    one.
-    """
-
-    kind: str
-    id: str
-    name: str
-    summary: str
-    at: int
-    """Cluster time of the state that was read, in ns."""
-    tasks: tuple[TaskReport, ...] = ()
-    nodes: tuple[NodeVerdict, ...] = ()
-    smallest_change: str = ""
-    """The cheapest change that would let a pending task run, or "" if no task is pending."""
-    notes: tuple[str, ...] = ()
-    """Service-level notes: update progress, slots that stay empty and nodes without a task."""
-    log_task: str = ""
-    """ID of a failed task whose logs may show the cause, or ""."""
-
-
 def explain(state: ClusterState, reference: str, now: int = 0, rules: Rules = CORE) -> Explanation:
-    """Explain a service, task or node, given its full ID, name or unique ID prefix, or a route by its URL.
+    """Explain a service, task or node, given its full ID, name or unique ID prefix, or what a feature knows.
 
     `now` (ns) shows how long tasks have run, because the state's own time stands still in an idle cluster.
     Raises NotFound, or InvalidArgument if the reference is ambiguous.
@@ -112,15 +73,16 @@ def explain(state: ClusterState, reference: str, now: int = 0, rules: Rules = CO
     try:
         found = references.find_any(state, reference)
     except NotFound:
-        if of_route := _explain_route(now, state, reference, rules):
-            return of_route
+        for explainer in rules.explainers:
+            if explanation := explainer(now, state, reference, rules):
+                return explanation
         raise
     if isinstance(found, Service):
-        return _with_outage(state, found, explain_service(now, state, found, rules))
+        return with_outage(state, found, explain_service(now, state, found, rules))
     return explain_task(now, state, found) if isinstance(found, Task) else explain_node(state, found)
 
 
-def _with_outage(state: ClusterState, service: Service, explanation: Explanation) -> Explanation:
+def with_outage(state: ClusterState, service: Service, explanation: Explanation) -> Explanation:
     """Begin the summary with the service's routes that nothing serves."""
     if (outage := outage_of(state, service)) is None:
         return explanation
@@ -184,29 +146,6 @@ def explain_service(now: int, state: ClusterState, service: Service, rules: Rule
         ),
         log_task=failing.log_task if failing else "",
     )
-
-
-def _explain_route(now: int, state: ClusterState, reference: str, rules: Rules) -> Explanation | None:
-    """Explain what a request to this URL meets, with the tasks of the route's service."""
-    from swarmpy.features.routes.plan import catalog, lookup, notes, outages
-
-    if (found := lookup.route_for(state, reference)) is None:
-        if "://" in reference:
-            raise NotFound(f"no route serves {reference}: see 'swarmpy route ls'")
-        return None
-    service, route = found
-    url = catalog.cluster_settings(state).url(route)
-    of_service = explain_service(now, state, service, rules)
-    others = (note for note in of_service.notes if not note.startswith(f"route {url} "))
-    of_route = replace(
-        of_service,
-        kind="route",
-        name=url,
-        summary=notes.route_status(now, state, service, route),
-        nodes=of_service.nodes if of_service.smallest_change else (),
-        notes=(f"service {service.name}: {of_service.summary}", *others),
-    )
-    return _with_outage(state, service, of_route) if outages.is_unserved(state, service, route) else of_route
 
 
 def _without_remedy(report: TaskReport, remedy: str) -> TaskReport:

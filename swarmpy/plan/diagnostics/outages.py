@@ -1,4 +1,4 @@
-"""The entry to `plan.routes.outages` for code that a cluster without routes runs too."""
+"""The entry to `plan.http_routes.outages` for code that a cluster without routes runs too."""
 
 from __future__ import annotations
 
@@ -8,14 +8,14 @@ from swarmpy.model.objects import Service
 from swarmpy.state.cluster_state import ClusterState
 
 if TYPE_CHECKING:
-    from swarmpy.features.routes.plan.outages import Outage
+    from swarmpy.plan.http_routes.outages import Outage
 
 
 def outage_of(state: ClusterState, service: Service | None) -> Outage | None:
     """Return which of the service's routes nothing serves, if any."""
     if service is None or not service.view.routes:
         return None
-    from swarmpy.features.routes.plan.outages import (
+    from swarmpy.plan.http_routes.outages import (
         find_outage,  # a cluster without routes never loads their code
     )
 

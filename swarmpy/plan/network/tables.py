@@ -81,7 +81,7 @@ def build_table(state: ClusterState, network: Network) -> NetworkTable:
         isolated=spec.ingress and is_ingress_isolated(state),
     )
     if spec.ingress and any(service.view.routes for service in state.services.rows.values()):
-        from swarmpy.features.routes.plan.tables import with_routes
+        from swarmpy.plan.http_routes.tables import with_routes
 
         return with_routes(state, table)
     return table

@@ -7,11 +7,11 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from functools import cached_property
 
-from swarmpy.features.routes import pki
 from swarmpy.features.routes.port.acme import AcmeError, ChallengeType, OrderStatus
 from swarmpy.model.objects import AcmeAccount
 from swarmpy.model.specs import SECOND
 from swarmpy.model.specs.dns_provider import DnsProvider
+from swarmpy.pki import server_certs
 
 LATENCY = 0.1
 """Seconds for a request, and again for its reply."""
@@ -52,7 +52,7 @@ class SimAcme:
 
     @cached_property
     def _authority(self) -> tuple[str, str]:
-        return pki.create_ca("simulated ACME CA", self._now())
+        return server_certs.create_ca("simulated ACME CA", self._now())
 
     async def place(self, account: AcmeAccount, host: str, replaces: str) -> str:
         """Create an order."""
@@ -99,7 +99,10 @@ class SimAcme:
         await self._receive()
         if (item := self._find(order)).state == "finalize":
             now = self._now()
-            item.state, item.chain = "valid", pki.sign(*self._authority, request, now, now + self.lifetime)
+            item.state, item.chain = (
+                "valid",
+                server_certs.sign(*self._authority, request, now, now + self.lifetime),
+            )
         await self._reply("finalize")
 
     async def renewal_time(self, account: AcmeAccount, chain: str) -> int:

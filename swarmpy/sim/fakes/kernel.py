@@ -89,7 +89,6 @@ class Kernel:
             driver=SimDriver(self, process),
             prober=SimProber(Underlay(lambda _source, _target: False)),
             path_prober=NullPathProber(),
-            proxy=self.proxy,
         )
 
     def _before_step(self, name: str) -> None:

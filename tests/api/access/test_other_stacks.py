@@ -7,7 +7,6 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.features.routes.plan.catalog import cluster_routes
 from swarmpy.model import commands as c
 from swarmpy.model.errors import ClusterError
 from swarmpy.model.lifecycle import Role
@@ -16,6 +15,7 @@ from swarmpy.model.objects import User
 from swarmpy.plan.access import fields
 from swarmpy.plan.access.admission import admit
 from swarmpy.plan.agent.network.dns import Resolver
+from swarmpy.plan.http_routes.catalog import cluster_routes
 from swarmpy.plan.network.tables import build_table
 from swarmpy.state.changes import Put
 from tests.api.access.conftest import STACK, container, service

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from swarmpy.features.routes import pki
+from swarmpy.pki import server_certs
 from tests.cli.conftest import Run
 from tests.cli.fake_swarm_daemon import FakeDaemon
 
@@ -14,7 +14,7 @@ PATH = "/swarmpy/v1/acme"
 @pytest.mark.parametrize("command", [("swarm", "update"), ("init",)])
 def test_the_settings_are_sent_in_one_request(daemon: FakeDaemon, swarmpy: Run, tmp_path, command) -> None:
     daemon.cluster.active = command != ("init",)
-    root, _ = pki.create_ca("test", 2**60)
+    root, _ = server_certs.create_ca("test", 2**60)
     (tmp_path / "ca.pem").write_text(root)
     flags = [
         "--acme-email=ops@example.test",

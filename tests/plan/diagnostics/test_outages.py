@@ -51,7 +51,7 @@ def test_explain_and_the_notification_begin_with_the_outage_and_one_command():
     fail_newest(stage, key)
     first = "othing serves shop.test: run 'swarmpy service rollback web'"
     for reference in ("web", "https://shop.test/"):
-        assert explain(stage.state, reference).summary.startswith(f"n{first}")
+        assert explain(stage.state, reference, rules=RULES).summary.startswith(f"n{first}")
     facts = facts_of(stage)
     [problem] = [item for item in find_problems(facts, RULES) if item.kind == "service"]
     message = alarm(facts, [(problem, [])])

@@ -9,11 +9,9 @@ from itertools import pairwise
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.features.routes import pki
 from swarmpy.features.routes.agent.certificates import CertificateCache
 from swarmpy.features.routes.leader.certificate_feed import CertificateFeed, updates
 from swarmpy.features.routes.plan import certificates, orders
-from swarmpy.features.routes.plan.catalog import cluster_routes
 from swarmpy.features.routes.plan.certificate_status import certificate_status
 from swarmpy.features.routes.plan.orders import DAY, HOUR, MINUTE
 from swarmpy.model import commands as c
@@ -23,7 +21,9 @@ from swarmpy.model.labels.routes import LABEL
 from swarmpy.model.lifecycle import Role
 from swarmpy.model.messages import RouteCertificates
 from swarmpy.model.specs import SECOND
+from swarmpy.pki import server_certs
 from swarmpy.plan.admission.admit import admit
+from swarmpy.plan.http_routes.catalog import cluster_routes
 from swarmpy.state import serialization
 from swarmpy.state.changes import Put
 from tests.features.rules import RULES
@@ -88,7 +88,7 @@ class Routed(PlanHarness):
 
 
 def own(host=HOST):
-    bundle = pki.issue(*pki.create_ca("own", START), host, START)
+    bundle = server_certs.issue(*server_certs.create_ca("own", START), host, START)
     return (bundle.key + bundle.chain).encode()
 
 

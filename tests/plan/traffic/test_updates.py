@@ -6,7 +6,7 @@ from collections import defaultdict
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.agent.task_traffic import TaskHistory
+from swarmpy.features.routes.agent.task_traffic import TaskHistory
 from swarmpy.features.stacks.plan import deploy
 from swarmpy.features.stacks.plan.releases import rollback
 from swarmpy.model import commands as c

@@ -6,11 +6,11 @@ import logging
 
 import pytest
 
-from swarmpy.features.routes import pki
 from swarmpy.features.routes.port.acme import AcmeError
 from swarmpy.model import commands as c
 from swarmpy.model.labels import routes
 from swarmpy.model.specs import SECOND
+from swarmpy.pki import server_certs
 from swarmpy.sim.workloads.clients import service_spec
 from tests.node.test_broken_log import ClusterHarness
 
@@ -30,7 +30,7 @@ class Routed(ClusterHarness):
         return [name for name in names if self.box(name).program_state]
 
     def held(self, name):
-        return self.node(name)._member._agent._network.routes._certificates
+        return self.node(name)._member._agent._network.proxy._certificates
 
     def pem(self, host=HOST):
         """Return the certificate and key if all running nodes have the same."""
@@ -46,9 +46,11 @@ class Routed(ClusterHarness):
         return await self.on(via, self.control(via).read_state)
 
     async def configure(self, **settings):
-        key = pki.new_key()
+        key = server_certs.new_key()
         await self.submit(
-            c.UpdateAcme(directory="https://ca.test/dir", key=key, thumbprint=pki.thumbprint(key), **settings)
+            c.UpdateAcme(
+                directory="https://ca.test/dir", key=key, thumbprint=server_certs.thumbprint(key), **settings
+            )
         )
 
     async def route(self, text):
@@ -92,7 +94,7 @@ def test_a_new_leader_completes_the_order(method):
         # An order whose URL was lost with the leader is never validated.
         lost = ["answer"] if method == "place" else []
         assert [order.state for order in cluster.ca.orders] == [*lost, "valid"]
-        assert pki.read_bundle(cluster.pem(host), host).chain == cluster.ca.orders[-1].chain
+        assert server_certs.read_bundle(cluster.pem(host), host).chain == cluster.ca.orders[-1].chain
         [stored] = (await cluster.state()).certificates
         assert (len(stored.ordered_at), stored.order, stored.failure) == (len(cluster.ca.orders), "", None)
         assert not cluster.ca.records
@@ -140,7 +142,7 @@ def test_internal_and_own_certificates_reach_every_node_but_not_the_workers_disk
 
     def own():
         now = cluster.box("m1").clock.now()
-        bundle = pki.issue(*pki.create_ca("own", now), HOST, now)
+        bundle = server_certs.issue(*server_certs.create_ca("own", now), HOST, now)
         return (bundle.chain + bundle.key).encode()
 
     async def scenario():

@@ -30,7 +30,7 @@ class Site(Routed):
             await self.until(lambda: all(map(self.serves, self.alive())), 60)
 
     def proxy(self, name):
-        return self.node(name)._member._agent._network.routes.proxy
+        return self.node(name)._member._agent._network.proxy.proxy
 
     def serves(self, name):
         return (proxy := self.proxy(name)) and proxy.config and len(proxy.config.backends[0].servers) == 3

@@ -8,21 +8,24 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from swarmpy.agent.network.reconciler import NetworkReconciler
+from swarmpy.agent.network.task_proxy import TaskProxy
+from swarmpy.agent.parts import AgentPart
 from swarmpy.agent.poll_interval import drift_throttle
-from swarmpy.agent.task_traffic import TaskHistory
 from swarmpy.features.routes.agent import access_log
-from swarmpy.features.routes.port.proxy import Proxy, ProxyError
+from swarmpy.features.routes.agent.certificates import CertificateCache
+from swarmpy.features.routes.agent.task_traffic import TaskHistory
+from swarmpy.features.routes.port.proxy import Proxy, ProxyError, ProxyHost
+from swarmpy.model import messages as m
 from swarmpy.model.calls import Empty
 from swarmpy.model.errors import Unavailable
 from swarmpy.model.network.tables import NetworkTable
 from swarmpy.model.streams import traffic
 from swarmpy.model.streams.access_log import READ as ACCESS_LOG
-from swarmpy.ports import NetworkPorts
 from swarmpy.streams.calls import Handler, answer, handle
 
 if TYPE_CHECKING:
@@ -38,19 +41,19 @@ COUNT_TIMEOUT = 2.0
 """Seconds for reading the proxy's counters."""
 
 
-class RouteProxy:
+class RouteProxy(AgentPart):
     """Drives the proxy. `on_applied` gets the arguments of `Session.report_applied`."""
 
     def __init__(
         self,
         node_id: str,
-        ports: NetworkPorts,
-        source: Callable[[], NetworkReconciler],
+        host: ProxyHost,
+        network: NetworkReconciler,
         on_applied: Callable[[int, tuple[str, ...]], None],
     ) -> None:
         self._node_id = node_id
-        self._ports = ports
-        self._source = source
+        self._host = host
+        self._network = network
         self._on_applied = on_applied
         self.proxy: Proxy | None = None
         """None while the node has no routes."""
@@ -59,6 +62,7 @@ class RouteProxy:
         """Why the last pass failed."""
         self._waiters: list[asyncio.Event] = []
         """Set after the next pass."""
+        self._cache = CertificateCache()
         self._certificates: Certificates | None = None
         self._planned: tuple[NetworkTable, frozenset[str], ProxyConfig] | None = None
         self._counted: Mapping[str, traffic.Versions] = {}
@@ -68,16 +72,30 @@ class RouteProxy:
         self._interval = CHECK_INTERVAL
         self._throttle = drift_throttle(5.0)
 
+    def task_proxy(self) -> TaskProxy:
+        """Return itself."""
+        return self
+
+    def loops(self) -> Mapping[str, Callable[[], Awaitable[None]]]:
+        """Return the loop that reconciles the proxy."""
+        return {"routes": self.run}
+
+    def on_message(self, message: m.LeaderMessage) -> None:
+        """Follow the tables and certificates. A new session has its own sequence numbers."""
+        match message:
+            case m.Welcome():
+                self._seq = 0
+                self._session_number += 1
+            case m.NetworkUpdates():
+                self.changed()
+            case m.RouteCertificates() if (complete := self._cache.update(message)) is not None:
+                self.set_certificates(complete)
+
     def set_certificates(self, certificates: Certificates) -> None:
         """Replace all certificates. Until the first call, the proxy keeps those that it has."""
         self._certificates = certificates
         self._planned = None
         self.changed()
-
-    def begin_session(self) -> None:
-        """Forget the last session's sequence number."""
-        self._seq = 0
-        self._session_number += 1
 
     def changed(self) -> None:
         """Request a pass, after a change to the tables."""
@@ -93,21 +111,19 @@ class RouteProxy:
             self._wake.set()
 
     def _table(self) -> NetworkTable | None:
-        tables = self._source().effective_tables.values() if self._ports.proxy else ()
+        tables = self._network.effective_tables.values()
         return next((table for table in tables if table.routing), None)
 
     async def run(self) -> None:
         """Reconcile until cancelled. The proxy is left running."""
-        if (host := self._ports.proxy) is None:
-            return
-        if self.proxy is None and host.in_use():
-            self.proxy = host.open()
+        if self.proxy is None and self._host.in_use():
+            self.proxy = self._host.open()
         clock = asyncio.get_running_loop().time
         is_check = False
         while True:
             self._wake.clear()
             if self.proxy is None and self._table() is not None:
-                self.proxy = host.open()
+                self.proxy = self._host.open()
             started = clock()
             waiters = self._waiters
             self._waiters = []
@@ -132,19 +148,21 @@ class RouteProxy:
         table = self._table()
         if (
             table is not None
-            and table.id not in (self._source().links.cached or ())
+            and table.id not in (self._network.links.cached or ())
             and not proxy.is_running()
         ):
             return  # the reconciler has yet to create the namespace
         busy = frozenset[str]()
         try:
             if table is not None:
-                unusable = await proxy.apply(self._ports.overlay.namespace(table.id), self._config(table))
+                unusable = await proxy.apply(
+                    self._network.ports.overlay.namespace(table.id), self._config(table)
+                )
                 self._report(
                     *(f"cannot use the certificate of {host}: {why}" for host, why in unusable.items())
                 )
                 busy = await proxy.busy_tasks()
-            elif self._source().complete:
+            elif self._network.complete:
                 await proxy.stop()
                 self.proxy = None
                 self._planned = None
@@ -163,7 +181,7 @@ class RouteProxy:
     def _config(self, table: NetworkTable) -> ProxyConfig:
         from swarmpy.features.routes.plan.proxy import proxy_config
 
-        lost = self._source().lost_peers
+        lost = self._network.lost_peers
         if self._planned is None or self._planned[0] is not table or self._planned[1] != lost:
             self._planned = table, lost, proxy_config(table, self._certificates, self._node_id, lost)
         return self._planned[2]
@@ -220,8 +238,18 @@ class RouteProxy:
         tasks = {key: self._history.complete(key, counted[key]) for key in wanted if key in counted}
         return traffic.Totals(services, tasks)
 
-    async def wipe(self) -> None:
+    async def leave_networks(self) -> None:
         """Stop the proxy and delete its certificates. The tables must have been cleared."""
         self._certificates = None
         if self.proxy is not None:
             await self._reconcile(self.proxy)
+        await stop_leftover(self._host)
+
+
+async def stop_leftover(host: ProxyHost) -> None:
+    """Stop a proxy that would keep the ingress namespace alive, logging a failure."""
+    try:
+        if host.in_use():
+            await host.open().stop()
+    except ProxyError as error:
+        logger.warning("network cleanup failed: error=%s", error)

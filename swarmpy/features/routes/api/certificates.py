@@ -51,13 +51,13 @@ class CertificatesApi:
 
     async def update(self, request: web.Request) -> web.Response:
         """Change the settings that the body contains."""
-        from swarmpy.features.routes import pki
+        from swarmpy.pki import server_certs
 
         settings = msgspec.structs.asdict(body.convert(_Settings, await body.read_required_object(request)))
-        key = pki.new_key()
+        key = server_certs.new_key()
         request_id = self._context.request_id(request)
         await self._context.submit(
-            UpdateAcme(request_id=request_id, key=key, thumbprint=pki.thumbprint(key), **settings)
+            UpdateAcme(request_id=request_id, key=key, thumbprint=server_certs.thumbprint(key), **settings)
         )
         return web.Response()
 

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from swarmpy.api import render
-from swarmpy.features.routes.plan.catalog import ServiceRoute, cluster_routes, cluster_settings
 from swarmpy.features.routes.plan.certificate_status import certificate_status
 from swarmpy.features.routes.plan.notes import serving_ports
-from swarmpy.features.routes.plan.outages import is_unserved
+from swarmpy.plan.http_routes.catalog import ServiceRoute, cluster_routes, cluster_settings
+from swarmpy.plan.http_routes.outages import is_unserved
 from swarmpy.state.cluster_state import ClusterState
 
 

@@ -2,21 +2,51 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator, Sequence
+from weakref import WeakKeyDictionary
 
-from swarmpy.features.routes.leader.watch import has_routes
+from swarmpy.features.routes.leader.watch import has_routes, issue_certificates, may_differ
+from swarmpy.features.routes.port.acme import Acme
+from swarmpy.manager.dispatcher.feed import SessionFeed
+from swarmpy.manager.dispatcher.session import Session
+from swarmpy.manager.leader_loop import LeaderLoop
+from swarmpy.manager.parts import ManagerPart
 from swarmpy.model import messages as m
 from swarmpy.state.cluster_state import ClusterState
 
 PEMS_PER_MESSAGE = 100
 
 
-class CertificateFeed:
+class CertificatesPart(ManagerPart):
+    """Issues the certificates, and sends them to the nodes."""
+
+    def __init__(self, acme: Acme) -> None:
+        super().__init__(LeaderLoop("certificates", lambda leader: issue_certificates(leader, acme)))
+
+    def feeds(self) -> Sequence[SessionFeed]:
+        """Return the feed of certificates."""
+        return [CertificateFeed()]
+
+
+class CertificateFeed(SessionFeed):
     """Computes the certificates once for all sessions."""
 
     def __init__(self) -> None:
         self._inputs: tuple[object, ...] = (None,) * 4
         self._current: m.RouteCertificates | None = None
+        self._sent = WeakKeyDictionary[Session, m.RouteCertificates]()
+
+    def affects_all(self, before: ClusterState, after: ClusterState) -> bool:
+        """Return whether the certificates may have changed."""
+        return may_differ(before, after)
+
+    def messages(self, state: ClusterState, session: Session) -> Iterable[m.LeaderMessage]:
+        """Return the changes since the session's last messages."""
+        if (current := self.current(state)) is None:
+            return ()
+        sent = self._sent.get(session)
+        self._sent[session] = current
+        return updates(sent, current)
 
     def current(self, state: ClusterState) -> m.RouteCertificates | None:
         """Return all that a node needs, or None before the first route. Keys of hosts without a route stay on

@@ -1,4 +1,4 @@
-"""The leader's certificate issuer: carries out the steps of `plan.routes.orders`.
+"""The leader's certificate issuer: carries out the steps of `routes.plan.orders`.
 
 An order is counted in the cluster state before it is placed, and its URL and key are committed before its
 challenge is answered. A new leader therefore continues it, and the CA issues one certificate.
@@ -17,7 +17,6 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
-from swarmpy.features.routes import pki
 from swarmpy.features.routes.plan import certificates, orders
 from swarmpy.features.routes.port.acme import Acme, AcmeError, OrderStatus
 from swarmpy.manager.leader_loop import LeaderContext, Watch
@@ -26,6 +25,7 @@ from swarmpy.model.errors import ClusterError
 from swarmpy.model.objects import AcmeAccount, Certificate, InternalCA
 from swarmpy.model.specs import SECOND
 from swarmpy.model.specs.dns_provider import DnsProvider
+from swarmpy.pki import server_certs
 from swarmpy.pki.errors import CertificateError
 from swarmpy.state.cluster_state import ClusterState
 
@@ -111,17 +111,17 @@ class CertificateIssuer:
         assert secret is not None
         item = replace(item, source=secret.id)
         try:
-            await self._record_issued(item, pki.read_bundle(secret.data, item.host))
+            await self._record_issued(item, server_certs.read_bundle(secret.data, item.host))
         except CertificateError as error:
             await self._record(orders.failed(self._clock.now(), state, item, f"secret {secret.name} {error}"))
 
     async def _sign(self, state: ClusterState, item: Certificate) -> None:
         assert state.cluster is not None
         if (ca := state.cluster.internal_ca) is None:
-            created = pki.create_ca(f"swarmpy internal CA {state.cluster.id}", self._clock.now())
+            created = server_certs.create_ca(f"swarmpy internal CA {state.cluster.id}", self._clock.now())
             await self._leader.submit(CreateInternalCA(authority=InternalCA(*created)))
         else:
-            await self._record_issued(item, pki.issue(ca.cert, ca.key, item.host, self._clock.now()))
+            await self._record_issued(item, server_certs.issue(ca.cert, ca.key, item.host, self._clock.now()))
 
     async def _order(self, state: ClusterState, account: AcmeAccount, item: Certificate) -> None:
         """Place an order and complete it."""
@@ -145,7 +145,7 @@ class CertificateIssuer:
         except AcmeError as error:
             await self._record_failure(state, item, error)
             return
-        item = await self._record(replace(item, order=url, order_key=pki.new_key()))
+        item = await self._record(replace(item, order=url, order_key=server_certs.new_key()))
         await self._continue(state, account, item, dead=dead)
 
     async def _continue(
@@ -163,7 +163,7 @@ class CertificateIssuer:
             status = await order.complete(resumed=resumed)
             if status.state == "invalid":
                 raise AcmeError(_dead_addresses(dead) + status.error, final=True)
-            bundle = pki.read_bundle(f"{status.chain}\n{item.order_key}".encode(), item.host)
+            bundle = server_certs.read_bundle(f"{status.chain}\n{item.order_key}".encode(), item.host)
         except CertificateError as error:  # not final: more orders would only use up the weekly limit
             await self._record_failure(state, item, AcmeError(f"the CA's reply {error}"))
         except AcmeError as error:
@@ -171,7 +171,7 @@ class CertificateIssuer:
         else:
             await self._record_issued(item, bundle)
 
-    async def _record_issued(self, item: Certificate, bundle: pki.Bundle) -> None:
+    async def _record_issued(self, item: Certificate, bundle: server_certs.Bundle) -> None:
         period = bundle.not_before, bundle.not_after
         await self._record(orders.issued(self._clock.now(), item, bundle.chain, bundle.key, period))
 
@@ -223,7 +223,7 @@ class _OpenOrder:
                 await self._answer(status.challenge)
                 answered = True
             elif status.state == "finalize":
-                request = pki.signing_request(self.item.order_key, self.item.host)
+                request = server_certs.signing_request(self.item.order_key, self.item.host)
                 await self.acme.finalize(self.account, self.item.order, request)
             await asyncio.sleep(delay)
             status = await self._read()

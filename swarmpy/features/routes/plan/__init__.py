@@ -1,1 +1,1 @@
-"""HTTP routes: which service gets which requests, and what each node's proxy is to do."""
+"""Certificates and their orders, each proxy's configuration, and what is reported about routes."""

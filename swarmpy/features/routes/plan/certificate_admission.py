@@ -159,7 +159,7 @@ def _check_provider(secret: Secret) -> None:
 
 
 def _check_bundle(secret: Secret, host: str) -> None:
-    from swarmpy.features.routes.pki import read_bundle
+    from swarmpy.pki.server_certs import read_bundle
 
     try:
         read_bundle(secret.data, host)

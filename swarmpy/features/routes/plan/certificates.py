@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from swarmpy.features.routes.plan.catalog import cluster_routes
 from swarmpy.model.ids import derive_id
 from swarmpy.model.kinds import SECRET as SECRET_KIND
 from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.labels.routes import AUTO, OFF, SECRET, Route
 from swarmpy.model.objects import AcmeAccount, Certificate, Secret, Service
 from swarmpy.model.specs.dns_provider import DnsProvider, read_dns_provider
+from swarmpy.plan.http_routes.catalog import cluster_routes
 from swarmpy.state.cluster_state import ClusterState
 
 NO_ACCOUNT = (

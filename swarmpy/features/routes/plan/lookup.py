@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import re
 
-from swarmpy.features.routes.plan.catalog import ServiceRoute, cluster_routes
 from swarmpy.model.labels.routes import best_host
+from swarmpy.plan.http_routes.catalog import ServiceRoute, cluster_routes
 from swarmpy.state.cluster_state import ClusterState
 
 _URL = re.compile(r"(?:https?://)?([^/:?#]*)(?::[0-9]*)?([^?#]*)", re.IGNORECASE)

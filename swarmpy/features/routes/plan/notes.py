@@ -5,27 +5,18 @@ from __future__ import annotations
 from collections.abc import Iterator
 from datetime import UTC, datetime
 
-from swarmpy.features.routes.plan.catalog import cluster_routes, cluster_settings
 from swarmpy.features.routes.plan.certificate_status import certificate_status
-from swarmpy.features.routes.plan.tables import task_ports
 from swarmpy.model.labels.routes import Route
-from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service
 from swarmpy.model.specs import SECOND
 from swarmpy.plan import levels
 from swarmpy.plan.agent.tasks.readiness import reported_wait
 from swarmpy.plan.allocator.ports import route_ports
+from swarmpy.plan.http_routes.catalog import cluster_routes, cluster_settings
+from swarmpy.plan.http_routes.outages import serving_ports
 from swarmpy.plan.network import host_conflicts
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.state.cluster_state import ClusterState
-
-
-def serving_ports(state: ClusterState, service: Service, route: Route) -> list[int]:
-    """Return the port of each task that serves the route."""
-    tasks = (
-        one for one in state.tasks_of(service.id) if one.status.state == one.desired == TaskState.RUNNING
-    )
-    return [port for task in tasks if (port := dict(task_ports(service, task)).get(route.port, route.port))]
 
 
 def route_notes(now: int, state: ClusterState, service: Service) -> Iterator[str]:

@@ -17,8 +17,8 @@ def route_problems(facts: Facts) -> Iterator[Problem]:
     """Yield the hosts whose certificate is missing, expired, about to expire or not being renewed."""
     if not any(ROUTES_LABEL in service.spec for service in facts.state.services.rows.values()):
         return
-    from swarmpy.features.routes.plan.catalog import cluster_routes
     from swarmpy.features.routes.plan.certificate_status import certificate_status
+    from swarmpy.plan.http_routes.catalog import cluster_routes
 
     for host, (service, route) in {item.route.host: item for item in cluster_routes(facts.state)}.items():
         status = certificate_status(facts.wall, facts.state, service, route)

@@ -6,6 +6,7 @@ from collections.abc import Iterable
 
 from swarmpy.features.routes.plan import certificate_admission, metrics, problems
 from swarmpy.model.objects import Service
+from swarmpy.plan.diagnostics.explanation import Explanation
 from swarmpy.plan.rules import Rules
 from swarmpy.state.cluster_state import ClusterState
 
@@ -18,10 +19,17 @@ def _notes(now: int, state: ClusterState, service: Service) -> Iterable[str]:
     return route_notes(now, state, service)
 
 
+def _explain(now: int, state: ClusterState, reference: str, rules: Rules) -> Explanation | None:
+    from swarmpy.features.routes.plan.explain import explain_route
+
+    return explain_route(now, state, reference, rules)
+
+
 RULES = Rules(
     commands=certificate_admission.COMMANDS,
     amendments=(certificate_admission.check_secrets,),
     notes=(_notes,),
+    explainers=(_explain,),
     gauges=(metrics.certificate_gauges,),
     problems=(problems.route_problems,),
 )

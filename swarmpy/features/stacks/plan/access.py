@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 
-from swarmpy.features.routes.plan.admission import check_own_ports
 from swarmpy.features.stacks.plan.deploy import Stack, StackError, Step, binds
 from swarmpy.features.stacks.plan.deploy.bind_placement import checked_mounts
 from swarmpy.model.errors import ClusterError, PermissionDenied
@@ -28,6 +27,7 @@ from swarmpy.model.specs import (
 )
 from swarmpy.plan.access import fields, specs
 from swarmpy.plan.access.ownership import Owner, stack_of
+from swarmpy.plan.http_routes.admission import check_own_ports
 from swarmpy.state.cluster_state import ClusterState
 
 

@@ -1,7 +1,7 @@
 """HTTP readiness for routed tasks.
 
 Many servers open their port before they can serve. A routed task therefore stays in STARTING until it answers
-a probe for each route. The leader says which answer is enough (see `plan.routes.expectations`), going by what
+a probe for each route. The leader says which answer is enough (see `http_routes.expectations`), going by what
 earlier tasks answered, so a running task is probed at a slowing rate until it has passed once.
 """
 

@@ -6,12 +6,12 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import Any
 
-from swarmpy.features.routes import pki
-from swarmpy.features.routes.plan.catalog import cluster_routes
 from swarmpy.features.routes.plan.certificates import account_of
 from swarmpy.model.commands import UpdateAcme
 from swarmpy.model.labels import ROUTES_LABEL
+from swarmpy.pki import server_certs
 from swarmpy.plan.agent.tasks import readiness
+from swarmpy.plan.http_routes.catalog import cluster_routes
 from swarmpy.ports import ControlPlane
 from swarmpy.sim.checkers.base import CheckFailure, Transition
 from swarmpy.sim.checkers.network import serving_tasks
@@ -31,11 +31,11 @@ class Routes(Feature):
         return [] if account_of(state) else [self._configure_acme]
 
     async def _configure_acme(self, control: ControlPlane, _state: ClusterState) -> None:
-        key = pki.new_key()
+        key = server_certs.new_key()
         email = "ops@example.test"
         directory = "https://ca.test"
         await control.submit(
-            UpdateAcme(key=key, thumbprint=pki.thumbprint(key), email=email, directory=directory)
+            UpdateAcme(key=key, thumbprint=server_certs.thumbprint(key), email=email, directory=directory)
         )
 
     def extend_spec(self, spec: dict[str, Any]) -> None:

@@ -26,10 +26,10 @@ from josepy.jwa import ES256
 from josepy.jwk import JWKEC
 
 from swarmpy import __version__
-from swarmpy.features.routes.pki import renewal_id
 from swarmpy.features.routes.port.acme import AcmeError, ChallengeType, OrderStatus
 from swarmpy.model.objects import AcmeAccount
 from swarmpy.model.specs import SECOND
+from swarmpy.pki.server_certs import renewal_id
 
 REQUEST_TIMEOUT = 30
 NONCE_ATTEMPTS = 5

@@ -63,10 +63,12 @@ def with_placeholder(process: MasterProcess, stored: StoredCertificates) -> dict
     """
     path = process.directory / _PLACEHOLDER
     if not path.exists():
-        from swarmpy.features.routes import pki
+        from swarmpy.pki import server_certs
 
         now = time.time_ns()
-        bundle = pki.issue(*pki.create_ca("swarmpy placeholder", now), "placeholder.invalid", now)
+        bundle = server_certs.issue(
+            *server_certs.create_ca("swarmpy placeholder", now), "placeholder.invalid", now
+        )
         process.write(_PLACEHOLDER, (bundle.chain + bundle.key).encode())
     return {ANY_HOST: str(path), **stored.paths}
 

@@ -1,4 +1,4 @@
-"""Keys and certificates for routes: the internal CA, requests to an ACME CA, and users' own certificates.
+"""Keys and certificates of HTTPS servers: the internal CA, requests to an ACME CA, and users' own.
 
 The internal CA is unrelated to the node CA, so trusting it in a browser trusts no node, and the reverse.
 """

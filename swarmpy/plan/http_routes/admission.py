@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator
 
-from swarmpy.features.routes.plan.catalog import cluster_settings
 from swarmpy.model.errors import AlreadyExists, FailedPrecondition, InvalidArgument
 from swarmpy.model.labels.older_routes import ESSENTIAL, new_options
 from swarmpy.model.labels.routes import LABEL, Settings, parse_settings
@@ -17,6 +16,7 @@ from swarmpy.plan.allocator import ports
 from swarmpy.plan.allocator.attachments import uses_ingress
 from swarmpy.plan.canary.staging import runs_other_program
 from swarmpy.plan.canary.status import wants_canary
+from swarmpy.plan.http_routes.catalog import cluster_settings
 from swarmpy.plan.network import host_conflicts
 from swarmpy.plan.orchestrator.slots import new_task
 from swarmpy.plan.volumes.affinity import exclusive_volumes, has_one_replica

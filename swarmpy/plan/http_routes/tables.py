@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from swarmpy.features.routes.plan.catalog import cluster_routes, cluster_settings
 from swarmpy.model.labels.older_routes import older_label
 from swarmpy.model.labels.routes import Route, format_routes
 from swarmpy.model.lifecycle import Availability
 from swarmpy.model.network.tables import NetworkTable, RouteSettings, ServiceEntry
 from swarmpy.model.objects import Service, Task
 from swarmpy.model.specs import endpoint_view, service_view
+from swarmpy.plan.http_routes.catalog import cluster_routes, cluster_settings
 from swarmpy.plan.nodes.status import availability, is_shutting_down
 from swarmpy.plan.orchestrator.slots import is_dirty
 from swarmpy.state.cluster_state import ClusterState

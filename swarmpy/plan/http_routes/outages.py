@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from swarmpy.features.routes.plan.catalog import cluster_routes
-from swarmpy.features.routes.plan.notes import serving_ports
 from swarmpy.model.labels.routes import Route
+from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service
 from swarmpy.plan.diagnostics.failures import is_current_failure, log_task
+from swarmpy.plan.http_routes.catalog import cluster_routes
+from swarmpy.plan.http_routes.tables import task_ports
 from swarmpy.plan.orchestrator.update_failures import (
     MESSAGE_MAY_HAVE_MIGRATED,
     PAUSED,
@@ -27,6 +28,14 @@ class Outage:
 
     summary: str
     advice: str
+
+
+def serving_ports(state: ClusterState, service: Service, route: Route) -> list[int]:
+    """Return the port of each task that serves the route."""
+    tasks = (
+        one for one in state.tasks_of(service.id) if one.status.state == one.desired == TaskState.RUNNING
+    )
+    return [port for task in tasks if (port := dict(task_ports(service, task)).get(route.port, route.port))]
 
 
 def is_unserved(state: ClusterState, service: Service, route: Route) -> bool:
