@@ -11,13 +11,13 @@ from dataclasses import replace
 from typing import Any
 
 from swarmpy.ports import NetworkPorts, Peer
-from swarmpy.sim.fakes.acme import SimAcme
 from swarmpy.sim.fakes.disk import SimDisk, SimStorage
 from swarmpy.sim.fakes.dockerd import Dockerd
 from swarmpy.sim.fakes.engine import SimEngine
 from swarmpy.sim.fakes.kernel import MTU, Kernel
 from swarmpy.sim.fakes.libnetwork import Libnetwork
 from swarmpy.sim.fakes.notifications import SimMessenger
+from swarmpy.sim.fakes.routes_acme import SimAcme
 from swarmpy.sim.fakes.snapshots import SimRestic
 from swarmpy.sim.fakes.sockets import SimSockets
 from swarmpy.sim.fakes.transport import ANONYMOUS_PEER, SimTransport

@@ -18,8 +18,8 @@ from swarmpy.plan.agent.network.local_tables import SandboxTables, desired_mesh,
 from swarmpy.plan.agent.network.probes import exclude_lost_peers
 from swarmpy.plan.network import tables
 from swarmpy.state.changes import Put
+from tests.features.routes.test_plan import Cluster, publishing
 from tests.plan.harness import make_node
-from tests.plan.test_routes import Cluster, publishing
 
 
 class Split:

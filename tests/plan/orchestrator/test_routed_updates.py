@@ -16,8 +16,8 @@ from swarmpy.plan.levels import FEATURE_LEVEL
 from swarmpy.plan.orchestrator.progress import compute_progress
 from swarmpy.plan.orchestrator.update_failures import fail_update
 from swarmpy.state.changes import Put
+from tests.features.routes.test_plan import Cluster
 from tests.plan.harness import make_node
-from tests.plan.test_routes import Cluster
 
 ROUTE = "shop.test,port=80"
 VOLUME = {"Type": "volume", "Source": "data", "Target": "/data"}
