@@ -17,7 +17,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import cache
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import uvloop
 
@@ -68,10 +68,8 @@ from swarmpy.features.notifications.feature import Notifications
 from swarmpy.features.routes.adapter.acme import AcmeClient
 from swarmpy.features.routes.adapter.proxy.host import HAProxyHost
 from swarmpy.features.routes.feature import Routes
-from swarmpy.features.snapshots.adapter.live_volumes import FROZEN_FILE
-from swarmpy.features.snapshots.adapter.restic import make_restic
+from swarmpy.features.snapshots.adapter.host import SnapshotHost
 from swarmpy.features.snapshots.feature import Snapshots
-from swarmpy.features.snapshots.port.restic import Restic
 from swarmpy.features.stacks.feature import Stacks
 from swarmpy.features.users.feature import Users
 from swarmpy.features.wireguard.feature import WireGuard
@@ -97,9 +95,6 @@ from swarmpy.ports import (
     StateMachine,
     TransportError,
 )
-
-if TYPE_CHECKING:
-    from swarmpy.features.snapshots.adapter.live_volumes.engine import EngineLiveVolumes
 
 logger = logging.getLogger("swarmpy")
 
@@ -157,8 +152,6 @@ class SystemDependencies:
         self.engine = DockerEngine(engine_url)
         self.volumes = EngineVolumes(self.engine.client)
         self.doctor = DoctorCommand(socket)
-        blobs = FileBlobStore(state_dir / "images")
-        self.images = ImagePorts(blobs, DockerImages(self.engine.client, blobs))
         self.task_access = EngineTaskAccess(engine_url, self.engine.client)
         self.sockets = ProcSockets()
         self.bind_sources = HostBindSources()
@@ -181,42 +174,23 @@ class SystemDependencies:
             tunnels=make_tunnels,
             has_tunnel=lambda: has_interface(DEVICE),
         )
+        self.snapshots = SnapshotHost(state_dir, self.disk, self.engine.client, engine_path(engine_url))
         self.features = self._make_features()
 
     def _make_features(self) -> Sequence[Feature]:
         """Return the features with their real adapters. The simulator lists them in the same order."""
+        blobs = FileBlobStore(self._state_dir / "images")
         disks = DiskPorts(ProcResources(self._state_dir), DockerStorage(self.engine.client))
         return [
-            Images(self.images),
-            Disks(disks, self.images.store),
+            Images(ImagePorts(blobs, DockerImages(self.engine.client, blobs))),
+            Disks(disks, blobs),
             Routes(HAProxyHost(), AcmeClient()),
             WireGuard(),
             Users(),
             Stacks(),
-            Snapshots(),
+            Snapshots(self.snapshots.restic, self.snapshots.live_volumes, blobs),
             Notifications(AppriseMessenger(), self.disk),
         ]
-
-    @property
-    def restic(self) -> Restic:
-        """The restic program, with its cache in the state directory."""
-        node_id = ""
-        with suppress(OSError, ValueError):  # a node that is in no cluster only reads repositories
-            if membership := record.load(self.disk):
-                node_id = membership.node_id
-        return make_restic(self._state_dir / "restic", node_id)
-
-    @property
-    def live_volumes(self) -> EngineLiveVolumes:
-        """Copies and freezes for snapshots."""
-        from swarmpy.features.snapshots.adapter.live_volumes.engine import EngineLiveVolumes
-
-        return EngineLiveVolumes(self.engine.client, str(engine_path(self._engine_url)), self._state_dir)
-
-    async def thaw_abandoned(self) -> None:
-        """Unpause the containers of a snapshot that was killed together with the previous daemon."""
-        if self.disk.exists(FROZEN_FILE):
-            await self.live_volumes.thaw_abandoned()
 
     def make_mounts(self, node_id: str) -> TmpfsMounts:
         """Create the task mounts on a tmpfs under /run."""
@@ -368,7 +342,6 @@ async def serve(
         clock=deps.clock,
         state_dir=state_dir,
         images=deps.images,
-        restic=lambda: deps.restic,
         volumes=deps.volumes,
         rules=lambda: rules_of(deps.features),
         handlers=[feature.api_handlers for feature in deps.features],
@@ -387,7 +360,7 @@ async def serve(
     logger.info("daemon starting: version=%s socket=%s engine=%s", __version__, socket, engine_url)
     heap = GcTuner()
     heap.install()
-    gc_task, thaw_task = asyncio.create_task(heap.run()), asyncio.create_task(deps.thaw_abandoned())
+    gc_task, thaw_task = asyncio.create_task(heap.run()), asyncio.create_task(deps.snapshots.thaw_abandoned())
     loop.call_later(READY_TIMEOUT, readiness.notify_ready)
     await node.start()
     readiness.notify_ready()

@@ -37,9 +37,6 @@ from swarmpy.agent.tasks import shutdown
 from swarmpy.agent.tasks.worker import Trigger, Worker
 from swarmpy.agent.usage import UsageStreams
 from swarmpy.agent.volumes import VolumeStreams
-from swarmpy.features.snapshots.agent.handlers import snapshot_handlers
-from swarmpy.features.snapshots.port.live_volumes import LiveVolumes
-from swarmpy.features.snapshots.port.restic import Restic
 from swarmpy.features.wireguard.agent.supervisor import TunnelSupervisor
 from swarmpy.model import messages as m
 from swarmpy.model.lifecycle import MESSAGE_SHUTTING_DOWN
@@ -207,8 +204,6 @@ class Agent:
         on_duplicate: Callable[[str], None] = lambda _error: None,
         devices: HostDevices | None = None,
         bind_sources: BindSources | None = None,
-        restic: Callable[[], Restic | None] = lambda: None,
-        live_volumes: Callable[[], LiveVolumes | None] = lambda: None,
         parts: Sequence[Callable[[AgentContext], AgentPart | None]] = (),
     ) -> None:
         self._node_id, self._cluster_id, self._engine, self._disk = node_id, cluster_id, engine, disk
@@ -254,9 +249,8 @@ class Agent:
             facts=self._node_facts, on_engine_status=self._on_engine_status,
             devices=self._devices, volumes=volumes, hooks=self._parts,
         )  # fmt: skip
-        self._volumes = VolumeStreams(volumes, engine, restic)
+        self._volumes = VolumeStreams(volumes, engine)
         self._streams = StreamServer(transport, self._handlers(task_access, bind_sources))
-        self._streams.add(snapshot_handlers(volumes, live_volumes, restic))
         self._logs = LogSender(transport, engine, self._worker)
         self._streams.add(handler for part in self._parts for handler in part.handlers())
 

@@ -4,17 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import aclosing, suppress
-from functools import partial
 
 import msgspec
 from msgspec.structs import replace
 
-from swarmpy.features.snapshots.port.restic import Restic, ResticError
 from swarmpy.model.calls import DONE, Done
 from swarmpy.model.errors import AlreadyExists, FailedPrecondition, NotFound, Unavailable, Unimplemented
-from swarmpy.model.snapshots import DATA_DIRECTORY
 from swarmpy.model.streams import volumes as vs
 from swarmpy.ports import (
     Body,
@@ -36,19 +33,14 @@ CLEANUP_RETRY_INTERVAL = 5.0
 """Seconds between attempts to remove abandoned staging space. At boot, the Engine starts later."""
 PROGRESS_INTERVAL = 0.2
 """Minimum seconds between the byte counts of a pass."""
-SIZE_INTERVAL = 2.0
-"""Minimum seconds between the measurements of a restore, which take at most a tenth of its time."""
 
 
 class VolumeStreams:
     """Serves the volume streams of one node."""
 
-    def __init__(
-        self, volumes: Volumes, engine: Engine, restic: Callable[[], Restic | None] = lambda: None
-    ) -> None:
+    def __init__(self, volumes: Volumes, engine: Engine) -> None:
         self._volumes = volumes
         self._engine = engine
-        self._restic = restic
 
     def handlers(self) -> list[Handler]:
         """Return the handlers of the calls that it serves."""
@@ -60,9 +52,8 @@ class VolumeStreams:
             handle(vs.IMPORT, self._import),
             handle(vs.SEND, self._send),
             handle(vs.RECEIVE, self._receive),
-            handle(vs.RESTORE, self._restore),
         ]
-        return [_with_cluster_errors(handler) for handler in handlers]
+        return [with_cluster_errors(handler) for handler in handlers]
 
     async def remove_abandoned(self) -> None:
         """Remove what interrupted imports left behind, retrying until that succeeds."""
@@ -122,11 +113,11 @@ class VolumeStreams:
         await channel.send(vs.EXPORT.encode_reply(vs.ExportReply(checksum)))
 
     async def _import(self, channel: Channel, params: vs.ImportParams) -> None:
-        await self._check_target(params, idle=False)  # the manager stops tasks only for the commit
+        await check_target(self._volumes, params, idle=False)  # the manager stops tasks only for the commit
         async with self._volumes.stage(params.size) as staged:
             await channel.send({"ready": True})
             await staged.extract(_receive_archive(channel))
-            await self._commit(channel, staged, params)
+            await commit(self._volumes, channel, staged, params)
 
     async def _send(self, channel: Channel, params: vs.VolumeParams) -> None:
         name = params.name
@@ -143,51 +134,38 @@ class VolumeStreams:
     async def _receive(self, channel: Channel, params: vs.ImportParams) -> None:
         if obstacle := await self._volumes.check_incremental():
             raise Unimplemented(obstacle)
-        await self._check_target(params, idle=False)
+        await check_target(self._volumes, params, idle=False)
         async with self._volumes.stage(params.size) as staged:
             first = True
             async for kind in _passes(channel):
                 old_copies = await self._volumes.find(params.name) if first else []
                 await staged.receive(_ChannelLink(channel), kind, next(iter(old_copies), None))
                 first = False
-            await self._commit(channel, staged, params)
-
-    async def _restore(self, channel: Channel, params: vs.RestoreParams) -> None:
-        if (restic := self._restic()) is None:
-            raise Unimplemented("this node cannot read snapshots")
-        await self._check_target(params.target, idle=False)
-        async with self._volumes.stage(params.target.size) as staged:
-            await channel.send({"ready": True})
-            read = partial(restic.restore, params.repository, params.snapshot)
-            filling = asyncio.create_task(staged.fill(read, DATA_DIRECTORY), name="volume-restore")
-            try:
-                await _report_size(channel, staged, until=filling)
-            finally:
-                filling.cancel()
-                await asyncio.wait([filling])  # restic must be gone before its directory is removed
-            filling.result()
-            await self._commit(channel, staged, params.target)
-
-    async def _commit(self, channel: Channel, staged: StagedVolume, params: vs.ImportParams) -> None:
-        """Report the staged files, and make them the volume's content if the manager says so."""
-        await channel.send({"staged": True})
-        if (await channel.recv()).get("commit"):
-            await self._check_target(params, idle=True)
-            await staged.commit(params)
-            logger.info("volume imported: volume=%s", params.name)
-            await channel.send(msgspec.to_builtins(DONE))  # before the cleanup, which may take long
-
-    async def _check_target(self, params: vs.ImportParams, *, idle: bool) -> None:
-        for volume in await self._volumes.find(params.name):
-            vs.check_access(volume, idle=idle)
-            if not params.overwrite and not await self._volumes.is_empty(volume):
-                raise AlreadyExists(f"volume {volume.name} is not empty: use --overwrite to replace it")
+            await commit(self._volumes, channel, staged, params)
 
     async def _get(self, name: str) -> vs.LocalVolume:
         found = await self._volumes.find(name) if name else []
         if not found:
             raise NotFound(f"volume {name} not found")
         return found[0]
+
+
+async def check_target(volumes: Volumes, params: vs.ImportParams, *, idle: bool) -> None:
+    """Raise ClusterError unless the volume's content may be replaced."""
+    for volume in await volumes.find(params.name):
+        vs.check_access(volume, idle=idle)
+        if not params.overwrite and not await volumes.is_empty(volume):
+            raise AlreadyExists(f"volume {volume.name} is not empty: use --overwrite to replace it")
+
+
+async def commit(volumes: Volumes, channel: Channel, staged: StagedVolume, params: vs.ImportParams) -> None:
+    """Report the staged files, and make them the volume's content if the manager says so."""
+    await channel.send({"staged": True})
+    if (await channel.recv()).get("commit"):
+        await check_target(volumes, params, idle=True)
+        await staged.commit(params)
+        logger.info("volume imported: volume=%s", params.name)
+        await channel.send(msgspec.to_builtins(DONE))  # before the cleanup, which may take long
 
 
 class _ChannelLink:
@@ -209,19 +187,6 @@ class _ChannelLink:
             self._channel.try_send({"bytes": size})
 
 
-async def _report_size(channel: Channel, staged: StagedVolume, until: asyncio.Task[None]) -> None:
-    """Send the staged bytes until the task ends. Sending fails once the manager has given up."""
-    loop = asyncio.get_running_loop()
-    interval = SIZE_INTERVAL
-    size = 0
-    while not (await asyncio.wait([until], timeout=interval))[0]:
-        started = loop.time()
-        with suppress(VolumeError):
-            size = await staged.size()
-        interval = max(SIZE_INTERVAL, 10 * (loop.time() - started))
-        await channel.send({"bytes": size})
-
-
 async def _passes(channel: Channel) -> AsyncIterator[vs.Pass]:
     """Yield the passes that the manager asks for, up to the last, and confirm each when it has run."""
     await channel.send({"ready": True})
@@ -241,13 +206,15 @@ async def _receive_archive(channel: Channel) -> AsyncIterator[bytes]:
         raise Unavailable("the archive was corrupted in transit: try again")
 
 
-def _with_cluster_errors(handler: Handler) -> Handler:
+def with_cluster_errors(handler: Handler) -> Handler:
+    """Wrap `handler` so that the errors of the Engine and of volumes reach the manager."""
+
     async def serve(channel: Channel, params: Body) -> None:
         try:
             await handler.serve(channel, params)
         except EngineUnavailableError as error:
             raise Unavailable(str(error)) from None
-        except (EngineError, ResticError, VolumeError) as error:
+        except (EngineError, VolumeError) as error:
             raise FailedPrecondition(str(error)) from None
 
     return Handler(handler.kind, serve)

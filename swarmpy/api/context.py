@@ -14,7 +14,6 @@ from swarmpy.api.audit import skip_default_line
 from swarmpy.api.engine_client import EngineClient
 from swarmpy.api.errors import HttpError
 from swarmpy.features.images.port import ImagePorts
-from swarmpy.features.snapshots.port.restic import Restic
 from swarmpy.model.commands import AnyCommand, Result
 from swarmpy.model.ids import random_id
 from swarmpy.model.objects import User
@@ -76,7 +75,6 @@ class ApiContext:
     rules: RulesSource
     state_dir: Path | None = None
     images: ImagePorts | None = None
-    restic: Callable[[], Restic | None] = lambda: None
     volumes: Volumes | None = None
 
     def control(self) -> ControlPlane:

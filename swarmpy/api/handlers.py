@@ -29,8 +29,6 @@ from swarmpy.api.resources.usage import StatsApi
 from swarmpy.api.resources.volumes import VolumesApi
 from swarmpy.api.router import HandlersFactory
 from swarmpy.api.task_access.extensions import TargetsApi
-from swarmpy.features.snapshots.api.handlers import SnapshotsApi
-from swarmpy.features.snapshots.api.restores import RestoresApi
 from swarmpy.features.wireguard.api.underlay import UnderlayApi
 
 HANDLERS: tuple[HandlersFactory, ...] = (
@@ -56,8 +54,6 @@ HANDLERS: tuple[HandlersFactory, ...] = (
     StatsApi,
     TrafficApi,
     VolumesApi,
-    SnapshotsApi,
-    RestoresApi,
     InfoApi,
     SystemApi,
     LogsApi,

@@ -30,7 +30,6 @@ from swarmpy.api.resources.system import with_version_check
 from swarmpy.api.router import Handlers, Request, Route, Router
 from swarmpy.api.task_access.docker import RemoteContainers
 from swarmpy.features.images.port import ImagePorts
-from swarmpy.features.snapshots.port.restic import Restic
 from swarmpy.plan.agent.tasks.api_socket import CLUSTER
 from swarmpy.ports import Clock, Entropy, LocalNode, Volumes
 
@@ -79,7 +78,6 @@ class ApiServer:
         rules: RulesSource,
         state_dir: Path | None = None,
         images: ImagePorts | None = None,
-        restic: Callable[[], Restic | None] = lambda: None,
         volumes: Volumes | None = None,
         handlers: Sequence[Callable[[ApiContext], Sequence[Handlers]]] = (),
         listeners: Sequence[Callable[[ApiContext, Backend], Listener | None]] = (),
@@ -96,7 +94,6 @@ class ApiServer:
             cache(rules),
             state_dir,
             images=images,
-            restic=restic,
             volumes=volumes,
         )
         self.metrics = MetricsApi(local, rules)

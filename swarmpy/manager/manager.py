@@ -9,9 +9,6 @@ import logging
 from collections.abc import Callable, Sequence
 
 from swarmpy.features.images.port import BlobStore
-from swarmpy.features.snapshots.leader.restorer import VolumeRestorer
-from swarmpy.features.snapshots.leader.watch import take_snapshots
-from swarmpy.features.snapshots.port.restic import Restic
 from swarmpy.manager.activity import TokenRefusals
 from swarmpy.manager.attachments import AttachmentService
 from swarmpy.manager.autoscale import Autoscaler
@@ -97,7 +94,6 @@ class Manager:
         blobs: BlobStore | None = None,
         rules: Rules = CORE,
         parts: Sequence[Callable[[ManagerContext], ManagerPart | None]] = (),
-        restic: Callable[[], Restic | None] = lambda: None,
     ) -> None:
         self._node_id = node_id_of(member_id)
         self._on_stalled = on_stalled
@@ -137,7 +133,7 @@ class Manager:
         self._parts = [part for create in parts if (part := create(context))]
         self._dispatcher.feeds += (feed for part in self._parts for feed in part.feeds())
         self._context = LeaderContext(store, submit, self._streams.open, self._writer.now, clock, entropy)
-        self._loops = self._leader_loops(blobs, restic)
+        self._loops = self._leader_loops(blobs)
         self._task: asyncio.Task[None] | None = None
         self._unwatch: Callable[[], None] | None = None
         self._resumed = False
@@ -320,7 +316,7 @@ class Manager:
         except* Exception:
             logger.exception("leader service failed, restarting leader services")
 
-    def _leader_loops(self, blobs: BlobStore | None, restic: Callable[[], Restic | None]) -> list[LeaderLoop]:
+    def _leader_loops(self, blobs: BlobStore | None) -> list[LeaderLoop]:
         """Return the loops in the order in which they start."""
         loops = [
             LeaderLoop("dispatcher", lambda _: self._dispatcher.run()),
@@ -328,8 +324,6 @@ class Manager:
             LeaderLoop("autoscaler", lambda leader: Autoscaler(leader).run()),
             LeaderLoop("volume-mover", lambda leader: VolumeMover(leader).run()),
             LeaderLoop("volume-surveyor", lambda leader: VolumeSurveyor(leader).run()),
-            LeaderLoop("volume-restorer", lambda leader: VolumeRestorer(leader, restic).run()),
-            LeaderLoop("snapshots", lambda leader: take_snapshots(leader, restic, blobs)),
             LeaderLoop("canaries", _drive_canaries),
             LeaderLoop("update-judge", _judge_updates),
             LeaderLoop("reachability", lambda _: self._reachability.run()),

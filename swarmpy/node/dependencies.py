@@ -7,8 +7,6 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from swarmpy.features.images.port import ImagePorts
-from swarmpy.features.snapshots.port.live_volumes import LiveVolumes
-from swarmpy.features.snapshots.port.restic import Restic
 from swarmpy.node.feature import Feature
 from swarmpy.pki.authorization import RevocationList
 from swarmpy.pki.encryption import Encryptor
@@ -82,20 +80,12 @@ class NodeDependencies(Protocol):
         """The paths that tasks bind-mount; None in the simulator, whose nodes have no such files."""
 
     @property
-    def restic(self) -> Restic | None:
-        """Access to repositories of snapshots. Read it only when it is needed, because that imports it."""
-
-    @property
     def doctor(self) -> HostDoctor | None:
         """The checks of `swarmpy doctor`; None in the simulator, whose nodes have no host to check."""
 
     @property
     def features(self) -> Sequence[Feature]:
         """The node's features, each with its own ports."""
-
-    @property
-    def live_volumes(self) -> LiveVolumes | None:
-        """Consistent copies of volumes in use. Like `restic`, it is imported when it is first read."""
 
     @property
     def sockets(self) -> Sockets:

@@ -125,8 +125,6 @@ class ClusterMember:
             volumes=deps.volumes,
             devices=deps.devices,
             bind_sources=deps.bind_sources,
-            restic=lambda: deps.restic,
-            live_volumes=lambda: deps.live_volumes,
             task_access=deps.task_access,
             transport=self._transport,
             disk=deps.disk,
@@ -397,7 +395,6 @@ class ClusterMember:
             blobs=self._deps.images.store if self._deps.images else None,
             rules=rules_of(self._deps.features),
             parts=[feature.manager_part for feature in self._deps.features],
-            restic=lambda: self._deps.restic,
         )
         manager.register()
         if not self._listening:

@@ -33,6 +33,16 @@ class Gauge(NamedTuple):
     value: float | Samples
 
 
+@dataclass(frozen=True, slots=True)
+class VolumeField:
+    """A JSON field in the API's list of volumes. An unreachable node lists its values under `plural`."""
+
+    name: str
+    plural: str
+    values: Callable[[int, ClusterState, bool], Mapping[tuple[str, str], object]]
+    """By volume name and node ID, given the wall-clock time (ns), the state and whether an admin asks."""
+
+
 @dataclass(frozen=True, kw_only=True)
 class Rules:
     """Declarations and pure functions. Each field is a tuple, whose items apply in order."""
@@ -52,6 +62,7 @@ class Rules:
     """What is wrong now. These run several times a second, so they must not visit every task."""
     risks: tuple[Source, ...] = ()
     """What could go wrong, for `doctor --cluster`."""
+    volume_fields: tuple[VolumeField, ...] = ()
 
     @cached_property
     def table(self) -> CommandTable:

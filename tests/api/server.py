@@ -1,5 +1,6 @@
 """An ApiServer with the handlers of every feature."""
 
+from swarmpy.api.errors import HttpError
 from swarmpy.api.server import ApiServer
 from swarmpy.features.disks.feature import Disks
 from swarmpy.features.images.feature import Images
@@ -17,6 +18,11 @@ from tests.features.rules import RULES
 LOOPBACK = ListenerSettings(host="127.0.0.1", check_seconds=0.05)
 
 
+def restic():
+    """No request may reach a repository. A test that has made one replaces this function."""
+    raise HttpError(501, "this node cannot run restic")
+
+
 def api_server(local, engine_url, clock=None, listener=LOOPBACK, images=None):
     features = [
         Images(images),
@@ -25,7 +31,7 @@ def api_server(local, engine_url, clock=None, listener=LOOPBACK, images=None):
         WireGuard(),
         Users(listener),
         Stacks(),
-        Snapshots(),
+        Snapshots(lambda: restic(), live_volumes=None, blobs=None),  # noqa: PLW0108  tests replace it
         Notifications(AppriseMessenger(), disk=None),
     ]
     return ApiServer(

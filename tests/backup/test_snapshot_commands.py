@@ -10,9 +10,9 @@ from msgspec.structs import replace
 
 from swarmpy.cli.parser.definitions import CommandError
 from swarmpy.features.images.adapter.store import FileBlobStore
-from swarmpy.features.images.port import ImagePorts
 from swarmpy.features.snapshots.adapter.restic import make_restic
 from swarmpy.features.snapshots.cli import restore
+from swarmpy.features.snapshots.feature import Snapshots
 from swarmpy.features.snapshots.streams.cluster import save_cluster
 from swarmpy.features.snapshots.streams.repository import write_manifest
 from swarmpy.model.objects import Receiver
@@ -25,6 +25,10 @@ from tests.backup.test_format import PASSPHRASE, SAMPLE
 from tests.restic_servers import PASSWORD, path_repository
 
 SNAPSHOT = ("restore", "--from-snapshot", "/backups", "--password-file", "password")
+
+
+def serve_snapshots(api, restic, blobs=None):
+    api.server._feature_handlers = [Snapshots(lambda: restic, None, blobs).api_handlers]
 
 
 @pytest.fixture(autouse=True)
@@ -61,8 +65,7 @@ async def test_bad_input_changes_nothing(api, run, words, said):  # noqa: F811  
 @pytest.mark.full
 async def test_report_names_what_returns_and_what_does_not(api, run, tmp_path):  # noqa: F811  a fixture
     restic, repository = make_restic(tmp_path / "cache"), path_repository(tmp_path)
-    api.server._context.restic = lambda: restic
-    api.server._context.images = ImagePorts(FileBlobStore(tmp_path / "images"), None)
+    serve_snapshots(api, restic, FileBlobStore(tmp_path / "images"))
     api.local.become("inactive")
     words = ("restore", "--from-snapshot", repository.location, "--password-file")
     assert "there is no repository at" in (await run(*words, "password"))[1]
@@ -99,7 +102,7 @@ async def test_report_names_what_returns_and_what_does_not(api, run, tmp_path): 
 
 
 async def test_a_path_on_the_only_nodes_disk_is_refused(api, run, tmp_path):  # noqa: F811  a fixture
-    api.server._context.restic = lambda: make_restic(tmp_path / "cache")
+    serve_snapshots(api, make_restic(tmp_path / "cache"))
     others = [
         Delete("node", one.id) for one in api.control.current.nodes if one.id != api.local.view().node_id
     ]

@@ -43,7 +43,7 @@ class Storage:
 @pytest.fixture
 def storage(monkeypatch: pytest.MonkeyPatch) -> Storage:
     made = Storage()
-    monkeypatch.setattr("swarmpy.features.snapshots.api.settings.restic_of", lambda _context: made)
+    monkeypatch.setattr("tests.api.server.restic", lambda: made)
     return made
 
 

@@ -106,7 +106,6 @@ class _NodeCollector(Collector):
             yield from _services(manager.state)
             for gauges in self.rules().gauges:
                 yield from (_gauge(*gauge) for gauge in gauges(time.time_ns(), manager.state))
-            yield from _snapshots(manager.state)
 
 
 def _daemon(view: NodeView) -> Iterator[Metric]:
@@ -276,33 +275,6 @@ def _scheduled_jobs(state: ClusterState) -> Iterator[Metric]:
     yield _gauge("job_last_success_timestamp_seconds", "When a run last succeeded, or 0.", succeeded)
     yield _gauge("job_next_run_timestamp_seconds", "The next scheduled time.", due)
     yield _gauge("job_last_run_failed", "Whether the last run that finished has failed.", failed)
-
-
-def _snapshots(state: ClusterState) -> Iterator[Metric]:
-    if state.cluster is None or state.cluster.snapshots is None:
-        return
-    from swarmpy.features.snapshots.plan import status
-
-    now = time.time_ns()
-    complete = status.last_complete(state)
-    last = status.latest(state)
-    check = status.latest(state, verify=True)
-    taken = complete.started_at / SECOND if complete else 0
-    yield _gauge("snapshot_last_complete_timestamp_seconds", "When the last complete one began, or 0.", taken)
-    yield _gauge("snapshot_failed", "Whether the last one failed or is partial.", bool(last and last.errors))
-    yield _gauge("snapshot_overdue", "Whether a complete one is overdue.", status.is_overdue(now, state))
-    yield _gauge("snapshot_verification_failed", "Whether the last one failed.", bool(check and check.errors))
-    volumes = [
-        ({"volume": name, "node_id": node_id, "node": item.entry.node_name}, item)
-        for (name, node_id), item in status.protections(now, state).items()
-        if not item.entry.retired
-    ]
-    times = ((labels, item.entry.taken_at / SECOND) for labels, item in volumes)
-    behind = ((labels, item.health in ("failed", "overdue")) for labels, item in volumes)
-    frozen = ((labels, item.entry.frozen_for / SECOND) for labels, item in volumes)
-    yield _gauge("volume_last_snapshot_timestamp_seconds", "The time of its last good snapshot, or 0.", times)
-    yield _gauge("volume_snapshot_behind", "Whether its latest snapshot failed or is overdue.", behind)
-    yield _gauge("volume_snapshot_freeze_seconds", "How long its writers were last frozen.", frozen)
 
 
 def _service_labels(service: Service) -> dict[str, str]:

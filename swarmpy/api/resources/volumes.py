@@ -150,35 +150,18 @@ class VolumesApi:
 
             seen = Visibility(await self._context.unfiltered_control().read_state(), user)
             listing.copies = [copy for copy in listing.copies if seen.sees_volume(copy.volume.name)]
-        saved = await self._snapshots()
-        return render.json_response(
-            {
-                "volumes": [
-                    _render(state, copy) | {"snapshot": saved.get((copy.volume.name, copy.node.id))}
-                    for copy in listing.copies
-                ],
-                "unreachable": [
-                    _node(node)
-                    | {
-                        "error": error,
-                        "snapshots": [
-                            item for key, item in saved.items() if key[1] == node.id and state.volume_on(*key)
-                        ],
-                    }
-                    for node, error in listing.unreachable
-                ],
-            }
-        )
-
-    async def _snapshots(self) -> dict[tuple[str, str], render.Json]:
-        """Return the last good snapshots by volume name and node ID. Only admins get the errors."""
-        state = await self._context.unfiltered_control().read_state()
-        if state.cluster is None or state.cluster.snapshots is None:
-            return {}
-        from swarmpy.features.snapshots.api.render import volumes
-
-        hidden = {"error": ""} if restricted_user() else {}
-        return {key: item | hidden for key, item in volumes(self._context.clock.now(), state).items()}
+        volumes = [_render(state, copy) for copy in listing.copies]
+        unreachable = [_node(node) | {"error": error} for node, error in listing.unreachable]
+        whole = await self._context.unfiltered_control().read_state()
+        for field in self._context.rules().volume_fields:
+            values = field.values(self._context.clock.now(), whole, user is None)
+            for item, copy in zip(volumes, listing.copies, strict=True):
+                item[field.name] = values.get((copy.volume.name, copy.node.id))
+            for item, (node, _) in zip(unreachable, listing.unreachable, strict=True):
+                item[field.plural] = [
+                    value for key, value in values.items() if key[1] == node.id and state.volume_on(*key)
+                ]
+        return render.json_response({"volumes": volumes, "unreachable": unreachable})
 
     async def remove(self, request: web.Request) -> web.Response:
         """Remove a volume. ?force=1 also removes the only copy of data, or forgets one on a lost node."""

@@ -2,24 +2,80 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Sequence
+from functools import partial
 from typing import TYPE_CHECKING
 
 from swarmpy.node.feature import Feature
 
 if TYPE_CHECKING:
+    from swarmpy.agent.parts import AgentContext, AgentPart
+    from swarmpy.api.context import ApiContext
+    from swarmpy.api.router import Handlers
+    from swarmpy.features.images.port import BlobStore
+    from swarmpy.features.snapshots.port.live_volumes import LiveVolumes
+    from swarmpy.features.snapshots.port.restic import Restic
+    from swarmpy.manager.parts import ManagerContext, ManagerPart
     from swarmpy.plan.rules import Rules
 
 
 class Snapshots(Feature):
-    """Takes snapshots, and restores from them."""
+    """`restic` and `live_volumes` are called only when their port is needed, because that imports it.
+
+    `blobs` has the pushed images, which snapshots include. It is None on a node that stores none.
+    """
+
+    def __init__(
+        self, restic: Callable[[], Restic], live_volumes: Callable[[], LiveVolumes], blobs: BlobStore | None
+    ) -> None:
+        self._restic = restic
+        self._live_volumes = live_volumes
+        self._blobs = blobs
 
     @staticmethod
     def rules() -> Rules:
-        """Return the commands on snapshots and restores, and their problems."""
-        from swarmpy.features.snapshots.plan import admission, problems, restore_admission, restore_problems
+        """Return the commands on snapshots and restores, and what is reported about them."""
+        from swarmpy.features.snapshots.api.volume_field import SNAPSHOT
+        from swarmpy.features.snapshots.plan import (
+            admission,
+            metrics,
+            notes,
+            problems,
+            restore_admission,
+            restore_problems,
+            risks,
+        )
         from swarmpy.plan.rules import Rules
 
         return Rules(
             commands=(*admission.COMMANDS, *restore_admission.COMMANDS),
             problems=(problems.snapshot_problems, restore_problems.restore_problems),
+            notes=(notes.snapshot_notes,),
+            gauges=(metrics.snapshot_gauges,),
+            risks=(risks.unsaved_volumes,),
+            volume_fields=(SNAPSHOT,),
         )
+
+    def manager_part(self, manager: ManagerContext) -> ManagerPart:
+        """Return the leader's loops that restore volumes and take snapshots."""
+        from swarmpy.features.snapshots.leader.watch import restore_volumes, take_snapshots
+        from swarmpy.manager.leader_loop import LeaderLoop
+        from swarmpy.manager.parts import ManagerPart
+
+        return ManagerPart(
+            LeaderLoop("volume-restorer", partial(restore_volumes, restic=self._restic)),
+            LeaderLoop("snapshots", partial(take_snapshots, restic=self._restic, blobs=self._blobs)),
+        )
+
+    def agent_part(self, agent: AgentContext) -> AgentPart:
+        """Return the part that saves and restores this node's volumes."""
+        from swarmpy.features.snapshots.agent.handlers import SnapshotHandlers
+
+        return SnapshotHandlers(agent.volumes, self._live_volumes, self._restic)
+
+    def api_handlers(self, api: ApiContext) -> Sequence[Handlers]:
+        """Return the handlers for snapshots and restores."""
+        from swarmpy.features.snapshots.api.handlers import SnapshotsApi
+        from swarmpy.features.snapshots.api.restores import RestoresApi
+
+        return [SnapshotsApi(api, self._restic), RestoresApi(api, self._restic, self._blobs)]

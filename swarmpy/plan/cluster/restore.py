@@ -7,7 +7,6 @@ from collections.abc import Iterator
 
 from msgspec.structs import replace
 
-from swarmpy.features.snapshots.plan.schedule import after_restore
 from swarmpy.model.commands import JoinNode, SetRole
 from swarmpy.model.lifecycle import NodeState, Role, TaskState
 from swarmpy.model.network.keys import KeyRing
@@ -54,7 +53,7 @@ def restore(
         *(Put(_as_worker(now, node, grace)) for node in state.nodes),
         *(Put(replace(item, subnets=tuple(map(skip_ahead, item.subnets)))) for item in state.networks),
         *_unconfirmed_volumes(now, state),
-        *after_restore(state),
+        *_abandoned_snapshots(state),
     ]
     state = state.with_changes(changes, index, now)
     former = state.nodes.get(manager.id)
@@ -122,6 +121,13 @@ def _unconfirmed_volumes(now: int, state: ClusterState) -> Iterator[Change]:
             and task.desired <= TaskState.RUNNING
         ):
             yield Put(retire(task, now) if task.node_id else replace(task, volumes_surveyed=False))
+
+
+def _abandoned_snapshots(state: ClusterState) -> list[Change]:
+    """Keep the restored cluster from continuing the original's work in the repository."""
+    unfinished = [Delete("snapshot", item.id) for item in state.snapshots if not item.ended]
+    pending = (item for item in state.snapshots if item.retention == "pending")
+    return [*unfinished, *(Put(replace(item, retention="")) for item in pending)]
 
 
 def _catch_up(now: int, ring: KeyRing) -> KeyRing:

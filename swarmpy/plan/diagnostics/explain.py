@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import replace
 
-from swarmpy.features.snapshots.plan.notes import snapshot_notes
 from swarmpy.model.errors import NotFound
 from swarmpy.model.images import pushed_id
 from swarmpy.model.lifecycle import NodeState, TaskState, holds_resources
@@ -55,7 +54,6 @@ NOTES: tuple[Notes, ...] = (
     autoscale_notes,
     schedule_notes,
     rebalance_notes,
-    snapshot_notes,
     hold_notes,
     canary_notes,
     sharing_notes,

@@ -4,14 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from swarmpy.features.snapshots.plan.exclusion import excluded_names
-from swarmpy.features.snapshots.plan.schedule import settings_of
-from swarmpy.features.snapshots.plan.status import protections
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service
 from swarmpy.plan.network.isolation import is_ingress_isolated
 from swarmpy.plan.network.tables import cluster_wide_networks
-from swarmpy.plan.problems.model import DAY, Facts, Problem, Severity, Source
+from swarmpy.plan.problems.model import Facts, Problem, Severity, Source
 from swarmpy.plan.problems.nodes import managers_of
 from swarmpy.plan.releases.history import stack_of
 from swarmpy.plan.volumes import image_volumes
@@ -22,11 +19,6 @@ from swarmpy.plan.volumes.mounts import is_local, node_name, requested_volume
 from swarmpy.plan.volumes.shared import current_copies, followed_volumes
 from swarmpy.plan.volumes.waits import listed
 from swarmpy.state.cluster_state import ClusterState
-
-MAX_MANUAL_AGE = 7 * DAY
-"""How long a snapshot is recent if there is no schedule to judge it by."""
-UNCONFIGURED = "snapshots are not configured"
-_UNSAVED = {"pending": "none was taken yet", "failed": "the last attempt failed", "overdue": "one is overdue"}
 
 
 def of_cluster(kind: str, severity: Severity, label: str, detail: str, fix: str) -> Problem:
@@ -174,37 +166,6 @@ def _ways_to_choose(state: ClusterState, item: Divergence) -> str:
     )
 
 
-def unsaved_volumes(facts: Facts) -> Iterator[Problem]:
-    """Yield the local volumes that have no recent snapshot, grouped by the reason."""
-    state = facts.state
-    reasons = dict[str, list[str]]()
-    if (settings := settings_of(state)) is None:
-        used = {
-            item.name
-            for item in state.volumes
-            if item.users and is_local(item) and item.node_id in state.nodes
-        }
-        reasons[UNCONFIGURED] = sorted(used - excluded_names(state, used))
-    for (name, _), protection in protections(facts.wall, state).items():
-        is_old = facts.wall - protection.entry.taken_at > MAX_MANUAL_AGE
-        if protection.health == "ok" and settings and not settings.schedule and is_old:
-            reasons.setdefault(f"the last is over {MAX_MANUAL_AGE // DAY} days old", []).append(name)
-        elif protection.health in _UNSAVED:
-            reasons.setdefault(_UNSAVED[protection.health], []).append(name)
-    for reason, names in reasons.items():
-        if names:
-            yield Problem(
-                kind="volume-snapshot",
-                subject=reason,
-                name=listed(set(names)),
-                severity="warning",
-                label="No recent snapshot",
-                detail=f"{reason}, so data would be lost with its disk",
-                fix=f"run 'swarmpy snapshot {'create' if settings else 'configure'}'",
-                link="volumes",
-            )
-
-
 def open_ingress(facts: Facts) -> Iterator[Problem]:
     """Yield a risk if the ingress network is in use and not isolated."""
     if cluster_wide_networks(facts.state) and not is_ingress_isolated(facts.state):
@@ -228,7 +189,6 @@ RISKS: tuple[Source, ...] = (
     unnamed_volumes,
     unshared_volumes,
     diverged_volumes,
-    unsaved_volumes,
     open_ingress,
     no_receiver,
 )

@@ -11,6 +11,7 @@ from swarmpy.model.objects import Volume
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.volumes.mounts import is_local, node_name
+from swarmpy.plan.volumes.saved import last_good, volume_entries
 from swarmpy.state.cluster_state import ClusterState
 
 MAX_SOURCES = 4
@@ -59,10 +60,8 @@ def advice(state: ClusterState, lost: Volume) -> str:
 def _snapshot(state: ClusterState, lost: Volume) -> Iterator[Source]:
     if state.cluster is None or (settings := state.cluster.snapshots) is None:
         return
-    from swarmpy.features.snapshots.plan import status
-
     command = f"swarmpy snapshot restore --from {node_name(state, lost.node_id)} {lost.name}"
-    if entry := status.last_good(state, status.volume_entries(state), lost):
+    if entry := last_good(state, volume_entries(state), lost):
         yield Source("the snapshot", command, entry.taken_at, is_of_lost_node=entry.node_id == lost.node_id)
     elif lost.restored_by and not any(fnmatchcase(lost.name, pattern) for pattern in settings.exclude):
         yield Source("the snapshot that it was restored from", command, 0, is_exact=False)

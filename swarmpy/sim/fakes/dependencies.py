@@ -186,7 +186,7 @@ class SimDependencies:
             WireGuard(),
             Users(),
             Stacks(),
-            Snapshots(),
+            Snapshots(lambda: self.restic, lambda: self.live_volumes, blobs=None),
             Notifications(machine.sim.messenger, self.disk),
         ]
 

@@ -3,6 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
+from swarmpy.features.snapshots.plan.risks import unsaved_volumes
 from swarmpy.features.snapshots.plan.status import protections
 from swarmpy.model.disks import FILLING, FULL, DiskPressure
 from swarmpy.model.labels.snapshots import VOLUME_LABEL
@@ -11,7 +12,7 @@ from swarmpy.model.objects import JobRun, JobRuns, Release, Snapshot, SnapshotSe
 from swarmpy.pki import ca
 from swarmpy.plan.problems.model import DAY
 from swarmpy.plan.problems.registry import find_problems
-from swarmpy.plan.problems.risks import RISKS, unsaved_volumes
+from swarmpy.plan.problems.risks import RISKS
 from swarmpy.plan.problems.services import StatusCache
 from swarmpy.state.changes import Put
 from tests.features.rules import RULES
@@ -27,7 +28,7 @@ def found(cluster, cache=None):
 
 
 def risks(cluster):
-    return {item.kind for source in RISKS for item in source(facts_of(cluster))}
+    return {item.kind for source in (*RISKS, *RULES.risks) for item in source(facts_of(cluster))}
 
 
 def test_a_lost_manager_comes_before_its_effects():

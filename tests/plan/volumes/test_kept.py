@@ -52,7 +52,7 @@ def test_running_task_is_not_restarted_and_the_first_deployment_says_to_name_the
     [warning] = deployment_warnings(cluster.state, cluster.service("db"))
     assert "is kept" in warning
     assert "mount a named volume" in warning
-    kinds = {item.kind for source in RISKS for item in source(facts_of(cluster))}
+    kinds = {item.kind for source in (*RISKS, *RULES.risks) for item in source(facts_of(cluster))}
     assert {"volume-unnamed"} == {kind for kind in kinds if kind.startswith("volume")}
     [task] = cluster.slots()
     assert cluster.deploy(cache(template={"Placement": {"Constraints": ["node.role==worker"]}})) == ()

@@ -6,9 +6,11 @@ import hashlib
 import os
 import sys
 from contextlib import nullcontext
+from pkgutil import resolve_name
 
 from swarmpy.cli.commands.backup.passphrase import passphrase_header
 from swarmpy.cli.commands.backup.report import describe, next_steps, restore_query
+from swarmpy.cli.commands.backup.table import CREDENTIAL_FLAGS, RESTORE_FROM_SNAPSHOT
 from swarmpy.cli.commands.swarm.handlers import (
     connect_or_start_daemon,
     report_interrupted,
@@ -18,7 +20,6 @@ from swarmpy.cli.format.output import echo, echo_lines, warn
 from swarmpy.cli.output_file import open_output
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.client.api import Client
-from swarmpy.features.snapshots.cli.table import CREDENTIAL_FLAGS
 
 _CHECKSUM_BYTES = 32
 _CHUNK_BYTES = 1 << 18
@@ -49,11 +50,10 @@ def backup(parsed: ParsedArgs) -> int:
 def restore(parsed: ParsedArgs) -> int:
     """Restore a cluster from a backup or a snapshot, or only verify that."""
     if parsed.has("from-snapshot"):
-        from swarmpy.features.snapshots.cli.restore import restore_cluster
-
         if parsed.args or parsed.has("passphrase-file"):
             raise CommandError("--from-snapshot takes no backup file and no passphrase: use --password-file")
-        return restore_cluster(parsed)
+        code: int = resolve_name(RESTORE_FROM_SNAPSHOT)(parsed)
+        return code
     if not parsed.args:
         raise CommandError("nothing to restore: name a backup file, or a repository with --from-snapshot")
     if misplaced := [name for name in _SNAPSHOT_FLAGS if parsed.has(name)]:

@@ -5,11 +5,23 @@ from __future__ import annotations
 from swarmpy.cli.commands.swarm.table import ADDRESS_FLAGS, AVAILABILITY
 from swarmpy.cli.parser.definitions import Command, CommandGroup, Flag
 from swarmpy.cli.parser.values import BOOL, DURATION, STRING
-from swarmpy.features.snapshots.cli.table import CREDENTIAL_FLAGS, SNAPSHOT_CHOICE
 
 PASSPHRASE_FILE = Flag(
     "passphrase-file", STRING, 'Read the passphrase from the first line of a file ("-" for stdin)'
 )
+CREDENTIAL_FLAGS = (
+    Flag("cacert", STRING, "File with the CA certificate of an S3 server"),
+    Flag("env-file", STRING, "File with AWS_ACCESS_KEY_ID=... and AWS_SECRET_ACCESS_KEY=... for S3"),
+    Flag("known-hosts", STRING, "File with the host key of the SFTP server, as ssh-keyscan prints it"),
+    Flag("password-file", STRING, 'File with the password that encrypts the repository ("-" for stdin)'),
+    Flag("ssh-key", STRING, "File with the private key for SFTP"),
+)
+SNAPSHOT_CHOICE = (
+    Flag("at", STRING, "Use the latest snapshot up to this time: a timestamp, or an age such as 36h"),
+    Flag("cluster", STRING, "ID of the cluster whose snapshots to use, if the repository has several"),
+)
+RESTORE_FROM_SNAPSHOT = "swarmpy.features.snapshots.cli.restore:restore_cluster"
+"""The handler of `restore --from-snapshot`."""
 
 GROUP = CommandGroup(
     "backup",

@@ -3,43 +3,51 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import cache
 from typing import TYPE_CHECKING
 
-from swarmpy.features.snapshots.port.live_volumes import LiveVolumes
-from swarmpy.features.snapshots.port.restic import Restic
-from swarmpy.model.calls import Empty
-from swarmpy.model.errors import Unimplemented
+from swarmpy.agent.parts import AgentPart
+from swarmpy.agent.volumes import with_cluster_errors
 from swarmpy.model.streams import snapshots as ss
+from swarmpy.model.streams import volumes as vs
 from swarmpy.ports import Channel, Volumes
 from swarmpy.streams.calls import Handler, handle
 
 if TYPE_CHECKING:
     from swarmpy.features.snapshots.agent.streams import SnapshotStreams
+    from swarmpy.features.snapshots.port.live_volumes import LiveVolumes
+    from swarmpy.features.snapshots.port.restic import Restic
 
 
-def snapshot_handlers(
-    volumes: Volumes, live_volumes: Callable[[], LiveVolumes | None], restic: Callable[[], Restic | None]
-) -> list[Handler]:
-    """Return the handlers of the snapshot calls."""
+class SnapshotHandlers(AgentPart):
+    """Serves the calls that save and restore this node's volumes."""
 
-    @cache
-    def streams() -> SnapshotStreams:
+    def __init__(
+        self, volumes: Volumes, live_volumes: Callable[[], LiveVolumes], restic: Callable[[], Restic]
+    ) -> None:
+        self._volumes = volumes
+        self._live_volumes = live_volumes
+        self._restic = restic
+        self._loaded: SnapshotStreams | None = None
+
+    def handlers(self) -> list[Handler]:
+        """Return the handlers of the snapshot calls."""
+        return [
+            handle(ss.RELAY, lambda channel, _request: self._restic().gateway.relay(channel)),
+            handle(ss.PROBE, lambda channel, params: self._streams().probe(channel, params)),
+            handle(ss.SAVE, lambda channel, params: self._streams().save(channel, params)),
+            handle(ss.CLEAN, lambda channel, params: self._streams().clean(channel, params)),
+            handle(ss.LOCKS, lambda channel, params: self._streams().locks(channel, params)),
+            with_cluster_errors(handle(vs.RESTORE, self._restore_volume)),
+        ]
+
+    def _streams(self) -> SnapshotStreams:
         from swarmpy.features.snapshots.agent.streams import SnapshotStreams
 
-        if (live := live_volumes()) is None or (program := restic()) is None:
-            raise Unimplemented("this node cannot take snapshots")
-        return SnapshotStreams(volumes, live, program)
+        if self._loaded is None:
+            self._loaded = SnapshotStreams(self._volumes, self._live_volumes(), self._restic())
+        return self._loaded
 
-    async def relay(channel: Channel, _request: Empty) -> None:
-        if (program := restic()) is None:
-            raise Unimplemented("this node cannot run restic")
-        await program.gateway.relay(channel)
+    async def _restore_volume(self, channel: Channel, params: vs.RestoreParams) -> None:
+        from swarmpy.features.snapshots.agent.restore import restore_volume
 
-    return [
-        handle(ss.RELAY, relay),
-        handle(ss.PROBE, lambda channel, params: streams().probe(channel, params)),
-        handle(ss.SAVE, lambda channel, params: streams().save(channel, params)),
-        handle(ss.CLEAN, lambda channel, params: streams().clean(channel, params)),
-        handle(ss.LOCKS, lambda channel, params: streams().locks(channel, params)),
-    ]
+        await restore_volume(self._volumes, self._restic(), channel, params)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from aiohttp import web
 
 from swarmpy.api import render
@@ -10,6 +12,7 @@ from swarmpy.api.audit import audit
 from swarmpy.api.context import ApiContext
 from swarmpy.api.errors import HttpError, plain_errors
 from swarmpy.api.router import Route
+from swarmpy.features.snapshots.port.restic import IncompleteListingError, Restic, ResticError
 from swarmpy.model.commands import StartSnapshot
 from swarmpy.model.objects import Snapshot
 
@@ -17,8 +20,9 @@ from swarmpy.model.objects import Snapshot
 class SnapshotsApi:
     """Handlers for /swarmpy/v1/snapshots. Each imports what it needs, because most nodes never serve one."""
 
-    def __init__(self, context: ApiContext) -> None:
+    def __init__(self, context: ApiContext, restic: Callable[[], Restic]) -> None:
         self._context = context
+        self._restic = restic
 
     def routes(self) -> list[Route]:
         """Declare the routes."""
@@ -41,7 +45,9 @@ class SnapshotsApi:
 
         update = body.convert(settings.Update, await body.read_required_object(request))
         with plain_errors():
-            result = await settings.configure(self._context, update, self._context.request_id(request))
+            result = await settings.configure(
+                self._context, self._restic(), update, self._context.request_id(request)
+            )
         return render.json_response(result | {"settings": await self._settings()})
 
     async def disable(self, request: web.Request) -> web.Response:
@@ -78,9 +84,7 @@ class SnapshotsApi:
     async def list_snapshots(self, _request: web.Request) -> web.Response:
         """List the snapshots in the repository and the recent attempts. `error` says if it is unreachable."""
         from swarmpy.features.snapshots.api import render as snapshots
-        from swarmpy.features.snapshots.api.settings import restic_of
         from swarmpy.features.snapshots.plan.admission import NOT_CONFIGURED
-        from swarmpy.features.snapshots.port.restic import IncompleteListingError, ResticError
         from swarmpy.features.snapshots.streams.repository import manifests
         from swarmpy.model.snapshots import host_of
 
@@ -90,9 +94,7 @@ class SnapshotsApi:
         if state.cluster is None or (settings := state.cluster.snapshots) is None:
             raise HttpError(404, NOT_CONFIGURED)
         try:
-            found = manifests(
-                await restic_of(self._context).snapshots(settings.repository, host_of(state.cluster.id))
-            )
+            found = manifests(await self._restic().snapshots(settings.repository, host_of(state.cluster.id)))
         except IncompleteListingError as error:
             found = manifests(error.readable)
             problem = str(error)

@@ -10,6 +10,7 @@ from swarmpy.model.objects import Snapshot, SnapshotSettings
 from swarmpy.model.restic import DEFAULT_VERIFY_WEEKS
 from swarmpy.model.snapshots import ResticSnapshot
 from swarmpy.model.specs import SECOND
+from swarmpy.plan.volumes.saved import Key
 from swarmpy.state.cluster_state import ClusterState
 
 
@@ -101,7 +102,7 @@ def _from_tags(key: str, manifest: ResticSnapshot) -> Snapshot:
     )
 
 
-def volumes(now: int, state: ClusterState) -> dict[status.Key, Json]:
+def volumes(now: int, state: ClusterState) -> dict[Key, Json]:
     """Render the last good snapshot of each volume, also of those that are gone."""
     return {
         key: {"name": key[0], "node": {"id": key[1], "name": item.entry.node_name}, "size": item.entry.size}

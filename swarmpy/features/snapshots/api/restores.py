@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any
 
 from aiohttp import web
@@ -44,8 +44,10 @@ from swarmpy.state.cluster_state import ClusterState
 class RestoresApi:
     """Handlers for restores from snapshots."""
 
-    def __init__(self, context: ApiContext) -> None:
+    def __init__(self, context: ApiContext, restic: Callable[[], Restic], blobs: BlobStore | None) -> None:
         self._context = context
+        self._restic = restic
+        self._blobs = blobs
 
     def routes(self) -> list[Route]:
         """Declare the routes."""
@@ -179,15 +181,10 @@ class RestoresApi:
             if not stored.issuperset(blob.digest for blob in image.blobs):
                 await emit({"warning": f"the snapshot lacks image {image.name}: push or deploy it again"})
 
-    def _restic(self) -> Restic:
-        if (restic := self._context.restic()) is None:
-            raise Unimplemented("this node cannot read snapshots")
-        return restic
-
     def _store(self) -> BlobStore:
-        if self._context.images is None:
+        if self._blobs is None:
             raise Unimplemented("this node cannot store images")
-        return self._context.images.store
+        return self._blobs
 
 
 def _time(request: web.Request) -> int | None:

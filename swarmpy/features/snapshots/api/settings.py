@@ -47,13 +47,6 @@ class Update(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     force: bool = False
 
 
-def restic_of(context: ApiContext) -> Restic:
-    """Return this node's restic. Raises HttpError."""
-    if (restic := context.restic()) is None:
-        raise HttpError(501, "this node cannot run restic")
-    return restic
-
-
 def updated(now: int, old: SnapshotSettings | None, update: Update) -> SnapshotSettings:
     """Return the new settings. Raises HttpError or InvalidArgument.
 
@@ -82,7 +75,7 @@ def updated(now: int, old: SnapshotSettings | None, update: Update) -> SnapshotS
     return new
 
 
-async def configure(context: ApiContext, update: Update, request_id: str) -> dict[str, Any]:
+async def configure(context: ApiContext, restic: Restic, update: Update, request_id: str) -> dict[str, Any]:
     """Apply an update, and return what the test of the repository found. Raises HttpError or ClusterError."""
     state = await context.control().read_state()
     levels.require(state, [levels.SNAPSHOTS])
@@ -92,10 +85,10 @@ async def configure(context: ApiContext, update: Update, request_id: str) -> dic
     if update.repository or update.resume or update.test:
         is_new = old is None or old.repository.location != new.repository.location
         if is_new and not update.force:
-            await _refuse_own_disk(context, state, new.repository)
+            await _refuse_own_disk(restic, state, new.repository)
         if levels.is_available(state, levels.ISOLATED_SNAPSHOTS):
             new = replace(new, legacy_nodes=isolation.legacy_nodes(state))
-        result = await _test(context, state, new, may_create=is_new)
+        result = await _test(context, restic, state, new, may_create=is_new)
     if result["failed"] and not update.force:
         raise HttpError(
             400,
@@ -104,7 +97,7 @@ async def configure(context: ApiContext, update: Update, request_id: str) -> dic
             + "Repair these nodes, or use --force to take snapshots that lack their volumes.",
         )
     if new != old:
-        await _follow_password(context, state, old, new)
+        await _follow_password(restic, state, old, new)
         if settings_of(await context.control().read_state()) != old:
             raise HttpError(409, "the snapshot settings were changed meanwhile: try again")
         await context.submit(ConfigureSnapshots(request_id=request_id, settings=new))
@@ -112,7 +105,7 @@ async def configure(context: ApiContext, update: Update, request_id: str) -> dic
 
 
 async def _follow_password(
-    context: ApiContext, state: ClusterState, old: SnapshotSettings | None, new: SnapshotSettings
+    restic: Restic, state: ClusterState, old: SnapshotSettings | None, new: SnapshotSettings
 ) -> None:
     """The user has changed the main repository's password. The volumes' repositories must have the same."""
     if old is None or old.legacy_nodes is None or old.repository.location != new.repository.location:
@@ -120,7 +113,7 @@ async def _follow_password(
     if old.repository.password == new.repository.password:
         return
     try:
-        found = await VolumeRepositories.find(restic_of(context), new.repository, require_cluster(state).id)
+        found = await VolumeRepositories.find(restic, new.repository, require_cluster(state).id)
         errors = await found.change_password(old.repository.password)
     except ResticError as error:
         errors = [str(error)]
@@ -132,9 +125,9 @@ async def _follow_password(
         )
 
 
-async def _refuse_own_disk(context: ApiContext, state: ClusterState, repository: Repository) -> None:
+async def _refuse_own_disk(restic: Restic, state: ClusterState, repository: Repository) -> None:
     """With several nodes, the test shows whether a path is shared. With one, it would pass on any disk."""
-    if len(state.nodes) == 1 and await restic_of(context).is_local(repository):
+    if len(state.nodes) == 1 and await restic.is_local(repository):
         raise HttpError(
             400,
             f"{repository.location} is not on a network file system, so the snapshots would be lost with the "
@@ -143,10 +136,9 @@ async def _refuse_own_disk(context: ApiContext, state: ClusterState, repository:
 
 
 async def _test(
-    context: ApiContext, state: ClusterState, settings: SnapshotSettings, *, may_create: bool
+    context: ApiContext, restic: Restic, state: ClusterState, settings: SnapshotSettings, *, may_create: bool
 ) -> dict[str, Any]:
     """A repository in use is never created again: it may be missing only because its mount is."""
-    restic = restic_of(context)
     repository = settings.repository
     created = False
     direct = [node for node in state.nodes if isolation.gets_credentials(settings, node)]

@@ -2,21 +2,11 @@
 
 from __future__ import annotations
 
+from swarmpy.cli.commands.backup.table import CREDENTIAL_FLAGS, SNAPSHOT_CHOICE
 from swarmpy.cli.commands.common_flags import FORMAT
 from swarmpy.cli.parser.definitions import Command, CommandGroup, Flag
 from swarmpy.cli.parser.values import BOOL, LIST, POSITIVE_DURATION, STRING
 
-CREDENTIAL_FLAGS = (
-    Flag("cacert", STRING, "File with the CA certificate of an S3 server"),
-    Flag("env-file", STRING, "File with AWS_ACCESS_KEY_ID=... and AWS_SECRET_ACCESS_KEY=... for S3"),
-    Flag("known-hosts", STRING, "File with the host key of the SFTP server, as ssh-keyscan prints it"),
-    Flag("password-file", STRING, 'File with the password that encrypts the repository ("-" for stdin)'),
-    Flag("ssh-key", STRING, "File with the private key for SFTP"),
-)
-SNAPSHOT_CHOICE = (
-    Flag("at", STRING, "Use the latest snapshot up to this time: a timestamp, or an age such as 36h"),
-    Flag("cluster", STRING, "ID of the cluster whose snapshots to use, if the repository has several"),
-)
 _FOLLOW_FLAGS = (
     Flag("detach", BOOL, "Print the ID and exit, instead of waiting for the result", short="d"),
     Flag("quiet", BOOL, "Suppress progress output", short="q"),

@@ -16,7 +16,6 @@ from swarmpy.features.snapshots.plan import selection
 from swarmpy.features.snapshots.plan.isolation import uses_gateway
 from swarmpy.features.snapshots.plan.manifest import Results, conclude
 from swarmpy.features.snapshots.plan.schedule import DEFAULT_COMMAND_TIMEOUT, DEFAULT_FREEZE_TIMEOUT
-from swarmpy.features.snapshots.plan.status import latest_stored
 from swarmpy.features.snapshots.port.gateway import Access, Grant
 from swarmpy.features.snapshots.port.restic import Restic, ResticError
 from swarmpy.features.snapshots.streams.cluster import save_cluster
@@ -44,6 +43,7 @@ from swarmpy.model.specs import SECOND
 from swarmpy.model.streams import snapshots as ss
 from swarmpy.model.streams.volumes import LocalVolume
 from swarmpy.pki.backup import SALT_BYTES
+from swarmpy.plan.volumes.saved import latest_stored
 from swarmpy.ports import Body, Clock, Entropy, Stream
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.streams.calls import OpenStream, open_call

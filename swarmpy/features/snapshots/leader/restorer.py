@@ -13,8 +13,10 @@ from contextlib import AbstractAsyncContextManager, AsyncExitStack, suppress
 
 from msgspec.structs import replace
 
+from swarmpy.features.snapshots.leader.restore_source import readable
 from swarmpy.features.snapshots.plan import restore_planner
 from swarmpy.features.snapshots.port.restic import Restic
+from swarmpy.features.snapshots.streams.gateway import isolate
 from swarmpy.manager.leader_loop import LeaderContext
 from swarmpy.model.commands import AdvanceRestores, ReportRestore
 from swarmpy.model.errors import AlreadyExists, ClusterError, FailedPrecondition, Unavailable, Unimplemented
@@ -40,7 +42,7 @@ _UNCERTAIN = "; the volume there is either unchanged or wholly restored"
 class _Attempt:
     """One attempt to restore a volume on its target."""
 
-    def __init__(self, leader: LeaderContext, restic: Restic | None, volume: Volume) -> None:
+    def __init__(self, leader: LeaderContext, restic: Restic, volume: Volume) -> None:
         self._leader = leader
         self._restic = restic
         self._volume = volume
@@ -93,11 +95,6 @@ class _Attempt:
     async def _source(
         self, state: ClusterState, node: Node
     ) -> AbstractAsyncContextManager[tuple[Repository, str]]:
-        from swarmpy.features.snapshots.leader.restore_source import readable
-        from swarmpy.features.snapshots.streams.gateway import isolate
-
-        if self._restic is None:
-            raise FailedPrecondition("the leader cannot run restic")
         await isolate(state, self._restic.gateway, self._leader.submit)
         cluster = self._leader.state.cluster
         if cluster is None or cluster.snapshots is None:
@@ -140,7 +137,7 @@ class _Attempt:
 class VolumeRestorer:
     """Runs during one term, and does nothing while there is no restore."""
 
-    def __init__(self, leader: LeaderContext, restic: Callable[[], Restic | None]) -> None:
+    def __init__(self, leader: LeaderContext, restic: Callable[[], Restic]) -> None:
         self._leader = leader
         self._restic = restic
         self._watch = leader.watch(lambda old, new: bool(old.restoring_volumes() or new.restoring_volumes()))

@@ -5,7 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from swarmpy.features.snapshots.plan import isolation
-from swarmpy.features.snapshots.plan.schedule import history, settings_of
+from swarmpy.features.snapshots.plan.schedule import settings_of
 from swarmpy.model import commands as c
 from swarmpy.model import restic
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument, NotFound
@@ -15,6 +15,7 @@ from swarmpy.model.specs import SECOND
 from swarmpy.plan.admission.cluster import require_cluster
 from swarmpy.plan.admission.declaration import ROUTINE, Admitted, Declaration
 from swarmpy.plan.levels import ISOLATED_SNAPSHOTS, SNAPSHOTS, VERIFY_WEEKS, FeatureGate
+from swarmpy.plan.volumes.saved import history
 from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.cluster_state import ClusterState
 

@@ -7,7 +7,6 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
-from swarmpy.features.snapshots.plan.status import latest_stored, volume_entries
 from swarmpy.model import ids
 from swarmpy.model.lifecycle import NodeState
 from swarmpy.model.objects import Repository, SnapshotSettings, Volume, VolumeSnapshot
@@ -16,6 +15,7 @@ from swarmpy.plan import images
 from swarmpy.plan.admission.cluster import require_cluster
 from swarmpy.plan.volumes import sources
 from swarmpy.plan.volumes.mounts import is_local, new_volume
+from swarmpy.plan.volumes.saved import latest_stored, volume_entries
 from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.cluster_state import ClusterState
 

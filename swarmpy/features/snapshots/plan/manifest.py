@@ -9,7 +9,6 @@ from msgspec.structs import replace
 
 from swarmpy import __version__
 from swarmpy.features.snapshots.plan.selection import Selection
-from swarmpy.features.snapshots.plan.status import Key
 from swarmpy.model.objects import Snapshot, VolumeSnapshot
 from swarmpy.model.snapshots import (
     SHORT_ID_LENGTH,
@@ -22,6 +21,7 @@ from swarmpy.model.snapshots import (
 from swarmpy.model.specs import SECOND
 from swarmpy.model.streams.snapshots import EXCLUDED, Outcome
 from swarmpy.plan.volumes.mounts import node_name
+from swarmpy.plan.volumes.saved import Key
 from swarmpy.state.cluster_state import ClusterState
 
 MAX_ERRORS = 20

@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-from msgspec.structs import replace
-
 from swarmpy.model.labels.cron import Schedule, parse_cron
 from swarmpy.model.objects import Snapshot, SnapshotSettings
 from swarmpy.model.specs import SECOND
-from swarmpy.state.changes import Change, Delete, Put
+from swarmpy.plan.volumes.saved import history
 from swarmpy.state.cluster_state import ClusterState
 
 DEFAULT_SCHEDULE = "@daily"
@@ -21,11 +19,6 @@ MIN_GRACE, MAX_GRACE = 300 * SECOND, 3600 * SECOND
 def settings_of(state: ClusterState) -> SnapshotSettings | None:
     """Return the settings, or None if snapshots are not configured."""
     return state.cluster.snapshots if state.cluster else None
-
-
-def history(state: ClusterState) -> list[Snapshot]:
-    """Return the snapshots and verifications in the order of their requests."""
-    return sorted(state.snapshots, key=lambda item: (item.created_at, item.id))
 
 
 def next_after(settings: SnapshotSettings, instant: int) -> int:
@@ -54,10 +47,3 @@ def overdue_at(settings: SnapshotSettings, last_good: int) -> int:
 def next_run(state: ClusterState) -> Snapshot | None:
     """Return the snapshot or verification to work on. They run one at a time, each with its retention."""
     return next((item for item in history(state) if not item.ended or item.retention == "pending"), None)
-
-
-def after_restore(state: ClusterState) -> list[Change]:
-    """Return the changes that keep a restored cluster from continuing the work of the original."""
-    unfinished = [Delete("snapshot", item.id) for item in state.snapshots if not item.ended]
-    pending = (item for item in state.snapshots if item.retention == "pending")
-    return [*unfinished, *(Put(replace(item, retention="")) for item in pending)]

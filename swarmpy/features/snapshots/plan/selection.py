@@ -6,7 +6,6 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
 from swarmpy.features.snapshots.plan.exclusion import excluded_names, is_anonymous
-from swarmpy.features.snapshots.plan.status import Key, volume_entries
 from swarmpy.model.labels.snapshots import COMMAND_LABEL, is_excluded
 from swarmpy.model.lifecycle import TaskState, holds_resources
 from swarmpy.model.objects import SnapshotSettings, Volume, VolumeSnapshot
@@ -15,6 +14,7 @@ from swarmpy.model.streams.snapshots import EXCLUDED
 from swarmpy.model.streams.volumes import LocalVolume
 from swarmpy.plan.volumes.mounts import NamedVolume, is_local, task_volumes
 from swarmpy.plan.volumes.restores import is_restoring
+from swarmpy.plan.volumes.saved import Key, volume_entries
 from swarmpy.state.cluster_state import ClusterState
 
 NOT_IN_ENGINE = (

@@ -2,22 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Literal
 
 from msgspec.structs import replace
 
 from swarmpy.features.snapshots.plan.exclusion import excluded_names
-from swarmpy.features.snapshots.plan.schedule import history, overdue_at, settings_of
-from swarmpy.model.objects import Snapshot, Volume, VolumeSnapshot
+from swarmpy.features.snapshots.plan.schedule import overdue_at, settings_of
+from swarmpy.model.objects import Snapshot, VolumeSnapshot
 from swarmpy.model.streams.snapshots import EXCLUDED
-from swarmpy.plan.volumes.lineage import predecessors
 from swarmpy.plan.volumes.mounts import is_local, node_name
+from swarmpy.plan.volumes.saved import Key, history, last_good, latest_stored, volume_entries
 from swarmpy.state.cluster_state import ClusterState
 
-Key = tuple[str, str]
-"""A volume's name and its node's ID."""
 Health = Literal["ok", "pending", "failed", "overdue", "excluded", "retired"]
 """`pending`: it has no snapshot yet, and none was due. `retired`: only its old snapshot is left."""
 
@@ -36,11 +33,6 @@ def latest(state: ClusterState, *, verify: bool = False) -> Snapshot | None:
     return next((one for one in reversed(history(state)) if one.ended and one.verify == verify), None)
 
 
-def latest_stored(state: ClusterState) -> Snapshot | None:
-    """Return the latest snapshot that has a manifest."""
-    return next((one for one in reversed(history(state)) if one.restic_id), None)
-
-
 def last_complete(state: ClusterState) -> Snapshot | None:
     """Return the latest snapshot that stored everything."""
     return next((one for one in reversed(history(state)) if one.restic_id and one.state == "complete"), None)
@@ -49,30 +41,6 @@ def last_complete(state: ClusterState) -> Snapshot | None:
 def latest_retention(state: ClusterState) -> Snapshot | None:
     """Return the latest snapshot whose retention has ended."""
     return next((one for one in reversed(history(state)) if one.retention not in ("", "pending")), None)
-
-
-def volume_entries(state: ClusterState) -> dict[Key, VolumeSnapshot]:
-    """Return what the latest stored snapshot says of each volume."""
-    snapshot = latest_stored(state)
-    return {(entry.name, entry.node_id): entry for entry in (snapshot.volumes if snapshot else ())}
-
-
-def last_good(
-    state: ClusterState, entries: Mapping[Key, VolumeSnapshot], volume: Volume
-) -> VolumeSnapshot | None:
-    """Return the entry with the latest snapshot of a volume's data, which may have been on another node."""
-
-    def is_of_this_data(entry: VolumeSnapshot) -> bool:
-        there = state.volume_on(entry.name, entry.node_id)
-        if there is None or there.moved_to or there.id == volume.id:
-            return True
-        return not there.users and entry.taken_at <= (there.used_until or there.updated_at)
-
-    found = (
-        entries.get((volume.name, key)) for key in sorted({volume.node_id, *predecessors(state, volume)})
-    )
-    stored = (entry for entry in found if entry is not None and entry.taken_at and is_of_this_data(entry))
-    return max(stored, key=lambda entry: entry.taken_at, default=None)
 
 
 def protections(now: int, state: ClusterState) -> dict[Key, Protection]:

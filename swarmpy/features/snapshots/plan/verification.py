@@ -6,10 +6,11 @@ The cluster's weeks are counted from its creation, and take the parts in turn. T
 from __future__ import annotations
 
 from swarmpy.features.snapshots.plan.schedule import settings_of
-from swarmpy.features.snapshots.plan.status import latest, latest_stored
+from swarmpy.features.snapshots.plan.status import latest
 from swarmpy.model.objects import Snapshot
 from swarmpy.model.restic import DEFAULT_VERIFY_WEEKS
 from swarmpy.model.specs import SECOND
+from swarmpy.plan.volumes.saved import latest_stored
 from swarmpy.state.cluster_state import ClusterState
 
 RETRY_INTERVAL = 24 * 3600 * SECOND

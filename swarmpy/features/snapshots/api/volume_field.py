@@ -1,0 +1,21 @@
+"""The field with its last good snapshot that each volume has in the API's list of volumes."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from swarmpy.plan.rules import VolumeField
+from swarmpy.state.cluster_state import ClusterState
+
+
+def _last_good(now: int, state: ClusterState, is_admin: bool) -> dict[tuple[str, str], dict[str, Any]]:
+    """Only admins get the errors."""
+    if state.cluster is None or state.cluster.snapshots is None:
+        return {}
+    from swarmpy.features.snapshots.api.render import volumes
+
+    hidden = {} if is_admin else {"error": ""}
+    return {key: item | hidden for key, item in volumes(now, state).items()}
+
+
+SNAPSHOT = VolumeField("snapshot", "snapshots", _last_good)
