@@ -341,7 +341,6 @@ async def serve(
         entropy=deps.entropy,
         clock=deps.clock,
         state_dir=state_dir,
-        images=deps.images,
         volumes=deps.volumes,
         rules=lambda: rules_of(deps.features),
         handlers=[feature.api_handlers for feature in deps.features],

@@ -13,7 +13,6 @@ from aiohttp import web
 from swarmpy.api.audit import skip_default_line
 from swarmpy.api.engine_client import EngineClient
 from swarmpy.api.errors import HttpError
-from swarmpy.features.images.port import ImagePorts
 from swarmpy.model.commands import AnyCommand, Result
 from swarmpy.model.ids import random_id
 from swarmpy.model.objects import User
@@ -74,7 +73,6 @@ class ApiContext:
     """Called with each control plane in use, so that its events are followed."""
     rules: RulesSource
     state_dir: Path | None = None
-    images: ImagePorts | None = None
     volumes: Volumes | None = None
 
     def control(self) -> ControlPlane:

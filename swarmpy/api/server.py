@@ -29,7 +29,6 @@ from swarmpy.api.resources.events import EventHub, EventsApi
 from swarmpy.api.resources.system import with_version_check
 from swarmpy.api.router import Handlers, Request, Route, Router
 from swarmpy.api.task_access.docker import RemoteContainers
-from swarmpy.features.images.port import ImagePorts
 from swarmpy.plan.agent.tasks.api_socket import CLUSTER
 from swarmpy.ports import Clock, Entropy, LocalNode, Volumes
 
@@ -77,7 +76,6 @@ class ApiServer:
         clock: Clock,
         rules: RulesSource,
         state_dir: Path | None = None,
-        images: ImagePorts | None = None,
         volumes: Volumes | None = None,
         handlers: Sequence[Callable[[ApiContext], Sequence[Handlers]]] = (),
         listeners: Sequence[Callable[[ApiContext, Backend], Listener | None]] = (),
@@ -93,7 +91,6 @@ class ApiServer:
             self._events.watch,
             cache(rules),
             state_dir,
-            images=images,
             volumes=volumes,
         )
         self.metrics = MetricsApi(local, rules)

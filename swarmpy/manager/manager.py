@@ -8,7 +8,6 @@ import copy
 import logging
 from collections.abc import Callable, Sequence
 
-from swarmpy.features.images.port import BlobStore
 from swarmpy.manager.activity import TokenRefusals
 from swarmpy.manager.attachments import AttachmentService
 from swarmpy.manager.autoscale import Autoscaler
@@ -91,7 +90,6 @@ class Manager:
         on_stalled: Callable[[str], None] = lambda _reason: None,
         *,
         instance: int = 0,
-        blobs: BlobStore | None = None,
         rules: Rules = CORE,
         parts: Sequence[Callable[[ManagerContext], ManagerPart | None]] = (),
     ) -> None:
@@ -133,7 +131,7 @@ class Manager:
         self._parts = [part for create in parts if (part := create(context))]
         self._dispatcher.feeds += (feed for part in self._parts for feed in part.feeds())
         self._context = LeaderContext(store, submit, self._streams.open, self._writer.now, clock, entropy)
-        self._loops = self._leader_loops(blobs)
+        self._loops = self._leader_loops()
         self._task: asyncio.Task[None] | None = None
         self._unwatch: Callable[[], None] | None = None
         self._resumed = False
@@ -316,7 +314,7 @@ class Manager:
         except* Exception:
             logger.exception("leader service failed, restarting leader services")
 
-    def _leader_loops(self, blobs: BlobStore | None) -> list[LeaderLoop]:
+    def _leader_loops(self) -> list[LeaderLoop]:
         """Return the loops in the order in which they start."""
         loops = [
             LeaderLoop("dispatcher", lambda _: self._dispatcher.run()),

@@ -6,7 +6,6 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Protocol
 
-from swarmpy.features.images.port import ImagePorts
 from swarmpy.node.feature import Feature
 from swarmpy.pki.authorization import RevocationList
 from swarmpy.pki.encryption import Encryptor
@@ -62,10 +61,6 @@ class NodeDependencies(Protocol):
     @property
     def volumes(self) -> Volumes:
         """The volumes of the node's container engine."""
-
-    @property
-    def images(self) -> ImagePorts | None:
-        """The node's pushed images. None in the simulator, whose images have no content."""
 
     @property
     def task_access(self) -> TaskAccess | None:

@@ -392,7 +392,6 @@ class ClusterMember:
             self._deps.entropy,
             on_stalled=self._agent.manager_stalled,
             instance=self._claim().instance,
-            blobs=self._deps.images.store if self._deps.images else None,
             rules=rules_of(self._deps.features),
             parts=[feature.manager_part for feature in self._deps.features],
         )

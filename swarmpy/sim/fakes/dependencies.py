@@ -164,7 +164,6 @@ class SimDependencies:
         self.disk = machine.make_disk()
         self._bulk_disk = machine.make_disk()
         self.engine = machine.make_engine()
-        self.images = None
         self.doctor = None
         self.volumes = SimVolumes(machine.volumes, machine.dockerd)
         self.task_access = self.devices = self.bind_sources = None
