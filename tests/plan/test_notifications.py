@@ -18,10 +18,10 @@ from swarmpy.plan.problems.model import Problem
 from swarmpy.plan.problems.registry import find_problems
 from swarmpy.state.changes import Put
 from tests.features.rules import RULES
+from tests.features.snapshots.test_restore_planner import REPOSITORY
 from tests.plan.harness import SECOND, PlanHarness, make_node, spec
 from tests.plan.leader import describe_command
 from tests.plan.problems.harness import facts_of
-from tests.plan.volumes.test_restores import REPOSITORY
 
 
 class Watched(PlanHarness):

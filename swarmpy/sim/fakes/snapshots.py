@@ -1,4 +1,4 @@
-"""Simulated `ports.Restic` and `ports.LiveVolumes`, as far as taking snapshots and their retention need."""
+"""Simulated `Restic` and `LiveVolumes`, as far as taking snapshots and their retention need."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from swarmpy.model.snapshots import ResticSnapshot
 from swarmpy.model.streams.snapshots import Lock
 from swarmpy.model.streams.volumes import LocalVolume
 from swarmpy.sim.fakes.dockerd import Dockerd
-from swarmpy.sim.fakes.gateway import SimGateway
+from swarmpy.sim.fakes.snapshots_gateway import SimGateway
 from swarmpy.sim.fakes.volumes import VolumeStorage
 
 LATENCY = 0.1

@@ -16,11 +16,11 @@ from swarmpy.plan.problems.risks import RISKS
 from swarmpy.plan.problems.services import StatusCache
 from swarmpy.state.changes import Put
 from tests.features.rules import RULES
+from tests.features.snapshots.test_restore_planner import REPOSITORY
 from tests.plan.harness import PlanHarness, make_node, spec
 from tests.plan.problems.harness import facts_of
 from tests.plan.volumes import test_kept
 from tests.plan.volumes.harness import SharingHarness, VolumeHarness, mount, stateful, web
-from tests.plan.volumes.test_restores import REPOSITORY
 
 
 def found(cluster, cache=None):

@@ -1,1 +1,1 @@
-"""A node's part in snapshots."""
+"""A node's part in snapshots and restores."""

@@ -1,1 +1,1 @@
-"""The API of snapshots, apart from restoring them."""
+"""The API of snapshots and restores."""

@@ -1,1 +1,1 @@
-"""`swarmpy snapshot`."""
+"""`swarmpy snapshot` and `swarmpy restore --from-snapshot`."""

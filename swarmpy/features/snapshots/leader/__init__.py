@@ -1,1 +1,1 @@
-"""The leader's part in snapshots. Its modules are imported once snapshots are configured."""
+"""The leader's part in snapshots and restores. Only `watch` is imported before there is work."""

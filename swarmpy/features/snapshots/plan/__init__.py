@@ -1,1 +1,1 @@
-"""Snapshots: when one is due, what it holds, what retention removes, and how each volume is protected."""
+"""When a snapshot is due, what it holds, what retention removes, and where volumes are restored."""

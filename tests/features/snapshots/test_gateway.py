@@ -19,7 +19,7 @@ from swarmpy.features.snapshots.streams.volume_repositories import VolumeReposit
 from swarmpy.model.objects import Repository
 from swarmpy.model.snapshots import TAG, volume_directory, within
 from tests import restic_servers as servers
-from tests.adapters.test_restic import KINDS, SERVERS
+from tests.features.snapshots.test_restic import KINDS, SERVERS
 
 pytestmark = [pytest.mark.restic, pytest.mark.full]
 OWN, OTHER = (volume_directory("cluster", node, "data") for node in ("w1", "w2"))
