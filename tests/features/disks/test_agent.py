@@ -6,22 +6,29 @@ import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
 from swarmpy.adapters.clock import SystemClock
 from swarmpy.adapters.disk import FileDisk
 from swarmpy.agent.local_state import LocalState
+from swarmpy.agent.tasks.image_supply import ImageSupply
 from swarmpy.features.disks import streams as disks
 from swarmpy.features.disks.agent.cleanup import DiskStreams
 from swarmpy.features.disks.agent.log_rotation import LogRotation
 from swarmpy.features.disks.agent.monitor import DiskMonitor
+from swarmpy.features.disks.feature import Disks
 from swarmpy.features.disks.plan.ledger import EngineImage
 from swarmpy.features.disks.port import DiskPorts
+from swarmpy.features.images.feature import Images
+from swarmpy.features.images.port import ImagePorts
 from swarmpy.model.errors import FailedPrecondition
+from swarmpy.model.objects import NodeDescription
 from swarmpy.model.specs import LogDriver
 from swarmpy.model.streams.disks import ENGINE, DiskUsage, NodeUsage, PruneParams
 from swarmpy.ports import EngineError, EngineUnavailableError, NameConflictError, ObservedContainer
+from swarmpy.ports.metrics import NodeMetrics
 from tests.features.images.test_fetch import End
 from tests.plan.harness import make_node
 
@@ -158,3 +165,34 @@ async def test_the_engines_log_options_are_read_once_for_each_of_its_runs() -> N
     engine.options = {"max-size": "1g"}
     rotation.engine_restarted()
     assert await rotation.apply(config) == config
+
+
+async def test_the_agents_part_records_a_pull_and_describes_the_full_disk(host: Host) -> None:
+    async def pull(name: str, _auth: str) -> None:
+        host.present[name] = EngineImage(id=name, tags=(f"{name}:latest",), size=10)
+
+    changed = asyncio.Event()
+    agent = SimpleNamespace(
+        **dict.fromkeys(("session", "transport", "facts")),
+        cluster_id="c",
+        engine=SimpleNamespace(pull=pull),
+        disk=host.disk,
+        clock=SystemClock(),
+        state=LocalState(),
+        description_changed=changed.set,
+    )
+    images = Images(ImagePorts(None, None)).agent_part(agent)
+    part = Disks(DiskPorts(host, host), None).agent_part(agent)
+    supply = ImageSupply(agent.engine, [images, part])
+    for name in "abcdefghij":
+        await supply.provide(name, "", "", print)
+    assert "".join(part.monitor.ledger.images) == "abcdefghij"
+
+    host.locate = lambda _info: None
+    loop = asyncio.create_task(part.loops()["disks"]())
+    part.on_engine_info({})
+    await changed.wait()
+    assert part.describe(NodeDescription()).disk.is_full
+    assert part.measure(NodeMetrics(True, 0, 0)).usage == await host.measure()
+    loop.cancel()
+    await asyncio.gather(loop, return_exceptions=True)

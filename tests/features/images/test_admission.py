@@ -20,7 +20,7 @@ from swarmpy.plan import images
 from swarmpy.plan.admission.admit import admit
 from swarmpy.plan.admission.image_references import checked_name
 from swarmpy.state.changes import Put
-from tests.features.rules import ADMIT_STEP
+from tests.features.rules import ADMIT_STEP, RULES
 from tests.plan.harness import PlanHarness, make_node, spec
 
 A, B, C = "a" * 64, "b" * 64, "c" * 64
@@ -31,7 +31,7 @@ class Cluster(PlanHarness):
         super().__init__(make_node("w1", **{"feature_level": 1, **node}))
 
     def submit(self, command: c.AnyCommand) -> None:
-        self.put(*admit(self.now, self.state, command, {})[0])
+        self.put(*admit(self.now, self.state, command, {}, RULES)[0])
         self.plan()
 
     def push(self, image_id: str, name: str = "app") -> None:
