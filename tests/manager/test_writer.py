@@ -18,6 +18,7 @@ from swarmpy.plan.pipeline.reconcile import Planner, PlanSteps
 from swarmpy.ports import NotLeaderError
 from swarmpy.state.changes import Batch, Put
 from swarmpy.state.cluster_state import ClusterState
+from tests.features.rules import RULES
 from tests.manager.fakes import LocalLog
 
 SPEC = (
@@ -45,7 +46,7 @@ class WriterHarness:
         self.store = Store()
         self.log = LocalLog(self.store)
         self.clock = StepClock()
-        self.writer = Writer(self.log, self.store, self.clock)
+        self.writer = Writer(self.log, self.store, self.clock, rules=RULES)
         self.task = asyncio.create_task(self.writer.lead())
 
     async def begin(self) -> None:
