@@ -187,7 +187,7 @@ def _listeners(settings: Settings, directory: str, *, ipv6: bool) -> Iterator[st
 def _forwarded_headers(settings: Settings) -> Iterator[str]:
     """Find the client's address and scheme, and replace whatever the request claims about them."""
     yield " http-request set-var(txn.start) date(0,ms)"
-    yield " http-request set-var(txn.client) src"
+    yield " http-request set-var(txn.client) src,lower"  # as text, which its three uses need
     yield " http-request set-var(txn.scheme) str(http)"
     yield f" http-request set-var(txn.scheme) str(https) if {TLS}"
     if settings.trusted_proxies:
@@ -225,7 +225,11 @@ def _dispatch(directory: str, thumbprint: str, config: ProxyConfig) -> Iterator[
     yield " http-request set-var(txn.host) req.fhdr(host),field(1,:),rtrim(.),lower"
     too_large = page(431, "Request headers too large", "Deleting the cookies of this site may help.")
     yield f"{too_large} if {{ req.hdrs,length gt {config.settings.max_header_size + _OWN_HEADERS:d} }}"
-    yield """ http-request set-var(txn.path) "path,url_dec,regsub(';[^/]*','',g),regsub('//+',/,g)\""""
+    yield " http-request set-var(txn.path) path,url_dec"
+    yield (
+        """ http-request set-var(txn.path) "var(txn.path),regsub(';[^/]*','',g),regsub('//+',/,g)\""""
+        " if { var(txn.path) -m sub ; // }"
+    )
     yield " http-request deny deny_status 400 unless { var(txn.path) -m beg / }"
     yield " http-request deny deny_status 400 if { var(txn.path) -m reg '/[.][.]?(/|$)' }"
     if thumbprint:

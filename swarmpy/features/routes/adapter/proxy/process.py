@@ -24,6 +24,10 @@ from swarmpy.ports import NetworkError
 
 START_TIMEOUT = 60.0
 STOP_TIMEOUT = 5.0
+_SHARED_POOLS = "-dMglobal"
+"""Keeps freed buffers for the next request. A thread's own cache holds only a dozen of the size that large
+headers need, and the rest would go through malloc.
+"""
 
 
 class MasterProcess:
@@ -75,7 +79,7 @@ class MasterProcess:
 
         def start_inside() -> None:
             Path("/proc/sys/net/ipv4/ip_unprivileged_port_start").write_text("0")  # for this namespace only
-            self._run("-W", "-D", "-S", str(self.socket), "-p", str(self._pid_file))
+            self._run("-W", "-D", _SHARED_POOLS, "-S", str(self.socket), "-p", str(self._pid_file))
 
         try:
             run_in_netns(namespace, start_inside)
