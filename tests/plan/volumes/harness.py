@@ -19,7 +19,7 @@ from swarmpy.plan.volumes import survey
 from swarmpy.plan.volumes.moves import startable_moves
 from swarmpy.sim.checkers.invariants import check, check_transition
 from swarmpy.state.changes import Put
-from tests.features.rules import ADMIT_STEP
+from tests.features.rules import ADMIT_STEP, RULES
 from tests.plan.harness import SECOND, PlanHarness, make_node, spec
 
 
@@ -60,7 +60,7 @@ class VolumeHarness(PlanHarness):
         return plan
 
     def submit(self, command) -> tuple[str, ...]:
-        changes, result = admit(self.now, self.state, command, {})
+        changes, result = admit(self.now, self.state, command, {}, RULES)
         self.put(*changes)
         self.plan()
         return result.warnings
@@ -165,7 +165,7 @@ class SharingHarness(VolumeHarness):
         steps = stacks.plan(self.now, self.state, stack, str(self.state.version), admit=ADMIT_STEP)
         for step in steps:
             if step.command is not None:
-                self.put(*admit(self.now, self.state, step.command, {})[0])
+                self.put(*admit(self.now, self.state, step.command, {}, RULES)[0])
         self.settle()
         return tuple(text for step in steps for text in step.warnings)
 
