@@ -13,16 +13,15 @@ from swarmpy.features.wireguard.feature import WireGuard
 from swarmpy.node.feature import rules_of
 from swarmpy.plan.access.admission import admit_step
 
-RULES = rules_of(
-    [
-        Images,
-        Disks,
-        Routes,
-        WireGuard,
-        Users,
-        Stacks,
-        Snapshots,
-        Notifications,
-    ]
-)
+FEATURES = [
+    Images,
+    Disks,
+    Routes,
+    WireGuard,
+    Users,
+    Stacks,
+    Snapshots,
+    Notifications,
+]
+RULES = rules_of(FEATURES)
 ADMIT_STEP = partial(admit_step, RULES)

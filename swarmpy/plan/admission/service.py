@@ -27,22 +27,16 @@ from swarmpy.model.limits import MAX_SPEC_BYTES
 from swarmpy.model.objects import Network, Service, UpdateStatus
 from swarmpy.model.specs import Port, ServiceSpec, compact_json, convert_spec, parse_spec, service_view
 from swarmpy.plan import levels
-from swarmpy.plan.admission import (
-    autoscale,
-    cron,
-    dependencies,
-    image_references,
-    limits,
-    placement,
-    validate,
-)
+from swarmpy.plan.admission import dependencies, image_references, limits, placement, validate
 from swarmpy.plan.admission.declaration import Admitted, Declaration, Permission
 from swarmpy.plan.admission.volume import departures, shared, single_writer
 from swarmpy.plan.admission.warnings import service_warnings
 from swarmpy.plan.allocator import attachments, ports
+from swarmpy.plan.autoscale import admission as autoscale
 from swarmpy.plan.autoscale.policy import adopt_spec
 from swarmpy.plan.canary import obstacles, staging
 from swarmpy.plan.canary.status import ROLLED_BACK
+from swarmpy.plan.cron import admission as cron
 from swarmpy.plan.dependencies import holds
 from swarmpy.plan.lookup import references
 from swarmpy.plan.orchestrator.modes.registry import MODES, mode_of

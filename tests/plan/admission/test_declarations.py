@@ -30,7 +30,7 @@ def accept(*_):
 
 def test_every_command_is_declared():
     declared = {one.command for one in RULES.table}
-    assert declared ^ set(get_args(c.AnyCommand)) == set(), "see swarmpy/plan/commands.py"
+    assert declared ^ set(get_args(c.AnyCommand)) == set(), "see CONTRIBUTING.md"
 
 
 def test_a_command_cannot_be_declared_twice():
