@@ -47,6 +47,8 @@ ON_DEMAND = {
     "swarmpy.features.notifications.plan",
     "swarmpy.plan.problems",
     "swarmpy.features.routes.plan",
+    "swarmpy.features.routes.api",
+    "swarmpy.plan.http_routes",
     "swarmpy.features.wireguard.plan",
     "swarmpy.sim",
     "swarmpy.web",

@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import replace
+from typing import TYPE_CHECKING
 
 from swarmpy.model.errors import NotFound
 from swarmpy.model.images import pushed_id
 from swarmpy.model.lifecycle import NodeState, TaskState, holds_resources
 from swarmpy.model.objects import Node, Service, Task
 from swarmpy.model.specs import SECOND, endpoint_view
-from swarmpy.plan.admission.admit import CORE
 from swarmpy.plan.agent.tasks import readiness
 from swarmpy.plan.allocator import ports as published
 from swarmpy.plan.autoscale.notes import autoscale_notes
@@ -35,7 +35,6 @@ from swarmpy.plan.orchestrator.restart_policy import occupants
 from swarmpy.plan.orchestrator.slots import Slot, new_task, service_slots
 from swarmpy.plan.orchestrator.update_index import build_update_index
 from swarmpy.plan.rebalance.notes import rebalance_notes
-from swarmpy.plan.rules import Notes, Rules
 from swarmpy.plan.scheduler.explain import (
     cheapest_remedy,
     evaluate_nodes,
@@ -50,6 +49,9 @@ from swarmpy.plan.volumes.mounts import moving_volume
 from swarmpy.plan.volumes.notes import describe_move, left_behind
 from swarmpy.state.cluster_state import ClusterState
 
+if TYPE_CHECKING:
+    from swarmpy.plan.rules import Notes, Rules
+
 NOTES: tuple[Notes, ...] = (
     autoscale_notes,
     schedule_notes,
@@ -61,7 +63,7 @@ NOTES: tuple[Notes, ...] = (
 """The core's own; see `Rules.notes`."""
 
 
-def explain(state: ClusterState, reference: str, now: int = 0, rules: Rules = CORE) -> Explanation:
+def explain(state: ClusterState, reference: str, now: int = 0, rules: Rules | None = None) -> Explanation:
     """Explain a service, task or node, given its full ID, name or unique ID prefix, or what a feature knows.
 
     `now` (ns) shows how long tasks have run, because the state's own time stands still in an idle cluster.
@@ -71,12 +73,13 @@ def explain(state: ClusterState, reference: str, now: int = 0, rules: Rules = CO
     try:
         found = references.find_any(state, reference)
     except NotFound:
-        for explainer in rules.explainers:
-            if explanation := explainer(now, state, reference, rules):
-                return explanation
+        if rules is not None:
+            for explainer in rules.explainers:
+                if explanation := explainer(now, state, reference, rules):
+                    return explanation
         raise
     if isinstance(found, Service):
-        return with_outage(state, found, explain_service(now, state, found, rules))
+        return with_outage(state, found, explain_service(now, state, found, rules.notes if rules else ()))
     return explain_task(now, state, found) if isinstance(found, Task) else explain_node(state, found)
 
 
@@ -90,7 +93,7 @@ def with_outage(state: ClusterState, service: Service, explanation: Explanation)
 # ---- services
 
 
-def explain_service(now: int, state: ClusterState, service: Service, rules: Rules) -> Explanation:
+def explain_service(now: int, state: ClusterState, service: Service, added: Iterable[Notes]) -> Explanation:
     """Explain what each of the service's tasks is waiting for, and what blocks the service as a whole."""
     slots = service_slots(state, service)
     mode = mode_of(service)
@@ -136,7 +139,7 @@ def explain_service(now: int, state: ClusterState, service: Service, rules: Rule
         remedy,
         (
             *_update_notes(state, service, slots),
-            *(note for notes in (*NOTES, *rules.notes) for note in notes(now, state, service)),
+            *(note for notes in (*NOTES, *added) for note in notes(now, state, service)),
             *_slot_notes(state, service, slots),
             *_port_notes(state, service),
             *left_behind(state, (task for slot in slots for task in slot.live)),

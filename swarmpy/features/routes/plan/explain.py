@@ -23,7 +23,7 @@ def explain_route(now: int, state: ClusterState, reference: str, rules: Rules) -
         return None
     service, route = found
     url = cluster_settings(state).url(route)
-    of_service = explain_service(now, state, service, rules)
+    of_service = explain_service(now, state, service, rules.notes)
     others = (note for note in of_service.notes if not note.startswith(f"route {url} "))
     of_route = replace(
         of_service,
