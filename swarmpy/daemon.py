@@ -17,7 +17,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import cache
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import uvloop
 
@@ -73,7 +73,6 @@ from swarmpy.features.snapshots.feature import Snapshots
 from swarmpy.features.stacks.feature import Stacks
 from swarmpy.features.users.feature import Users
 from swarmpy.features.wireguard.feature import WireGuard
-from swarmpy.features.wireguard.port import Tunnels
 from swarmpy.model.labels.devices import MAX_ENTRIES, parse_pattern
 from swarmpy.model.network.tunnels import DEVICE
 from swarmpy.node import record
@@ -95,6 +94,9 @@ from swarmpy.ports import (
     StateMachine,
     TransportError,
 )
+
+if TYPE_CHECKING:
+    from swarmpy.features.wireguard.port import Tunnels
 
 logger = logging.getLogger("swarmpy")
 
@@ -171,8 +173,6 @@ class SystemDependencies:
             driver=NetworkDriver(),
             prober=UdpProber(),
             path_prober=KernelPathProber(),
-            tunnels=make_tunnels,
-            has_tunnel=lambda: has_interface(DEVICE),
         )
         self.snapshots = SnapshotHost(state_dir, self.disk, self.engine.client, engine_path(engine_url))
         self.features = self._make_features()
@@ -185,7 +185,7 @@ class SystemDependencies:
             Images(ImagePorts(blobs, DockerImages(self.engine.client, blobs))),
             Disks(disks, blobs),
             Routes(HAProxyHost(), AcmeClient()),
-            WireGuard(),
+            WireGuard(make_tunnels, lambda: has_interface(DEVICE)),
             Users(),
             Stacks(),
             Snapshots(self.snapshots.restic, self.snapshots.live_volumes, blobs),

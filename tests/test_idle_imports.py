@@ -50,6 +50,7 @@ ON_DEMAND = {
     "swarmpy.features.routes.api",
     "swarmpy.plan.http_routes",
     "swarmpy.features.wireguard.plan",
+    "swarmpy.features.wireguard.port",
     "swarmpy.sim",
     "swarmpy.web",
     "tarfile",

@@ -37,7 +37,6 @@ from swarmpy.agent.tasks import shutdown
 from swarmpy.agent.tasks.worker import Trigger, Worker
 from swarmpy.agent.usage import UsageStreams
 from swarmpy.agent.volumes import VolumeStreams
-from swarmpy.features.wireguard.agent.supervisor import TunnelSupervisor
 from swarmpy.model import messages as m
 from swarmpy.model.lifecycle import MESSAGE_SHUTTING_DOWN
 from swarmpy.model.network.host_usage import HostUsage
@@ -223,8 +222,7 @@ class Agent:
             disk=disk, entropy=entropy, state=state, trigger=trigger, call_leader=call_leader,
             on_applied=self._session.report_applied, read_host=self._host.read,
         )  # fmt: skip
-        self._reconciler, peers, session = self._network.reconciler, self._network.peer_monitor, self._session
-        self._tunnel = TunnelSupervisor(self._reconciler, peers, disk, clock, entropy, session.report_tunnel)
+        self._reconciler = self._network.reconciler
         context = AgentContext(
             node_id=node_id,
             cluster_id=cluster_id,
@@ -285,6 +283,10 @@ class Agent:
         """Return what this node's proxy has served, by service name."""
         return await self._network.proxy.totals() if self._network.proxy else {}
 
+    def info(self) -> dict[str, str]:
+        """Return `NodeView.info`."""
+        return {name: value for part in self._parts for name, value in part.info().items()}
+
     def claim(self) -> m.Claim:
         """Return this agent's claim to the node's identity."""
         return self._session.claim()
@@ -295,9 +297,8 @@ class Agent:
         self._reconciler.changed()
 
     def set_autolock(self, enabled: bool) -> None:
-        """With autolock, keep the probe and tunnel keys out of the agent's files, which are not encrypted."""
+        """With autolock, keep keys out of the agent's files, which are not encrypted."""
         self._reconciler.persist_probe_key(not enabled)
-        self._tunnel.persist_keys(not enabled)
         for part in self._parts:
             part.set_autolock(enabled)
 
@@ -329,7 +330,6 @@ class Agent:
         if engine_info is not None:
             self.description = await self._describe(engine_info)
             self._described.set()
-        await self._tunnel.restore()
         for part in self._parts:
             await part.restore()
         self._describe_parts()
@@ -381,7 +381,6 @@ class Agent:
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
-        await self._tunnel.stop()
         for part in self._parts:
             await part.stop()
         self._mounts.close()
@@ -422,7 +421,6 @@ class Agent:
         if self._network.proxy is not None:
             await self._network.proxy.leave_networks()
         await self._reconciler.wipe()
-        await self._tunnel.wipe()
         for part in self._parts:
             await part.wipe()
         await remove_engine_networks(self._engine)
@@ -434,7 +432,6 @@ class Agent:
         handlers = [
             *UsageStreams(self._engine, self._worker.container_of).handlers(),
             *ImageVolumeStreams(self._engine, self._worker.container_of).handlers(),
-            *self._tunnel.handlers(),
             *self._volumes.handlers(),
             handle(PREPARE, self._worker.images.serve_prepare),
         ]
@@ -444,10 +441,6 @@ class Agent:
             tasks = TaskStreams(access, self._engine, self._mounts, self._cluster_id, self._node_id)
             handlers += tasks.handlers()
         return handlers
-
-    def tunnel_state(self) -> str:
-        """Return `NodeView.tunnel`."""
-        return self._tunnel.state([key for key, _ in self.managers if key != self._node_id])
 
     def _node_facts(self) -> NodeContext:
         description = self.description
@@ -488,7 +481,6 @@ class Agent:
         if isinstance(message, m.Welcome):
             self._on_welcome(message)
         self._network.rotate_probe_key(message.rotation)
-        self._tunnel.update(message.tunnel)
         self._worker.save_soon()
         self._on_cluster(message)
 

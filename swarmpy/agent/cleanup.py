@@ -8,10 +8,11 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 
 from swarmpy.agent.network.engine_networks import remove_engine_networks
-from swarmpy.agent.network.firewall import clear_dataplane, clear_tunnel
+from swarmpy.agent.network.firewall import clear_dataplane
 from swarmpy.plan.agent.tasks.container import CLUSTER_LABEL, NODE_LABEL, TASK_LABEL
 from swarmpy.ports import Engine, EngineError, NetworkPorts, ObservedContainer
 
@@ -63,11 +64,13 @@ async def force_remove_containers(engine: Engine, cluster_id: str, node_id: str)
         )
 
 
-async def remove_leftovers(engine: Engine, network_ports: NetworkPorts) -> None:
+async def remove_leftovers(
+    engine: Engine, network_ports: NetworkPorts, others: Iterable[Callable[[], Awaitable[None]]] = ()
+) -> None:
     """Remove the task containers and networks of any swarmpy cluster, logging failures.
 
     The cluster label is required as well as the task label, because the Engine may have joined a Docker
-    swarm.
+    swarm. `others` remove what features have left, once the overlays are gone.
     """
 
     async def stop_and_remove(one: ObservedContainer) -> None:
@@ -83,7 +86,8 @@ async def remove_leftovers(engine: Engine, network_ports: NetworkPorts) -> None:
         )
         await network_ports.dns.wipe()
         await clear_dataplane(network_ports)
-        await clear_tunnel(network_ports)
+        for remove in others:
+            await remove()
         await remove_engine_networks(engine)
     except EngineError as error:
         logger.warning("cleanup after leaving the cluster is incomplete: error=%s", error)

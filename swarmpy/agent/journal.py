@@ -17,7 +17,6 @@ from msgspec.structs import replace
 from swarmpy.model import codec
 from swarmpy.model.messages import AssignedTask, ManagerPeer
 from swarmpy.model.network.tables import NetworkTable
-from swarmpy.model.network.tunnels import TunnelConfig
 from swarmpy.model.objects import TaskStatus
 from swarmpy.plan.agent.tasks.model import LocalTask
 from swarmpy.ports import Disk
@@ -26,7 +25,6 @@ logger = logging.getLogger(__name__)
 
 DIRECTORY = "agent"
 TASKS_FILE = "agent/tasks"
-TUNNEL_FILE = f"{DIRECTORY}/tunnel"
 NETWORKS_FILE = "agent/networks"
 _CHECKSUM_SIZE = 4
 """Size in bytes of the CRC-32 that precedes the content."""
@@ -60,41 +58,6 @@ class SavedNetworks(msgspec.Struct, frozen=True, kw_only=True):
     """Lets a node that restarts without a reachable manager still answer peer probes."""
     upstreams: dict[str, tuple[str, ...]] = {}
     """Upstream DNS servers of standalone containers, by ID."""
-
-
-class SavedTunnel(msgspec.Struct, frozen=True, kw_only=True):
-    """The content of the tunnel file: private keys, oldest first, and working endpoints by node ID."""
-
-    config: TunnelConfig | None = None
-    keys: tuple[str, ...] = ()
-    endpoints: dict[str, str] = {}
-
-    def __repr__(self) -> str:
-        return "SavedTunnel()"
-
-
-def load_tunnel(disk: Disk) -> SavedTunnel:
-    """Load the tunnel file. A missing or damaged one reads as empty; the leader resends the configuration."""
-    try:
-        return codec.decode(SavedTunnel, verify_checksum(disk.read(TUNNEL_FILE)))
-    except FileNotFoundError:
-        return SavedTunnel()
-    except (codec.CodecError, OSError) as error:
-        logger.warning("cannot read the saved tunnel, waiting for the leader: error=%s", error)
-        return SavedTunnel()
-
-
-def save_tunnel(disk: Disk, saved: SavedTunnel) -> None:
-    """Durably save the tunnel file. Raises OSError."""
-    disk.mkdir(DIRECTORY)
-    disk.replace(TUNNEL_FILE, add_checksum(codec.encode(saved)))
-
-
-def remove_tunnel(disk: Disk) -> None:
-    """Durably remove the tunnel file. Raises OSError."""
-    if disk.exists(TUNNEL_FILE):
-        disk.unlink(TUNNEL_FILE)
-        disk.sync_dir(DIRECTORY)
 
 
 def load_networks(disk: Disk) -> SavedNetworks:

@@ -63,6 +63,10 @@ class AgentPart(TaskHooks):
     def on_message(self, message: LeaderMessage) -> None:
         """Take note of a message from the leader, after the agent has."""
 
+    def info(self) -> Mapping[str, str]:
+        """Return the fields that it adds to `Swarm` in GET /info."""
+        return {}
+
     def set_autolock(self, enabled: bool) -> None:
         """With autolock, keep keys out of the agent's files. This may be called before `restore`."""
 

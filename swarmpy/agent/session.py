@@ -15,7 +15,6 @@ from msgspec.structs import replace
 
 from swarmpy.model import messages as m
 from swarmpy.model.lifecycle import TaskState
-from swarmpy.model.network.tunnels import TunnelReport
 from swarmpy.model.objects import NodeDescription, TaskStatus
 from swarmpy.ports import Channel, Entropy, RemoteError, RpcTransport, TransportError
 
@@ -126,8 +125,8 @@ class Session:
         self._welcomed = asyncio.Event()
         self._period_changed = asyncio.Event()
         self._description_changed = False
-        self._tunnel: TunnelReport | None = None
-        self._tunnel_sent: TunnelReport | None = None
+        self._latest: dict[type[m.AgentMessage], m.AgentMessage] = {}
+        self._latest_sent: set[type[m.AgentMessage]] = set()
 
     def claim(self) -> m.Claim:
         """Return this agent's claim to the node's identity."""
@@ -173,11 +172,13 @@ class Session:
         self._description_changed = True
         self._report_due.set()
 
-    def report_tunnel(self, report: TunnelReport | None) -> None:
-        """Queue the tunnel's report, if it has changed. Each new session gets the latest again."""
-        if report != self._tunnel:
-            self._tunnel = report
-            self._tunnel_sent = None
+    def report_latest(self, kind: type[m.AgentMessage], report: m.AgentMessage | None) -> None:
+        """Queue a feature's report if it has changed. Each new session gets it again, until it is None."""
+        if report is None:
+            self._latest.pop(kind, None)
+        elif report != self._latest.get(kind):
+            self._latest[kind] = report
+            self._latest_sent.discard(kind)
             self._report_due.set()
 
     async def run(self) -> None:
@@ -248,7 +249,7 @@ class Session:
         self._unacked = {}
         self._applied = self._reported = m.Applied(seq=0)
         self._partial_tasks = ()
-        self._tunnel_sent = None
+        self._latest_sent.clear()
         self._welcomed.clear()
         loops = self._heartbeat_loop(channel), self._report_loop(channel), self._watch_address(channel)
         helpers = [asyncio.ensure_future(loop) for loop in loops]
@@ -389,10 +390,14 @@ class Session:
                 if self._description_changed:
                     self._description_changed = False
                     await channel.send(m.to_body(m.DescriptionUpdate(description=self._describe())))
-                if self._tunnel is not None and self._tunnel is not self._tunnel_sent:
-                    self._tunnel_sent = self._tunnel
-                    await channel.send(m.to_body(self._tunnel))
+                await self._send_latest(channel)
                 await self._send_statuses(channel)
+
+    async def _send_latest(self, channel: Channel) -> None:
+        for kind in list(self._latest):
+            if kind in self._latest and kind not in self._latest_sent:
+                self._latest_sent.add(kind)
+                await channel.send(m.to_body(self._latest[kind]))
 
     async def _send_applied(self, channel: Channel) -> None:
         """Send the applied sequence number without batching, because a task's stop may be waiting for it."""

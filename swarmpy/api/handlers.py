@@ -29,7 +29,6 @@ from swarmpy.api.resources.usage import StatsApi
 from swarmpy.api.resources.volumes import VolumesApi
 from swarmpy.api.router import HandlersFactory
 from swarmpy.api.task_access.extensions import TargetsApi
-from swarmpy.features.wireguard.api.underlay import UnderlayApi
 
 HANDLERS: tuple[HandlersFactory, ...] = (
     SwarmApi,
@@ -44,7 +43,6 @@ HANDLERS: tuple[HandlersFactory, ...] = (
     TargetsApi,
     partial(SecretsConfigsApi, kind="secret"),
     partial(SecretsConfigsApi, kind="config"),
-    UnderlayApi,
     ProgressApi,
     JobRunsApi,
     RebalanceApi,

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 
 import msgspec
@@ -20,7 +20,7 @@ from swarmpy.model import codec
 from swarmpy.model import messages as m
 from swarmpy.model.errors import NotFound, Unavailable
 from swarmpy.model.ids import random_id
-from swarmpy.model.network.diagnostics import NetworkSyncStatus, NodeReport
+from swarmpy.model.network.diagnostics import Finding, NetworkSyncStatus, NodeReport
 from swarmpy.model.network.tables import digest
 from swarmpy.plan.network import diagnostics
 from swarmpy.ports import Body, Diagnosis, Entropy, Peer, RemoteError, TransportError
@@ -55,6 +55,8 @@ class NetworkDiagnostics:
         self._call_leader = call_leader
         self._notifier = notifier
         self._runs: dict[str, _DiagnosticRun] = {}
+        self.checks: list[Callable[[ClusterState], Awaitable[Sequence[Finding]]]] = []
+        """See `ManagerPart.diagnose`."""
 
     # ------------------------------------------------------------ requesting manager
 
@@ -82,6 +84,8 @@ class NetworkDiagnostics:
         findings = diagnostics.diagnose(
             diagnostics.DiagnosticInput(before, after, network_ids, run.reports, sorted(run.pending))
         )
+        if causes := [finding for check in self.checks for finding in await check(before)]:
+            findings = tuple(sorted([*causes, *findings], key=lambda one: diagnostics.KIND_ORDER[one.kind]))
         probe_count = sum(report.tried for report in run.reports.values())
         return Diagnosis(
             network_ids, tuple(sorted(run.reports)), tuple(sorted(run.pending)), probe_count, findings

@@ -130,6 +130,7 @@ class Manager:
         )
         self._parts = [part for create in parts if (part := create(context))]
         self._dispatcher.feeds += (feed for part in self._parts for feed in part.feeds())
+        self._diagnostics.checks += (part.diagnose for part in self._parts)
         self._context = LeaderContext(store, submit, self._streams.open, self._writer.now, clock, entropy)
         self._loops = self._leader_loops()
         self._task: asyncio.Task[None] | None = None

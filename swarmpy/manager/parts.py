@@ -10,8 +10,10 @@ from swarmpy.manager.dispatcher.session import Session
 from swarmpy.manager.leader_loop import LeaderLoop
 from swarmpy.manager.store import Store
 from swarmpy.manager.writer import Writer
+from swarmpy.model.network.diagnostics import Finding
 from swarmpy.plan.rules import Rules
 from swarmpy.ports import CallHandler, Clock, ControlPlane, ReplicatedLog, RpcTransport
+from swarmpy.state.cluster_state import ClusterState
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,6 +44,10 @@ class ManagerPart:
 
     def feeds(self) -> Sequence[SessionFeed]:
         """Return what it adds to the agents' sessions. Called once."""
+        return ()
+
+    async def diagnose(self, state: ClusterState) -> Sequence[Finding]:
+        """Return its findings for `net doctor`, which lists them before the core's of the same kind."""
         return ()
 
     def start(self) -> None:

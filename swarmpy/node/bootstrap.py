@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Iterable
 from dataclasses import dataclass
 
 from msgspec.structs import replace
@@ -15,10 +16,10 @@ from swarmpy.model.labels.volumes import AUTO
 from swarmpy.model.network.host_usage import HostUsage
 from swarmpy.model.network.keys import KeyRing
 from swarmpy.model.network.tables import encrypted_port
-from swarmpy.model.network.tunnels import UnderlaySpec
 from swarmpy.model.objects import Cluster, Node, NodeDescription
 from swarmpy.model.specs import compact_json
 from swarmpy.node import addresses
+from swarmpy.node.feature import Feature
 from swarmpy.node.record import MembershipRecord
 from swarmpy.pki.ca import CertificateAuthority
 from swarmpy.pki.identity import NodeIdentity, make_key_and_csr
@@ -30,7 +31,6 @@ from swarmpy.plan.cluster import disk_settings as disks
 from swarmpy.plan.levels import FEATURE_LEVEL
 from swarmpy.plan.network import host_usage, isolation
 from swarmpy.ports import Clock, Entropy, InitRequest, Sockets
-from swarmpy.state.changes import Put
 from swarmpy.state.cluster_state import ClusterState
 
 
@@ -84,20 +84,15 @@ def _with_autolock(created: Cluster, entropy: Entropy) -> Cluster:
     return replace(created, spec=spec, unlock_key=unlock_key)
 
 
-def with_underlay(created: NewCluster, request: InitRequest, description: NodeDescription) -> NewCluster:
-    """Return the cluster with the requested underlay, clear of its first node's routes. Raises
-    InvalidArgument.
-    """
-    if request.underlay == UnderlaySpec():
-        return created
-    from swarmpy.features.wireguard.plan.admission import new_settings
-
-    state = ClusterState(cluster=created.cluster).with_changes(
-        [Put(Node(id=created.node_id, description=description))]
-    )
-    settings = new_settings(state, request.underlay)
-    wireguard = settings and replace(settings, active=True)
-    return NewCluster(created.node_id, replace(created.cluster, wireguard=wireguard), created.identity)
+def with_features(
+    created: NewCluster, request: InitRequest, description: NodeDescription, features: Iterable[Feature]
+) -> NewCluster:
+    """Return the cluster with the settings that `request` has for features. Raises InvalidArgument."""
+    first = Node(id=created.node_id, description=description)
+    configured = created.cluster
+    for feature in features:
+        configured = feature.configure_cluster(configured, first, request)
+    return NewCluster(created.node_id, configured, created.identity)
 
 
 async def first_description(sockets: Sockets, hostname: str) -> NodeDescription:

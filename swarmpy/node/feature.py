@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
-from typing import TYPE_CHECKING
+from collections.abc import Iterable, Mapping, Sequence
+from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from swarmpy.agent.parts import AgentContext, AgentPart
@@ -11,7 +11,9 @@ if TYPE_CHECKING:
     from swarmpy.api.listeners import Backend, Listener
     from swarmpy.api.router import Handlers
     from swarmpy.manager.parts import ManagerContext, ManagerPart
+    from swarmpy.model.objects import Cluster, Node
     from swarmpy.plan.rules import Rules
+    from swarmpy.ports import InitRequest
 
 
 class Feature:
@@ -43,6 +45,23 @@ class Feature:
     def api_handlers(self, api: ApiContext) -> Sequence[Handlers]:
         """Return its handlers. Called at the first request that the core has no route for."""
         return ()
+
+    def configure_cluster(self, cluster: Cluster, first: Node, request: InitRequest) -> Cluster:
+        """Return a cluster that is being created, with what `request` asks of it. Raises InvalidArgument."""
+        return cluster
+
+    async def check_cluster(self, cluster: Cluster) -> None:
+        """Raise FailedPrecondition if this node cannot create or restore a cluster with these settings."""
+
+    async def answer_join(self, refusal: Mapping[str, Any]) -> Mapping[str, Any]:
+        """Given the data of a refused join, return the fields for a second request, if it can meet the terms.
+
+        Raises FailedPrecondition if the terms are its own and this node cannot meet them.
+        """
+        return {}
+
+    async def remove_leftovers(self) -> None:
+        """Remove what the overlays ran on, once they are gone from a node without an agent. Logs failures."""
 
 
 def rules_of(features: Iterable[Feature | type[Feature]]) -> Rules:

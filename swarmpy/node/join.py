@@ -6,8 +6,6 @@ import asyncio
 from collections.abc import Mapping
 from typing import Any
 
-from swarmpy.model.codec import decode_lenient
-from swarmpy.model.network.tunnels import WireGuard
 from swarmpy.node import addresses, preflight
 from swarmpy.node.dependencies import NodeDependencies
 from swarmpy.node.record import MembershipRecord
@@ -31,7 +29,7 @@ async def request_admission(
     The last result is the unlock key, which only a manager of a cluster with autolock gets.
 
     Raises PkiError, TransportError, RemoteError with the leader's message, or FailedPrecondition if the state
-    directory is not writable or this node cannot run the cluster's tunnel.
+    directory is not writable or this node cannot run a feature that the cluster uses.
     """
     interfaces = deps.interfaces
     listening = addresses.resolve_listen(request.listen_address, interfaces)
@@ -53,10 +51,12 @@ async def request_admission(
     try:
         reply = await _call_leader(deps, remote, bundle, body)
     except RemoteError as error:
-        if "wireguard" not in error.data:
+        answers: dict[str, Any] = {}
+        for feature in deps.features:
+            answers |= await feature.answer_join(error.data)
+        if not answers:
             raise
-        await preflight.check_tunnel(deps, decode_lenient(WireGuard, error.data["wireguard"]))
-        reply = await _call_leader(deps, remote, bundle, {**body, "wireguard": True})
+        reply = await _call_leader(deps, remote, bundle, {**body, **answers})
     identity = NodeIdentity(str(reply["certificate"]).encode(), key, str(reply["root"]).encode())
     identity.check(deps.clock.now())
     advertised = explicit or (str(reply["address"]), listening[1])

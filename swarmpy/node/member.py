@@ -171,9 +171,9 @@ class ClusterMember:
         return self._agent.description.balancer
 
     @property
-    def tunnel(self) -> str:
-        """See `NodeView.tunnel`."""
-        return self._agent.tunnel_state()
+    def info(self) -> Mapping[str, str]:
+        """See `NodeView.info`."""
+        return self._agent.info()
 
     @property
     def problem(self) -> str:

@@ -132,7 +132,7 @@ class Node:
             cluster_id=member.record.cluster_id,
             certificate_validity=member.certificate_validity,
             balancer=member.balancer,
-            tunnel=member.tunnel,
+            info=member.info,
         )
 
     @property
@@ -188,8 +188,8 @@ class Node:
             engine_info = await self._check_engine()
             description = await bootstrap.first_description(self._deps.sockets, _hostname(engine_info))
             created = bootstrap.cluster(self._deps.clock, self._deps.entropy, request)
-            created = bootstrap.with_underlay(created, request, description)
-            await preflight.check_tunnel(self._deps, created.cluster.wireguard)
+            created = bootstrap.with_features(created, request, description, self._deps.features)
+            await preflight.check_features(self._deps, created.cluster)
             membership = MembershipRecord(
                 node_id=created.node_id,
                 cluster_id=created.cluster.id,
@@ -244,7 +244,7 @@ class Node:
             engine_info = await self._check_engine()
             restored = await restore.prepare(self._deps, request, _hostname(engine_info))
             membership, unlock_key = restored.record, require_cluster(restored.state).active_unlock_key
-            await preflight.check_tunnel(self._deps, require_cluster(restored.state).wireguard)
+            await preflight.check_features(self._deps, require_cluster(restored.state))
             await preflight.check_disk(self._deps)
             if reason := await preflight.manager_blocker(self._deps, membership.listen):
                 raise FailedPrecondition(reason)
@@ -520,7 +520,8 @@ class Node:
         """Remove what an earlier agent has set up."""
         for feature in self._deps.features:
             await feature.stop_leftovers()
-        await remove_leftovers(self._deps.engine, self._deps.network)
+        others = [feature.remove_leftovers for feature in self._deps.features]
+        await remove_leftovers(self._deps.engine, self._deps.network, others)
 
     def _wipe_state(self) -> None:
         if self._resume_task is not None:

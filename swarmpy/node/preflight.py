@@ -1,12 +1,12 @@
-"""Disk and port checks that run before a node creates or joins a cluster."""
+"""Checks that run before a node creates or joins a cluster."""
 
 from __future__ import annotations
 
 from swarmpy.model.errors import FailedPrecondition
-from swarmpy.model.network.tunnels import WireGuard
+from swarmpy.model.objects import Cluster
 from swarmpy.node.dependencies import NodeDependencies
 from swarmpy.pki.encryption import KEY_FILE
-from swarmpy.ports import NetworkError, TransportError
+from swarmpy.ports import TransportError
 
 PROBE_FILE = "trial"
 MIN_FREE_MB = 64
@@ -36,13 +36,10 @@ async def check_disk(deps: NodeDependencies) -> None:
         ) from error
 
 
-async def check_tunnel(deps: NodeDependencies, settings: WireGuard | None) -> None:
-    """Check that this node can run the cluster's tunnel, if there is one. Raises FailedPrecondition."""
-    if settings is not None and deps.network.tunnels is not None:
-        try:
-            await deps.network.tunnels().check(settings)
-        except NetworkError as error:
-            raise FailedPrecondition(f"this node cannot use the WireGuard underlay: {error}") from None
+async def check_features(deps: NodeDependencies, cluster: Cluster) -> None:
+    """Check that this node can run what the cluster uses. Raises FailedPrecondition."""
+    for feature in deps.features:
+        await feature.check_cluster(cluster)
 
 
 async def manager_blocker(deps: NodeDependencies, listen: str) -> str:

@@ -15,6 +15,7 @@ from swarmpy.model.lifecycle import Role
 from swarmpy.model.objects import Cluster, Node
 from swarmpy.node import addresses
 from swarmpy.node.dependencies import NodeDependencies
+from swarmpy.node.feature import rules_of
 from swarmpy.node.record import MembershipRecord
 from swarmpy.pki.authorization import RevocationList
 from swarmpy.pki.ca import CertificateAuthority
@@ -65,7 +66,7 @@ async def prepare(deps: NodeDependencies, request: RestoreRequest, hostname: str
         listen_port=listening[1],
         feature_level=FEATURE_LEVEL,
     )
-    state = restore(deps.clock.now(), request.state, manager, address, request.grace)
+    state = restore(deps.clock.now(), request.state, manager, address, request.grace, rules_of(deps.features))
     if not request.force:
         await _require_managers_gone(deps, request.state, identity)
     record = MembershipRecord(

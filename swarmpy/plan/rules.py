@@ -69,6 +69,12 @@ class Rules:
         """The declarations by command. Raises ValueError if a command has two."""
         return CommandTable(self.commands)
 
+    def amended(self, now: int, state: ClusterState, command: AnyCommand, admitted: Admitted) -> Admitted:
+        """Return the outcome of a command after all `amendments`. Raises ClusterError."""
+        for amend in self.amendments:
+            admitted = amend(now, state, command, admitted)
+        return admitted
+
     def extended(self, others: Iterable[Rules]) -> Rules:
         """Return these rules, followed by those of `others`."""
         parts = (self, *others)

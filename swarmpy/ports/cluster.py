@@ -199,8 +199,8 @@ class NodeView:
     """Start and end of the node certificate's validity, in ns since the epoch."""
     balancer: str = ""
     """The load balancer in use, or "" if none is."""
-    tunnel: str = ""
-    """Whether another manager answers through WireGuard: up or down; "" without either."""
+    info: Mapping[str, str] = field(default_factory=dict)
+    """The fields that features add to `Swarm` in GET /info."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -12,7 +12,6 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Protocol
 
-from swarmpy.features.wireguard.port import Tunnels
 from swarmpy.model.network.dataplane import (
     DnsAnswer,
     DnsQuery,
@@ -311,7 +310,3 @@ class NetworkPorts:
     driver: Driver
     prober: Prober
     path_prober: PathProber
-    tunnels: Callable[[], Tunnels] | None = None
-    """Imports the adapter, so call it only on a node that has or had a tunnel."""
-    has_tunnel: Callable[[], bool] = bool
-    """Returns whether the tunnel's device exists."""

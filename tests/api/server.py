@@ -28,7 +28,7 @@ def api_server(local, engine_url, clock=None, listener=LOOPBACK, images=None):
         Images(images),
         Disks(ports=None, blobs=None),
         Routes(host=None, acme=None),
-        WireGuard(),
+        WireGuard(open_port=None, has_device=bool),
         Users(listener),
         Stacks(),
         Snapshots(lambda: restic(), live_volumes=None, blobs=None),  # noqa: PLW0108  tests replace it

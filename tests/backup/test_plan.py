@@ -20,6 +20,7 @@ from swarmpy.sim.checkers import invariants
 from swarmpy.state.changes import Put
 from swarmpy.state.cluster_state import ClusterState
 from tests.backup.test_format import PASSPHRASE, SAMPLE
+from tests.features.rules import RULES
 
 MANAGER = JoinNode(
     id="new",
@@ -37,7 +38,7 @@ def saved() -> ClusterState:
 
 
 def restored(saved: ClusterState, age: int = 0, manager: JoinNode = MANAGER) -> ClusterState:
-    return restore(saved.at + age, saved, manager, "192.168.2.1:2377", DEFAULT_GRACE)
+    return restore(saved.at + age, saved, manager, "192.168.2.1:2377", DEFAULT_GRACE, RULES)
 
 
 def test_only_nodes_address_cursors_and_network_keys_change(saved: ClusterState) -> None:

@@ -100,12 +100,6 @@ async def clear_dataplane(ports: NetworkPorts) -> None:
     )
 
 
-async def clear_tunnel(ports: NetworkPorts) -> None:
-    """Remove a WireGuard tunnel that no agent looks after, logging failures."""
-    if ports.tunnels is not None:
-        await _try_clear(ports.tunnels().clear)
-
-
 async def _try_clear(clear: Callable[[], Awaitable[None]]) -> bool:
     try:
         await clear()

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
-
 import msgspec
 from aiohttp import web
 
@@ -18,7 +16,6 @@ from swarmpy.model.commands import AddPools
 from swarmpy.model.errors import ClusterError
 from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.plan.access.roles import READ
-from swarmpy.plan.network.diagnostics import KIND_ORDER
 from swarmpy.plan.network.isolation import is_ingress_isolated
 from swarmpy.plan.orchestrator.modes.registry import is_job_completion
 from swarmpy.plan.volumes.affinity import affinity_of
@@ -42,7 +39,6 @@ class ExtensionsApi:
             Route("GET", "/swarmpy/v1/services/{id}/progress", self.progress, READ),
             Route("POST", "/swarmpy/v1/address-pools", self.add_pools),
             Route("GET", "/swarmpy/v1/net/doctor", self.diagnose),
-            Route("GET", "/swarmpy/v1/net/peers", self.peers),
         ]
 
     async def status(self, _request: web.Request) -> web.Response:
@@ -121,28 +117,7 @@ class ExtensionsApi:
         name = request.query.get("network", "")
         network_ids = (lookup.network(state, name).id,) if name else ()
         diagnosis = await control.diagnose(network_ids)
-        if state.cluster and (settings := state.cluster.wireguard) and settings.active:
-            from swarmpy.features.wireguard.api import peers
-
-            causes = await peers.findings(control, state, settings.port)
-            findings = sorted([*causes, *diagnosis.findings], key=lambda one: KIND_ORDER[one.kind])
-            diagnosis = replace(diagnosis, findings=tuple(findings))
         return render.json_response(render_networks.diagnosis(state, diagnosis))
-
-    async def peers(self, request: web.Request) -> web.Response:
-        """Report the WireGuard path of each pair of nodes, or of the pairs that include ?node=."""
-        control = self._context.control()
-        state = await control.read_state()
-        only = lookup.node(state, name) if (name := request.query.get("node", "")) else None
-        if state.cluster is None or state.cluster.wireguard is None:
-            raise HttpError(
-                409,
-                "this cluster has no WireGuard peers: its underlay is plain. To test its paths, run "
-                "'swarmpy net doctor'; to switch, 'swarmpy swarm update --underlay wireguard'",
-            )
-        from swarmpy.features.wireguard.api import peers
-
-        return render.json_response(await peers.report(control, state, only))
 
     async def progress(self, request: web.Request) -> web.Response:
         """Report a service's task counts from one consistent cluster state."""

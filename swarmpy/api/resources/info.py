@@ -82,7 +82,7 @@ class InfoApi:
             "NodeAddr": view.address,
             "SwarmpyVersion": __version__,
             **({"SwarmpyBalancer": view.balancer} if view.balancer else {}),
-            **({"SwarmpyTunnel": view.tunnel} if view.tunnel else {}),
+            **view.info,
             "LocalNodeState": view.state,
             "ControlAvailable": view.is_manager and self._context.local.control is not None,
             "Error": view.error,

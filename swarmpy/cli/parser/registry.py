@@ -35,7 +35,9 @@ GROUPS = {
     "user": ("Manage users and their tokens", "swarmpy.features.users.cli.table"),
     "volume": ("Manage the volumes of all nodes", "swarmpy.cli.commands.volumes.table"),
 }
-ADDED_COMMANDS: dict[str, tuple[str, ...]] = {}
+ADDED_COMMANDS: dict[str, tuple[str, ...]] = {
+    "net": ("swarmpy.features.wireguard.cli.table",),
+}
 """By group, the modules of features whose `COMMANDS` join it."""
 TOP_LEVEL = {
     "init": ("Create a cluster with this node as its first manager", "swarmpy.cli.commands.swarm.table"),

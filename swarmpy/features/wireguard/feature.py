@@ -2,17 +2,38 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+import logging
+from collections.abc import Callable, Mapping, Sequence
+from typing import TYPE_CHECKING, Any
 
+from swarmpy.model.codec import decode_lenient
+from swarmpy.model.errors import FailedPrecondition
+from swarmpy.model.network import tunnels
 from swarmpy.node.feature import Feature
+from swarmpy.ports import NetworkError
 
 if TYPE_CHECKING:
+    from swarmpy.agent.parts import AgentContext, AgentPart
+    from swarmpy.api.context import ApiContext
+    from swarmpy.api.router import Handlers
+    from swarmpy.features.wireguard.port import Tunnels
     from swarmpy.manager.parts import ManagerContext, ManagerPart
+    from swarmpy.model.objects import Cluster, Node
     from swarmpy.plan.rules import Rules
+    from swarmpy.ports import InitRequest
+
+logger = logging.getLogger(__name__)
 
 
 class WireGuard(Feature):
-    """Runs the overlays through a tunnel."""
+    """`open_port` imports the adapter, so only a node that has or had a tunnel calls it.
+
+    `has_device` returns whether the tunnel's device exists.
+    """
+
+    def __init__(self, open_port: Callable[[], Tunnels], has_device: Callable[[], bool]) -> None:
+        self._open_port = open_port
+        self._has_device = has_device
 
     @staticmethod
     def rules() -> Rules:
@@ -20,10 +41,58 @@ class WireGuard(Feature):
         from swarmpy.features.wireguard.plan import commands, problems
         from swarmpy.plan.rules import Rules
 
-        return Rules(commands=commands.COMMANDS, problems=(problems.tunnel_problems,))
+        return Rules(
+            commands=commands.COMMANDS, amendments=(commands.amend,), problems=(problems.tunnel_problems,)
+        )
 
     def manager_part(self, manager: ManagerContext) -> ManagerPart:
         """Return the part that configures the nodes' tunnels and follows their reports."""
         from swarmpy.features.wireguard.leader.feed import TunnelFeed
 
-        return TunnelFeed(manager.sessions)
+        return TunnelFeed(manager)
+
+    def agent_part(self, agent: AgentContext) -> AgentPart:
+        """Return the part that runs this node's tunnel, once it has one."""
+        from swarmpy.features.wireguard.agent.supervisor import TunnelSupervisor
+
+        return TunnelSupervisor(agent, self._open_port, self._has_device)
+
+    def api_handlers(self, api: ApiContext) -> Sequence[Handlers]:
+        """Return the handlers for the underlay and its paths."""
+        from swarmpy.features.wireguard.api.peers import PeersApi
+        from swarmpy.features.wireguard.api.underlay import UnderlayApi
+
+        return [UnderlayApi(api), PeersApi(api)]
+
+    def configure_cluster(self, cluster: Cluster, first: Node, request: InitRequest) -> Cluster:
+        """Return the cluster with the requested underlay."""
+        if request.underlay == tunnels.UnderlaySpec():
+            return cluster
+        from swarmpy.features.wireguard.plan.admission import for_new_cluster
+
+        return for_new_cluster(cluster, first, request.underlay)
+
+    async def check_cluster(self, cluster: Cluster) -> None:
+        """Check that this node can run the cluster's tunnel, if there is one."""
+        if cluster.wireguard is not None:
+            await self._check(cluster.wireguard)
+
+    async def answer_join(self, refusal: Mapping[str, Any]) -> Mapping[str, Any]:
+        """Confirm that this node can run the tunnel whose settings the leader has sent."""
+        if "wireguard" not in refusal:
+            return {}
+        await self._check(decode_lenient(tunnels.WireGuard, refusal["wireguard"]))
+        return {"wireguard": True}
+
+    async def _check(self, settings: tunnels.WireGuard) -> None:
+        try:
+            await self._open_port().check(settings)
+        except NetworkError as error:
+            raise FailedPrecondition(f"this node cannot use the WireGuard underlay: {error}") from None
+
+    async def remove_leftovers(self) -> None:
+        """Remove the device and its rules."""
+        try:
+            await self._open_port().clear()
+        except NetworkError as error:
+            logger.warning("network cleanup failed: error=%s", error)

@@ -71,6 +71,5 @@ def admit(
         changes, result = declaration.admit.function(now, state, command, voters)
     else:
         changes, result = declaration.admit(now, state, command)
-    for amend in rules.amendments:
-        changes, result = amend(now, state, command, (changes, result))
+    changes, result = rules.amended(now, state, command, (changes, result))
     return [*feature_changes, *changes], result

@@ -21,7 +21,7 @@ from swarmpy.plan.cluster import disk_settings as disks
 from swarmpy.plan.network import isolation
 from swarmpy.plan.releases import history
 from swarmpy.plan.volumes import affinity
-from swarmpy.state.changes import Change, Put
+from swarmpy.state.changes import Put
 from swarmpy.state.cluster_state import ClusterState
 
 MIN_CERTIFICATE_NS = 3600 * 1_000_000_000
@@ -60,10 +60,6 @@ def init(now: int, state: ClusterState, command: InitCluster) -> Admitted:
         data_address=command.data_address,
         listen_port=command.listen_port,
     )
-    if command.cluster.wireguard is not None:
-        from swarmpy.features.wireguard.plan.admission import with_tunnel
-
-        node = with_tunnel(state, command.cluster.wireguard, node)
     cause = "swarm init"
     ingress = network.initial_ingress(command.cluster, now, node)
     created = isolation.admit(state, disks.admit(state, command.cluster))
@@ -133,12 +129,7 @@ def update(_now: int, state: ClusterState, command: UpdateCluster) -> Admitted:
         updated = ca_rotation.start(state, updated, command.root_rotation)
     elif updated.view.ca_config.rotations not in (0, cluster.view.ca_config.rotations):
         ca_rotation.check_start(state)  # a 0.1.0 manager took the request, and this error names it
-    changes: list[Change] = [Put(updated, "swarm update")]
-    if command.root_rotation is not None and cluster.wireguard is not None:
-        from swarmpy.features.wireguard.plan.admission import retire_keys
-
-        changes += retire_keys(state)
-    return changes, Result(id=cluster.id)
+    return [Put(updated, "swarm update")], Result(id=cluster.id)
 
 
 def _with_autolock(state: ClusterState, cluster: Cluster, unlock_key: str) -> Cluster:

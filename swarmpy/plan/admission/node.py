@@ -61,10 +61,6 @@ def join(now: int, state: ClusterState, command: JoinNode) -> Admitted:
         data_address=command.data_address,
         listen_port=command.listen_port,
     )
-    if cluster.wireguard is not None:
-        from swarmpy.features.wireguard.plan.admission import with_tunnel
-
-        node = with_tunnel(state, cluster.wireguard, node)
     ca_rotation.check_join(cluster, node)
     if command.role is Role.MANAGER:
         levels.check_manager(state, node)

@@ -18,6 +18,7 @@ from swarmpy.plan.admission.cluster import require_cluster
 from swarmpy.plan.allocator.pools import skip_ahead
 from swarmpy.plan.network.key_rotation import ROTATION_PERIOD_NS, rotate
 from swarmpy.plan.orchestrator.slots import retire
+from swarmpy.plan.rules import Rules
 from swarmpy.plan.volumes.mounts import volume_mounts
 from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.cluster_state import ClusterState
@@ -33,7 +34,7 @@ MESSAGE_LOST = "was a manager before the cluster was restored"
 
 
 def restore(
-    now: int, state: ClusterState, manager: JoinNode, manager_address: str, grace: int
+    now: int, state: ClusterState, manager: JoinNode, manager_address: str, grace: int, rules: Rules
 ) -> ClusterState:
     """Return the restored state, whose version is the index at which the new Raft log begins.
 
@@ -57,7 +58,8 @@ def restore(
     ]
     state = state.with_changes(changes, index, now)
     former = state.nodes.get(manager.id)
-    state = state.with_changes(nodes.join(now, state, manager)[0], index, now)
+    joined, _ = rules.amended(now, state, manager, nodes.join(now, state, manager))
+    state = state.with_changes(joined, index, now)
     if former is not None:
         state = state.with_changes([Put(_as_successor(state.nodes[manager.id], former))], index, now)
     member = SetRole(node=manager.id, role=Role.MANAGER, manager_address=manager_address)

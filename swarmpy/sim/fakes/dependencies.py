@@ -182,7 +182,7 @@ class SimDependencies:
             Images(ports=None),
             Disks(ports=None, blobs=None),
             Routes(machine.kernel.proxy, machine.sim.acme),
-            WireGuard(),
+            WireGuard(lambda: machine.tunnel, lambda: machine.tunnel.table is not None),
             Users(),
             Stacks(),
             Snapshots(lambda: self.restic, lambda: self.live_volumes, blobs=None),

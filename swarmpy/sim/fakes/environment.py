@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import random
 from collections.abc import Awaitable, Callable
-from dataclasses import replace
 from typing import Any
 
 from swarmpy.ports import NetworkPorts, Peer
@@ -120,9 +119,7 @@ class SimMachine:
     def make_network_ports(self) -> NetworkPorts:
         """Create the networking ports for the current process."""
         assert self.process is not None
-        ports = self.kernel.ports(self.process)
-        tunnel = self.tunnel
-        return replace(ports, tunnels=lambda: tunnel, has_tunnel=lambda: tunnel.table is not None)
+        return self.kernel.ports(self.process)
 
     def make_entropy(self) -> SimEntropy:
         """Create a random source for the current process."""

@@ -1,4 +1,4 @@
-"""Simulated `ports.Tunnels`: WireGuard's routing by keys, allowed addresses and endpoints.
+"""Simulated `port.Tunnels`: WireGuard's routing by keys, allowed addresses and endpoints.
 
 There are no handshakes, no NAT and no packet loss: two devices talk if each has the other's current key.
 """

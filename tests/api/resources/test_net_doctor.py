@@ -58,12 +58,6 @@ async def test_unknown_network_and_no_leader_fail(rig: Rig) -> None:
     assert (status, "Worker nodes" in said["message"]) == (503, True)
 
 
-async def test_peers_need_wireguard_and_a_known_node(rig: Rig) -> None:
-    status, said = await rig.call("GET", "/swarmpy/v1/net/peers")
-    assert (status, "--underlay wireguard" in said["message"]) == (409, True)
-    assert (await rig.call("GET", "/swarmpy/v1/net/peers?node=nope"))[0] == 404
-
-
 async def test_verbose_inspect_shows_sync_status(rig: Rig) -> None:
     key = await create_network(rig)
     template = {**SPEC["TaskTemplate"], "Networks": [{"Target": key}]}

@@ -22,6 +22,7 @@ from swarmpy.plan.volumes import sources
 from swarmpy.plan.volumes.mounts import task_volumes, user_of
 from swarmpy.plan.volumes.notes import left_behind
 from swarmpy.state.changes import Put
+from tests.features.rules import RULES
 from tests.plan.harness import SECOND, make_node
 from tests.plan.volumes.harness import VolumeHarness, mount, other_than, stateful
 
@@ -84,7 +85,7 @@ class Cluster(VolumeHarness):
             id=f"node-new-{first}", role=Role.MANAGER, address="192.0.2.9", certificate="", hostname=first,
             feature_level=2,
         )  # fmt: skip
-        self.state = restore(self.now, self.recovery.state, manager, "192.0.2.9:2377", grace)
+        self.state = restore(self.now, self.recovery.state, manager, "192.0.2.9:2377", grace, RULES)
         self._incremental = reconcile.Planner()
         self.join(first)
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from swarmpy.cli.commands.common_flags import FORMAT
 from swarmpy.cli.parser.definitions import Command, CommandGroup, Flag
 from swarmpy.cli.parser.values import choice
 
@@ -17,14 +16,6 @@ GROUP = CommandGroup(
             args="[NETWORK]",
             count=(0, 1),
             flags=(Flag("format", choice("text", "json"), 'Format output ("text", "json")', short="f"),),
-        ),
-        Command(
-            "peers",
-            "List the WireGuard path between every two nodes",
-            "swarmpy.cli.commands.network.peers:peers",
-            args="[NODE]",
-            count=(0, 1),
-            flags=(FORMAT,),
         ),
     ),
 )

@@ -3,52 +3,47 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING
 
-from swarmpy.agent import journal
-from swarmpy.agent.network.probes import PeerMonitor
-from swarmpy.agent.network.reconciler import NetworkReconciler
+from swarmpy.agent.parts import AgentContext, AgentPart
 from swarmpy.agent.supervision import supervise
+from swarmpy.features.wireguard.agent import journal
+from swarmpy.model import messages as m
 from swarmpy.model.calls import Empty
 from swarmpy.model.network.tunnels import REPORT, TunnelConfig, TunnelPeer, TunnelReport
-from swarmpy.ports import Channel, Clock, Disk, Entropy
+from swarmpy.ports import Channel
 from swarmpy.streams.calls import Handler, handle
 
 if TYPE_CHECKING:
     from swarmpy.features.wireguard.agent.tunnels import TunnelReconciler
+    from swarmpy.features.wireguard.port import Tunnels
 
 
-class TunnelSupervisor:
-    """Owns the node's `TunnelReconciler`, if it has one."""
+class TunnelSupervisor(AgentPart):
+    """Owns the node's `TunnelReconciler`, if it has one. The callbacks are those of `feature.WireGuard`."""
 
     def __init__(
-        self,
-        network: NetworkReconciler,
-        monitor: PeerMonitor,
-        disk: Disk,
-        clock: Clock,
-        entropy: Entropy,
-        on_report: Callable[[TunnelReport | None], None],
+        self, agent: AgentContext, open_port: Callable[[], Tunnels], has_device: Callable[[], bool]
     ) -> None:
-        self._network = network
-        self._monitor = monitor
-        self._on_report = on_report
-        self._disk = disk
-        self._clock = clock
-        self._entropy = entropy
+        self._agent = agent
+        self._network = agent.network
+        self._monitor = agent.peers
+        self._open_port = open_port
+        self._has_device = has_device
         self._reconciler: TunnelReconciler | None = None
         self._task: asyncio.Task[None] | None = None
         self._persists_keys = True
         self._connected: dict[str, bool] = {}
         """By node ID, whether the path in use answers. A peer is missing until that is known."""
 
-    def _open(self) -> TunnelReconciler | None:
-        if self._reconciler is None and (make_port := self._network.ports.tunnels) is not None:
+    def _open(self) -> TunnelReconciler:
+        if self._reconciler is None:
             from swarmpy.features.wireguard.agent.tunnels import TunnelReconciler
 
+            agent = self._agent
             self._reconciler = TunnelReconciler(
-                make_port(), self._disk, self._clock, self._entropy, self._report
+                self._open_port(), agent.disk, agent.clock, agent.entropy, self._report
             )
             self._reconciler.persists_keys = self._persists_keys
         return self._reconciler
@@ -58,27 +53,32 @@ class TunnelSupervisor:
         self._connected = {peer.node_id: peer.connected for peer in report.peers} if report else {}
         down = (peer.address for peer in self._peers() if self._connected.get(peer.node_id) is False)
         self._network.set_cut_off_peers(frozenset(down))
-        self._on_report(report)
+        self._agent.session.report_latest(TunnelReport, report)
 
     def _peers(self) -> tuple[TunnelPeer, ...]:
         return self._reconciler.config.peers if self._reconciler and self._reconciler.config else ()
 
-    def state(self, managers: Collection[str]) -> str:
-        """Return "up" if one of these other nodes answers, else "down"; "" without a tunnel or such nodes."""
+    def info(self) -> Mapping[str, str]:
+        """Say whether another manager answers through the tunnel, if there are both."""
+        managers = [key for key, _ in self._agent.session.managers if key != self._agent.node_id]
         if not (managers and self._network.tunnel_address):
-            return ""
-        return "up" if any(self._connected.get(key) for key in managers) else "down"
+            return {}
+        return {"SwarmpyTunnel": "up" if any(self._connected.get(key) for key in managers) else "down"}
 
     async def restore(self) -> None:
         """Resume the tunnel of an earlier run. Raises OSError."""
-        is_saved = self._network.ports.tunnels is not None and self._disk.exists(journal.TUNNEL_FILE)
-        if (is_saved or self._network.ports.has_tunnel()) and (reconciler := self._open()):
+        if self._agent.disk.exists(journal.TUNNEL_FILE) or self._has_device():
+            reconciler = self._open()
             await reconciler.restore()
             if reconciler.config is not None:  # otherwise the device stays until the leader has spoken
-                self.update(reconciler.config)
+                self._update(reconciler.config)
 
-    def update(self, config: TunnelConfig | None) -> None:
-        """Take the leader's configuration; None removes the tunnel."""
+    def on_message(self, message: m.LeaderMessage) -> None:
+        """Take the leader's configuration; without one, remove the tunnel."""
+        if isinstance(message, m.Welcome | m.ClusterUpdate):
+            self._update(message.tunnel)
+
+    def _update(self, config: TunnelConfig | None) -> None:
         if (reconciler := self._open() if config else self._reconciler) is None:
             return
         reconciler.update(config)
@@ -87,11 +87,11 @@ class TunnelSupervisor:
             self._monitor.set_address_ready(False)
             self._task = asyncio.create_task(supervise(reconciler.run), name="tunnel")
 
-    def persist_keys(self, persist: bool) -> None:
-        """Set whether the private keys are saved."""
-        self._persists_keys = persist
+    def set_autolock(self, enabled: bool) -> None:
+        """Save the private keys only without autolock."""
+        self._persists_keys = not enabled
         if self._reconciler is not None:
-            self._reconciler.persists_keys = persist
+            self._reconciler.persists_keys = not enabled
 
     def handlers(self) -> list[Handler]:
         """Return the handlers of the calls that it serves."""

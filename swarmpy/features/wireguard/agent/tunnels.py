@@ -13,10 +13,10 @@ from math import inf
 
 from msgspec.structs import replace
 
-from swarmpy.agent import journal
 from swarmpy.agent.backoff import Backoff
 from swarmpy.agent.poll_interval import drift_throttle
 from swarmpy.features.wireguard import pki as tunnel_keys
+from swarmpy.features.wireguard.agent import journal
 from swarmpy.features.wireguard.plan import endpoints as p
 from swarmpy.features.wireguard.port import Tunnels
 from swarmpy.model.network.tunnels import (

@@ -1,24 +1,51 @@
-"""Collects the nodes' tunnel reports, for `net peers` and `net doctor`."""
+"""`/swarmpy/v1/net/peers`: the path between every two nodes."""
 
 from __future__ import annotations
 
+from aiohttp import web
+
+from swarmpy.api import lookup, render
+from swarmpy.api.context import ApiContext
+from swarmpy.api.errors import HttpError
 from swarmpy.api.render import Json
+from swarmpy.api.router import Route
 from swarmpy.features.wireguard.plan import peers
 from swarmpy.features.wireguard.plan.config import members
-from swarmpy.model.calls import Empty
-from swarmpy.model.network.diagnostics import Finding
-from swarmpy.model.network.tunnels import REPORT, TunnelReport
+from swarmpy.features.wireguard.streams import ask_nodes
+from swarmpy.model.network.tunnels import TunnelReport
 from swarmpy.model.objects import Node
-from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.ports import ControlPlane
 from swarmpy.state.cluster_state import ClusterState
-from swarmpy.streams.calls import open_call
-from swarmpy.streams.fan_out import MAX_ERROR_LENGTH, ask_each
+from swarmpy.streams.fan_out import MAX_ERROR_LENGTH
 
 
-async def report(control: ControlPlane, state: ClusterState, only: Node | None) -> Json:
+class PeersApi:
+    """The handler for `net peers`."""
+
+    def __init__(self, context: ApiContext) -> None:
+        self._context = context
+
+    def routes(self) -> list[Route]:
+        """Declare the route."""
+        return [Route("GET", "/swarmpy/v1/net/peers", self.peers)]
+
+    async def peers(self, request: web.Request) -> web.Response:
+        """Report the WireGuard path of each pair of nodes, or of the pairs that include ?node=."""
+        control = self._context.control()
+        state = await control.read_state()
+        only = lookup.node(state, name) if (name := request.query.get("node", "")) else None
+        if state.cluster is None or state.cluster.wireguard is None:
+            raise HttpError(
+                409,
+                "this cluster has no WireGuard peers: its underlay is plain. To test its paths, run "
+                "'swarmpy net doctor'; to switch, 'swarmpy swarm update --underlay wireguard'",
+            )
+        return render.json_response(await _report(control, state, only))
+
+
+async def _report(control: ControlPlane, state: ClusterState, only: Node | None) -> Json:
     """Return the state of each node's tunnel, and the paths of all pairs or of those that include `only`."""
-    reports, failures = await _ask_nodes(control, state)
+    reports, failures = await ask_nodes(control, state)
 
     def row(node: Node) -> Json:
         found = reports.get(node.id, TunnelReport(problem=failures.get(node.id, "")))
@@ -43,28 +70,5 @@ async def report(control: ControlPlane, state: ClusterState, only: Node | None) 
     }
 
 
-async def findings(control: ControlPlane, state: ClusterState, port: int) -> list[Finding]:
-    """Return the tunnel's findings for `net doctor`."""
-    reports, _ = await _ask_nodes(control, state)
-    return sorted(peers.findings(state, reports, port))
-
-
 def _name(node: Node) -> Json:
     return {"id": node.id, "name": node.hostname}
-
-
-async def _ask_nodes(
-    control: ControlPlane, state: ClusterState
-) -> tuple[dict[str, TunnelReport], dict[str, str]]:
-    """Return the reports, and why the other nodes gave none, by node ID."""
-    reports: dict[str, TunnelReport] = {}
-
-    async def ask(node: Node) -> str:
-        if not is_reachable(node):
-            return f"node {node.hostname} is down"
-        async with open_call(control.open_stream, node, REPORT, Empty()) as stream:
-            await stream.send({})
-            reports[node.id] = await stream.reply()
-        return ""
-
-    return reports, await ask_each((node for node, _ in members(state)), ask)

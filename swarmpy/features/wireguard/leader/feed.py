@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from weakref import WeakKeyDictionary
 
 from msgspec.structs import replace
@@ -12,8 +12,9 @@ from msgspec.structs import replace
 from swarmpy.manager.dispatcher.feed import SessionFeed
 from swarmpy.manager.dispatcher.session import Session
 from swarmpy.manager.leader_loop import LeaderContext, LeaderLoop
-from swarmpy.manager.parts import ManagerPart
+from swarmpy.manager.parts import ManagerContext, ManagerPart
 from swarmpy.model import messages as m
+from swarmpy.model.network.diagnostics import Finding
 from swarmpy.model.network.tunnels import TunnelConfig, TunnelReport
 from swarmpy.model.objects import Node
 from swarmpy.ports import RaftError
@@ -25,9 +26,10 @@ logger = logging.getLogger(__name__)
 class TunnelFeed(ManagerPart, SessionFeed):
     """Keeps the latest report of each session, and runs the loop that acts on them."""
 
-    def __init__(self, sessions: Mapping[str, Session]) -> None:
+    def __init__(self, manager: ManagerContext) -> None:
         super().__init__(LeaderLoop("tunnels", self._follow))
-        self._sessions = sessions
+        self._sessions = manager.sessions
+        self._control = manager.control
         self._reports = WeakKeyDictionary[Session, TunnelReport]()
         self._reported = asyncio.Event()
         self._inputs: tuple[object, object] = (None, None)
@@ -36,6 +38,16 @@ class TunnelFeed(ManagerPart, SessionFeed):
     def feeds(self) -> Sequence[SessionFeed]:
         """Return itself."""
         return [self]
+
+    async def diagnose(self, state: ClusterState) -> Sequence[Finding]:
+        """Ask the nodes about their tunnels, if those carry the overlays."""
+        if not (state.cluster and (settings := state.cluster.wireguard) and settings.active):
+            return ()
+        from swarmpy.features.wireguard.plan import peers
+        from swarmpy.features.wireguard.streams import ask_nodes
+
+        reports, _ = await ask_nodes(self._control, state)
+        return sorted(peers.findings(state, reports, settings.port))
 
     def affects_all(self, before: ClusterState, after: ClusterState) -> bool:
         """Return whether a node has changed, which is a peer of all others."""

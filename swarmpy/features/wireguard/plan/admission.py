@@ -54,6 +54,12 @@ def new_settings(state: ClusterState, spec: UnderlaySpec) -> WireGuard | None:
     return WireGuard(subnet=addresses.choose_subnet(state, spec.subnet), port=port, mtu=_mtu(spec.mtu or 0))
 
 
+def for_new_cluster(cluster: Cluster, first: Node, spec: UnderlaySpec) -> Cluster:
+    """Return a new cluster with its underlay, clear of its node's routes. Raises InvalidArgument."""
+    settings = new_settings(ClusterState(cluster=cluster).with_changes([Put(first)]), spec)
+    return replace(cluster, wireguard=settings and replace(settings, active=True))
+
+
 def _mtu(mtu: int) -> int:
     if mtu and not MIN_MTU <= mtu <= MAX_MTU:
         raise InvalidArgument(

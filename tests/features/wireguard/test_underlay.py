@@ -308,7 +308,7 @@ def test_an_isolated_node_gets_only_the_tasks_that_fit_nowhere_else(h):
 
 def test_a_restored_cluster_keeps_its_tunnel(h):
     manager = c.JoinNode(id="m9", role=Role.MANAGER, address="192.0.2.9", certificate="", feature_level=2)
-    h.state = restore(h.now, h.state, manager, "192.0.2.9:2377", 10**12)
+    h.state = restore(h.now, h.state, manager, "192.0.2.9:2377", 10**12, RULES)
     h.cut, h.silent = {frozenset(pair) for pair in (["m1"], ["m2"], ["w1", "w2"])}, {"m1", "m2"}
     h.settle()
     assert (h.state.nodes["m9"].vtep, h.relay("w1", "w2")) == ("198.19.0.5", "m9")

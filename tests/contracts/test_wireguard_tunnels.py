@@ -1,4 +1,4 @@
-"""Contract tests for ports.Tunnels, with namespaces as nodes. Both backends run them: see tunnel_lab.py.
+"""Contract tests for ports.Tunnels, with namespaces as nodes. Both backends run them: see wireguard_lab.py.
 
 Three nodes share a LAN with an outsider, which is also their default gateway.
 """
@@ -25,7 +25,7 @@ from swarmpy.model.network.dataplane import IpsecKey, IpsecTable
 from swarmpy.model.network.tunnels import DEVICE, DevicePeer, Echo, TunnelConfig, TunnelTable, WireGuard
 from swarmpy.ports import FirewallTable, NetworkError
 from tests.contracts.netlab import ip
-from tests.contracts.tunnel_lab import BACKEND, TunnelLab
+from tests.contracts.wireguard_lab import BACKEND, TunnelLab
 
 pytestmark = pytest.mark.wireguard
 

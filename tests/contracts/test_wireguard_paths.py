@@ -24,7 +24,7 @@ from swarmpy.model.network.tunnels import PeerReport, TunnelReport, WireGuard
 from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.cluster_state import ClusterState
 from tests.contracts.netlab import ip
-from tests.contracts.tunnel_lab import TunnelLab
+from tests.contracts.wireguard_lab import TunnelLab
 from tests.plan.harness import make_cluster, make_node
 
 pytestmark = [pytest.mark.wireguard, pytest.mark.full, pytest.mark.timeout(900)]

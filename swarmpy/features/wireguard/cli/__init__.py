@@ -1,0 +1,1 @@
+"""`swarmpy net peers`."""
