@@ -142,8 +142,10 @@ class SystemDependencies:
         devices: DeviceFiles | None = None,
         socket: Path = Path(SOCKET),
     ) -> None:
-        self.devices, self._socket = devices, socket
-        self._state_dir, self._engine_url = state_dir, engine_url
+        self.devices = devices
+        self._socket = socket
+        self._state_dir = state_dir
+        self._engine_url = engine_url
         self._task_api: ProtocolFactory = task_api or (lambda _access: asyncio.Protocol())
         self.clock = SystemClock()
         self.entropy = SystemEntropy()
@@ -276,7 +278,8 @@ class SystemDependencies:
             (self._state_dir / record.FILE).replace(self._state_dir / record.LEFT_FILE)
         for disk in self._log_disks:  # an open journal would keep its disk space
             disk.close()
-        key_dir, left_file = KEY_FILE.partition("/")[0], record.LEFT_FILE
+        key_dir = KEY_FILE.partition("/")[0]
+        left_file = record.LEFT_FILE
         for entry in sorted(
             self._state_dir.iterdir(), key=lambda item: (item.name == key_dir, item.name == left_file)
         ):
@@ -323,7 +326,8 @@ async def serve(
     devices: DeviceFiles | None = None,
 ) -> int:
     """Run the daemon until SIGTERM, SIGINT or SIGPWR, and return the exit status."""
-    signals, readiness = asyncio.Queue[int](), ReadinessNotifier()
+    signals = asyncio.Queue[int]()
+    readiness = ReadinessNotifier()
     loop = asyncio.get_running_loop()
     for signum in (signal.SIGTERM, signal.SIGINT, signal.SIGPWR):
         loop.add_signal_handler(signum, signals.put_nowait, signum)
@@ -335,17 +339,7 @@ async def serve(
 
     deps = SystemDependencies(state_dir, engine_url, balancer, task_api, devices, socket)
     node = Node(deps, lambda: api.watch_events())  # noqa: PLW0108  `api` is assigned below
-    api = ApiServer(
-        node,
-        engine_url,
-        entropy=deps.entropy,
-        clock=deps.clock,
-        state_dir=state_dir,
-        volumes=deps.volumes,
-        rules=lambda: rules_of(deps.features),
-        handlers=[feature.api_handlers for feature in deps.features],
-        listeners=[feature.api_listener for feature in deps.features],
-    )
+    api = _make_api(node, deps, engine_url, state_dir)
     try:
         socket.parent.mkdir(mode=0o755, parents=True, exist_ok=True)
         await api.start(str(socket), group=_group_id(group))
@@ -359,7 +353,8 @@ async def serve(
     logger.info("daemon starting: version=%s socket=%s engine=%s", __version__, socket, engine_url)
     heap = GcTuner()
     heap.install()
-    gc_task, thaw_task = asyncio.create_task(heap.run()), asyncio.create_task(deps.snapshots.thaw_abandoned())
+    gc_task = asyncio.create_task(heap.run())
+    thaw_task = asyncio.create_task(deps.snapshots.thaw_abandoned())
     loop.call_later(READY_TIMEOUT, readiness.notify_ready)
     await node.start()
     readiness.notify_ready()
@@ -376,6 +371,20 @@ async def serve(
         await node.stop(host_shutdown=tasks_stopped)
         await deps.engine.close()
     return 0
+
+
+def _make_api(node: Node, deps: SystemDependencies, engine_url: str, state_dir: Path) -> ApiServer:
+    return ApiServer(
+        node,
+        engine_url,
+        entropy=deps.entropy,
+        clock=deps.clock,
+        state_dir=state_dir,
+        volumes=deps.volumes,
+        rules=lambda: rules_of(deps.features),
+        handlers=[feature.api_handlers for feature in deps.features],
+        listeners=[feature.api_listener for feature in deps.features],
+    )
 
 
 def _check_mount_namespace() -> None:
@@ -483,22 +492,31 @@ def parser() -> DockerStyleParser:
         "--engine", default=ENGINE, type=_engine_url, help="Docker Engine address (default %(default)s)"
     )
     options.add_argument(
-        "--balancer", default="auto", choices=("auto", *BALANCERS),
+        "--balancer",
+        default="auto",
+        choices=("auto", *BALANCERS),
         help="Service load balancer; auto keeps the node's current one, and on a new node uses IPVS if the "
         "kernel has it (default %(default)s)",
-    )  # fmt: skip
+    )
     options.add_argument(
-        "--metrics-addr", type=_metrics_address, metavar="[IP]:PORT",
+        "--metrics-addr",
+        type=_metrics_address,
+        metavar="[IP]:PORT",
         help="Also serve Prometheus metrics on this TCP address, without authentication",
-    )  # fmt: skip
+    )
     options.add_argument(
-        "--allow-privileged", action="store_true",
+        "--allow-privileged",
+        action="store_true",
         help="Run tasks that are privileged or have device cgroup rules",
-    )  # fmt: skip
+    )
     options.add_argument(
-        "--allow-device", action="append", default=[], type=_device_pattern, metavar="PATTERN",
+        "--allow-device",
+        action="append",
+        default=[],
+        type=_device_pattern,
+        metavar="PATTERN",
         help="Let tasks use the matching devices, such as /dev/ttyUSB* or nvidia.com/gpu=*; repeatable",
-    )  # fmt: skip
+    )
     options.add_argument(
         "--log-level",
         default="info",

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import importlib.util
 import subprocess
 import sys
 
@@ -43,7 +44,7 @@ ON_DEMAND = {
     "swarmpy.model.labels.routes",
     "swarmpy.model.routes",
     "swarmpy.plan.access.commands",
-    "swarmpy.plan.commands",
+    "swarmpy.plan.admission.admit",
     "swarmpy.features.notifications.plan",
     "swarmpy.plan.problems",
     "swarmpy.features.routes.plan",
@@ -63,3 +64,7 @@ def test_startup_and_host_polling_import_nothing_optional() -> None:
         [sys.executable, "-c", IDLE_WORK], cwd=ROOT, capture_output=True, text=True, check=True
     )
     assert ON_DEMAND & set(done.stdout.split()) == set()
+
+
+def test_every_name_is_a_module() -> None:
+    assert [name for name in sorted(ON_DEMAND) if importlib.util.find_spec(name) is None] == []

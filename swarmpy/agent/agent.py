@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 
@@ -13,21 +13,17 @@ from msgspec.structs import replace
 from swarmpy.agent import journal
 from swarmpy.agent.bind_sources import BindSourceStreams
 from swarmpy.agent.cleanup import force_remove_containers
+from swarmpy.agent.dependencies import AgentPorts, Membership
 from swarmpy.agent.description import describe_node
 from swarmpy.agent.devices import DeviceGrants
 from swarmpy.agent.host_monitor import HostMonitor
 from swarmpy.agent.image_volumes import ImageVolumeStreams
 from swarmpy.agent.local_state import LocalState
 from swarmpy.agent.logs import LogSender
-from swarmpy.agent.network.attachments import AttachmentManager, CallLeader
-from swarmpy.agent.network.diagnostics import NodeDiagnostics
+from swarmpy.agent.network.attachments import AttachmentManager
 from swarmpy.agent.network.endpoints import AgentEndpointHandler
-from swarmpy.agent.network.engine_networks import EngineNetworks, remove_engine_networks
-from swarmpy.agent.network.host_ports import HostPortFlusher
-from swarmpy.agent.network.link_monitor import LinkMonitor
-from swarmpy.agent.network.probes import PeerMonitor
-from swarmpy.agent.network.reconciler import NetworkReconciler
-from swarmpy.agent.network.task_proxy import TaskProxy
+from swarmpy.agent.network.engine_networks import remove_engine_networks
+from swarmpy.agent.node_network import NodeNetwork
 from swarmpy.agent.parts import AgentContext, AgentPart
 from swarmpy.agent.session import DuplicateNodeError, NodeRemovedError, Session
 from swarmpy.agent.streams import StreamServer
@@ -39,28 +35,17 @@ from swarmpy.agent.usage import UsageStreams
 from swarmpy.agent.volumes import VolumeStreams
 from swarmpy.model import messages as m
 from swarmpy.model.lifecycle import MESSAGE_SHUTTING_DOWN
-from swarmpy.model.network.host_usage import HostUsage
 from swarmpy.model.network.tables import encrypted_port
 from swarmpy.model.objects import NodeDescription
 from swarmpy.model.streams import traffic
 from swarmpy.model.streams.images import PREPARE
-from swarmpy.plan.agent.network.endpoints import LocalNetwork
 from swarmpy.plan.template import NodeContext
 from swarmpy.ports import (
-    Disk,
-    Engine,
     EngineError,
-    Entropy,
     NetworkError,
     NetworkPorts,
-    NodeClock,
-    RpcTransport,
-    Sockets,
-    TaskMounts,
-    Volumes,
 )
 from swarmpy.ports.bind_sources import BindSources
-from swarmpy.ports.devices import HostDevices
 from swarmpy.ports.metrics import ManagerMetrics, NodeMetrics
 from swarmpy.ports.task_access import TaskAccess
 from swarmpy.streams.calls import Handler, handle
@@ -76,162 +61,69 @@ HOST_POLL_TIMEOUT = 1.0
 WIPE_TIMEOUT = 60.0
 """Seconds that a leaving node waits for its containers to stop before it force-removes them."""
 
-OnCluster = Callable[[m.Welcome | m.ClusterUpdate], None]
-OnRemoved = Callable[[], Awaitable[None]]
-
-
-class _NodeNetwork:
-    """Constructs and connects the agent's networking components. Implements `worker.TaskNetwork`."""
-
-    def __init__(  # noqa: PLR0913  keyword-only ports and callbacks
-        self,
-        *,
-        node_id: str,
-        address: str,
-        ports: NetworkPorts,
-        engine: Engine,
-        transport: RpcTransport,
-        disk: Disk,
-        entropy: Entropy,
-        state: LocalState,
-        trigger: Trigger,
-        call_leader: CallLeader,
-        on_applied: Callable[[int, tuple[str, ...]], None],
-        read_host: Callable[[], Awaitable[HostUsage]],
-    ) -> None:
-        self.link_monitor = LinkMonitor(state, refresh=trigger.refresh, on_lost=trigger.wake)
-        self.proxy: TaskProxy | None = None
-        self._on_applied = on_applied
-        self.reconciler = reconciler = NetworkReconciler(
-            node_id, address, ports, disk, state, self.link_monitor, trigger.wake, self._tables_applied
-        )
-        self.peer_monitor = PeerMonitor(
-            ports.prober,
-            entropy,
-            reconciler.local_address,
-            lambda: reconciler.tables,
-            reconciler.set_lost_peers,
-        )
-        self.engine_networks = EngineNetworks(engine, reconciler.local_networks, trigger.wake)
-        self.attachments = AttachmentManager(
-            node_id, engine, state, self.engine_networks, reconciler, call_leader
-        )
-        self.diagnostics = NodeDiagnostics(
-            node_id,
-            transport,
-            engine,
-            reconciler,
-            self.peer_monitor,
-            lambda: state.standalone_sandboxes,
-            read_host,
-            lambda: self.proxy.problems if self.proxy else (),
-        )
-        self.host_ports = HostPortFlusher(ports.mesh, state)
-        self._trigger = trigger
-
-    def _tables_applied(self, seq: int) -> None:
-        if self.proxy is None:
-            self._on_applied(seq, ())
-        else:
-            self.proxy.tables_applied(seq)
-
-    def begin_session(self, probe_key: bytes) -> None:
-        self.reconciler.begin_session(probe_key)
-        self.peer_monitor.set_key(probe_key)
-
-    def rotate_probe_key(self, step: m.RotationStep | None) -> None:
-        if step is not None:
-            self.reconciler.set_probe_key(step.probe_key)
-            self.peer_monitor.set_key(step.probe_key)
-        self.peer_monitor.accept_key(step.other_probe_key if step else b"")
-
-    def update_tables(self, message: m.NetworkUpdates) -> None:
-        self.reconciler.update_tables(message)
-        self.engine_networks.stale |= message.full or bool(message.removed)
-        self._trigger.wake()
-        self.peer_monitor.wake_up()
-        self.attachments.tables_changed()
-
-    def local_networks(self) -> Mapping[str, LocalNetwork]:
-        return self.reconciler.local_networks()
-
-    def is_ready(self, task_id: str) -> bool:
-        return self.reconciler.is_ready(task_id)
-
-    def link_error(self, task_id: str) -> str:
-        return self.link_monitor.link_error(task_id)
-
-    def containers_polled(self, started_at: float) -> None:
-        self.link_monitor.containers_polled(started_at)
-        self.host_ports.containers_polled()
-        self.reconciler.wake_up()
-        if self.reconciler.tables:  # otherwise the periodic poll of standalone containers is enough
-            self.attachments.wake_up()
-
 
 class Agent:
-    """Runs this node's tasks and networks as assigned by the leader.
+    """Runs this node's tasks and networks as assigned by the leader. `parts` create the features' parts."""
 
-    `managers` is the initial list of (node ID, HOST:PORT). `address` returns the node's own address, or "" to
-    use the one that others observe. `local_manager` returns the address of the node's own manager.
-    `on_cluster` receives updates of the manager list and the node's role. `on_removed` is called when the
-    node has been removed from the cluster, and `on_duplicate` with the leader's error when this machine
-    turns out to be a copy of another node. There is no session after either.
-    """
-
-    def __init__(  # noqa: PLR0913  keyword-only ports and callbacks
+    def __init__(
         self,
-        *,
-        node_id: str,
-        cluster_id: str,
-        engine: Engine,
-        sockets: Sockets,
-        mounts: TaskMounts,
-        volumes: Volumes,
-        task_access: TaskAccess | None = None,
-        transport: RpcTransport,
-        disk: Disk,
-        clock: NodeClock,
-        entropy: Entropy,
-        managers: list[tuple[str, str]],
-        address: Callable[[], str] = str,
-        local_manager: Callable[[], str] = str,
-        network_ports: NetworkPorts,
-        call_leader: CallLeader,
-        on_cluster: OnCluster,
-        on_removed: OnRemoved,
-        on_duplicate: Callable[[str], None] = lambda _error: None,
-        devices: HostDevices | None = None,
-        bind_sources: BindSources | None = None,
+        node: Membership,
+        ports: AgentPorts,
         parts: Sequence[Callable[[AgentContext], AgentPart | None]] = (),
     ) -> None:
-        self._node_id, self._cluster_id, self._engine, self._disk = node_id, cluster_id, engine, disk
-        self._on_cluster, self._on_removed, self._on_duplicate = on_cluster, on_removed, on_duplicate
-        self.description, self._described, self._session_started = NodeDescription(), asyncio.Event(), False
-        self._mounts, self._stall_reason, self._devices = mounts, "", DeviceGrants(devices)
-        self._features, self._tasks = frozenset[str](), list[asyncio.Task[None]]()
-        state, trigger = LocalState(), Trigger()
-        self._session = Session(
-            node_id, transport, entropy, managers, address, lambda: self.description, self._on_message,
-            state.statuses, local_manager=local_manager, lost_peers=self._lost_peers, instance=clock.now(),
-            running_tasks=state.running_tasks,
-        )  # fmt: skip
-        self._host = HostMonitor(sockets, engine, self._vxlan_ports, self._on_host_usage)
-        self._network = _NodeNetwork(
-            node_id=node_id, address=address(), ports=network_ports, engine=engine, transport=transport,
-            disk=disk, entropy=entropy, state=state, trigger=trigger, call_leader=call_leader,
-            on_applied=self._session.report_applied, read_host=self._host.read,
-        )  # fmt: skip
+        self._node = node
+        self._ports = ports
+        self.description = NodeDescription()
+        self._described = asyncio.Event()
+        self._session_started = False
+        self._stall_reason = ""
+        self._devices = DeviceGrants(ports.devices)
+        self._features = frozenset[str]()
+        self._tasks: list[asyncio.Task[None]] = []
+        state = LocalState()
+        trigger = Trigger()
+        self._session = self._make_session(state)
+        self._host = HostMonitor(ports.sockets, ports.engine, self._vxlan_ports, self._on_host_usage)
+        self._network = NodeNetwork(
+            node, ports, state, trigger, self._session.report_applied, self._host.read
+        )
         self._reconciler = self._network.reconciler
-        context = AgentContext(
-            node_id=node_id,
-            cluster_id=cluster_id,
-            engine=engine,
-            volumes=volumes,
-            transport=transport,
-            disk=disk,
-            clock=clock,
-            entropy=entropy,
+        context = self._make_context(state)
+        self._parts = [part for create in parts if (part := create(context))]
+        self._network.proxy = next(filter(None, (part.task_proxy() for part in self._parts)), None)
+        self._worker = self._make_worker(state, trigger)
+        self._volumes = VolumeStreams(ports.volumes, ports.engine)
+        self._streams = StreamServer(ports.transport, self._handlers(ports.task_access, ports.bind_sources))
+        self._logs = LogSender(ports.transport, ports.engine, self._worker)
+        self._streams.add(handler for part in self._parts for handler in part.handlers())
+
+    def _make_session(self, state: LocalState) -> Session:
+        return Session(
+            self._node.node_id,
+            self._ports.transport,
+            self._ports.entropy,
+            self._node.managers,
+            self._node.address,
+            lambda: self.description,
+            self._on_message,
+            state.statuses,
+            local_manager=self._node.local_manager,
+            lost_peers=self._lost_peers,
+            instance=self._ports.clock.now(),
+            running_tasks=state.running_tasks,
+        )
+
+    def _make_context(self, state: LocalState) -> AgentContext:
+        ports = self._ports
+        return AgentContext(
+            node_id=self._node.node_id,
+            cluster_id=self._node.cluster_id,
+            engine=ports.engine,
+            volumes=ports.volumes,
+            transport=ports.transport,
+            disk=ports.disk,
+            clock=ports.clock,
+            entropy=ports.entropy,
             state=state,
             facts=self._node_facts,
             description_changed=self._describe_parts,
@@ -239,18 +131,26 @@ class Agent:
             network=self._reconciler,
             peers=self._network.peer_monitor,
         )
-        self._parts = [part for create in parts if (part := create(context))]
-        self._network.proxy = next(filter(None, (part.task_proxy() for part in self._parts)), None)
-        self._worker = Worker(
-            cluster_id=cluster_id, engine=engine, sockets=sockets, disk=disk, clock=clock, mounts=mounts,
-            state=state, trigger=trigger, session=self._session, network=self._network,
-            facts=self._node_facts, on_engine_status=self._on_engine_status,
-            devices=self._devices, volumes=volumes, hooks=self._parts,
-        )  # fmt: skip
-        self._volumes = VolumeStreams(volumes, engine)
-        self._streams = StreamServer(transport, self._handlers(task_access, bind_sources))
-        self._logs = LogSender(transport, engine, self._worker)
-        self._streams.add(handler for part in self._parts for handler in part.handlers())
+
+    def _make_worker(self, state: LocalState, trigger: Trigger) -> Worker:
+        ports = self._ports
+        return Worker(
+            cluster_id=self._node.cluster_id,
+            engine=ports.engine,
+            sockets=ports.sockets,
+            disk=ports.disk,
+            clock=ports.clock,
+            mounts=ports.mounts,
+            state=state,
+            trigger=trigger,
+            session=self._session,
+            network=self._network,
+            facts=self._node_facts,
+            on_engine_status=self._on_engine_status,
+            devices=self._devices,
+            volumes=ports.volumes,
+            hooks=self._parts,
+        )
 
     @property
     def attachments(self) -> AttachmentManager:
@@ -320,8 +220,10 @@ class Agent:
         `engine_info` is a fresh result of GET /info; passing it avoids waiting for another request.
         """
         # Do everything that can fail before starting any task, so that the caller can retry.
-        saved = await self._disk.run_blocking(lambda: journal.load(self._disk))
-        self._reconciler.restore(await self._disk.run_blocking(lambda: journal.load_networks(self._disk)))
+        saved = await self._ports.disk.run_blocking(lambda: journal.load(self._ports.disk))
+        self._reconciler.restore(
+            await self._ports.disk.run_blocking(lambda: journal.load_networks(self._ports.disk))
+        )
         try:
             self._features = await self._detect_features(self._reconciler.ports)
         except NetworkError as error:  # for example, a transient memory shortage
@@ -335,7 +237,7 @@ class Agent:
         self._describe_parts()
         # Start the driver first: the Engine may call it as soon as it restarts a container.
         await self._reconciler.ports.driver.start(AgentEndpointHandler(self._reconciler))
-        await self._mounts.restore()
+        await self._ports.mounts.restore()
         self._worker.restore(saved)
         self._session.update_managers(saved.managers)
         self._network.peer_monitor.set_key(self._reconciler.probe_key)
@@ -383,7 +285,7 @@ class Agent:
         await asyncio.gather(*tasks, return_exceptions=True)
         for part in self._parts:
             await part.stop()
-        self._mounts.close()
+        self._ports.mounts.close()
         await self._logs.stop()
         await self._streams.stop()
         await self._reconciler.ports.driver.stop()
@@ -414,8 +316,8 @@ class Agent:
             async with asyncio.timeout(WIPE_TIMEOUT):
                 await self._worker.wait_empty()
         except TimeoutError:
-            await force_remove_containers(self._engine, self._cluster_id, self._node_id)
-        await self._mounts.retain(frozenset())
+            await force_remove_containers(self._ports.engine, self._node.cluster_id, self._node.node_id)
+        await self._ports.mounts.retain(frozenset())
         await self.attachments.wipe()
         self._reconciler.clear_tables()
         if self._network.proxy is not None:
@@ -423,29 +325,31 @@ class Agent:
         await self._reconciler.wipe()
         for part in self._parts:
             await part.wipe()
-        await remove_engine_networks(self._engine)
+        await remove_engine_networks(self._ports.engine)
 
     # ------------------------------------------------------------ components
 
     def _handlers(self, access: TaskAccess | None, bind_sources: BindSources | None) -> list[Handler]:
         """Return the handlers of the calls that the agent's own parts serve."""
         handlers = [
-            *UsageStreams(self._engine, self._worker.container_of).handlers(),
-            *ImageVolumeStreams(self._engine, self._worker.container_of).handlers(),
+            *UsageStreams(self._ports.engine, self._worker.container_of).handlers(),
+            *ImageVolumeStreams(self._ports.engine, self._worker.container_of).handlers(),
             *self._volumes.handlers(),
             handle(PREPARE, self._worker.images.serve_prepare),
         ]
         if bind_sources:
             handlers += BindSourceStreams(bind_sources).handlers()
         if access:
-            tasks = TaskStreams(access, self._engine, self._mounts, self._cluster_id, self._node_id)
+            tasks = TaskStreams(
+                access, self._ports.engine, self._ports.mounts, self._node.cluster_id, self._node.node_id
+            )
             handlers += tasks.handlers()
         return handlers
 
     def _node_facts(self) -> NodeContext:
         description = self.description
         return NodeContext(
-            self._node_id,
+            self._node.node_id,
             description.hostname,
             description.os or "linux",
             description.architecture,
@@ -482,7 +386,7 @@ class Agent:
             self._on_welcome(message)
         self._network.rotate_probe_key(message.rotation)
         self._worker.save_soon()
-        self._on_cluster(message)
+        self._node.on_cluster(message)
 
     def _on_welcome(self, message: m.Welcome) -> None:
         self._worker.payloads.clear()  # each session resends those still needed
@@ -494,7 +398,7 @@ class Agent:
         last_logged = ""
         while True:
             try:
-                updated = await self._describe(await self._engine.info())
+                updated = await self._describe(await self._ports.engine.info())
             except EngineError as error:
                 if str(error) != last_logged:
                     logger.warning("cannot read Engine info: error=%s", error)
@@ -565,6 +469,6 @@ class Agent:
             await self._session.run()
         except NodeRemovedError as error:
             logger.warning("node removed from the cluster: reason=%s", error)
-            await self._on_removed()
+            await self._node.on_removed()
         except DuplicateNodeError as error:
-            self._on_duplicate(str(error))
+            self._node.on_duplicate(str(error))

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 from swarmpy.agent.agent import Agent
 from swarmpy.agent.backoff import Backoff
+from swarmpy.agent.dependencies import AgentPorts, Membership
 from swarmpy.agent.doctor import doctor_handlers
 from swarmpy.agent.network.attachments import AttachmentManager
 from swarmpy.manager.store import Store
@@ -116,9 +117,18 @@ class ClusterMember:
         """Current errors, by background task name."""
 
     def _make_agent(self, deps: NodeDependencies, record: MembershipRecord) -> Agent:
-        agent = Agent(
+        node = Membership(
             node_id=record.node_id,
             cluster_id=record.cluster_id,
+            managers=list(record.managers),
+            address=lambda: self._address_monitor.host,
+            local_manager=lambda: self._address_monitor.local_address,
+            call_leader=self._leader.call,
+            on_cluster=self._on_cluster,
+            on_removed=self._on_removed,
+            on_duplicate=self._on_duplicate,
+        )
+        ports = AgentPorts(
             engine=deps.engine,
             sockets=deps.sockets,
             mounts=deps.make_mounts(record.node_id),
@@ -130,16 +140,9 @@ class ClusterMember:
             disk=deps.disk,
             clock=deps.clock,
             entropy=deps.entropy,
-            managers=list(record.managers),
-            address=lambda: self._address_monitor.host,
-            local_manager=lambda: self._address_monitor.local_address,
-            network_ports=deps.network,
-            call_leader=self._leader.call,
-            on_cluster=self._on_cluster,
-            on_removed=self._on_removed,
-            on_duplicate=self._on_duplicate,
-            parts=[feature.agent_part for feature in deps.features],
+            network=deps.network,
         )
+        agent = Agent(node, ports, [feature.agent_part for feature in deps.features])
         agent.serve_streams(doctor_handlers(deps.doctor, deps.clock))
         return agent
 

@@ -10,6 +10,7 @@ from typing import Any
 import msgspec
 
 from swarmpy.agent.agent import Agent
+from swarmpy.agent.dependencies import AgentPorts, Membership
 from swarmpy.agent.network.attachments import CallLeader
 from swarmpy.model import messages as m
 from swarmpy.model.lifecycle import TaskState
@@ -275,14 +276,27 @@ class AgentRig:
         async def on_removed() -> None:
             self.removed.append(incarnation)
 
-        self.agent = Agent(
-            node_id="n1", cluster_id=CLUSTER, engine=SpyEngine(self, self.process),
-            sockets=self.sockets, mounts=self.mounts, transport=self.transport,
-            disk=SimDisk(self.disk_state, self.process), clock=self.clock, entropy=SimEntropy(f"life {incarnation}"),
-            managers=list(self.known_managers), on_cluster=lambda message: None, on_removed=on_removed,
-            address=lambda: "10.0.0.9", network_ports=self.kernel.ports(self.process),
-            call_leader=self.call_leader, volumes=SimVolumes(VolumeStorage(), self.dockerd),
-        )  # fmt: skip
+        node = Membership(
+            node_id="n1",
+            cluster_id=CLUSTER,
+            managers=list(self.known_managers),
+            on_cluster=lambda message: None,
+            on_removed=on_removed,
+            address=lambda: "10.0.0.9",
+            call_leader=self.call_leader,
+        )
+        ports = AgentPorts(
+            engine=SpyEngine(self, self.process),
+            sockets=self.sockets,
+            mounts=self.mounts,
+            transport=self.transport,
+            disk=SimDisk(self.disk_state, self.process),
+            clock=self.clock,
+            entropy=SimEntropy(f"life {incarnation}"),
+            network=self.kernel.ports(self.process),
+            volumes=SimVolumes(VolumeStorage(), self.dockerd),
+        )
+        self.agent = Agent(node, ports)
         await self.loop.spawn(self.process, self.agent.start(engine))
 
     def crash(self) -> None:

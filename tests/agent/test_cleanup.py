@@ -75,7 +75,9 @@ def test_cleanup_ignores_docker_swarm_containers() -> None:
         await rig.boot()
         rig.add_container("t1")
         theirs = rig.add_container("", name="web.1.abc", cluster="", **{TASK_LABEL: "abc"})
-        await rig.loop.spawn(rig.process, remove_leftovers(rig.agent._engine, rig.kernel.ports(rig.process)))
+        await rig.loop.spawn(
+            rig.process, remove_leftovers(rig.agent._ports.engine, rig.kernel.ports(rig.process))
+        )
         assert [container.id for container in rig.dockerd.all_containers] == [theirs]
         assert CLUSTER_LABEL not in rig.dockerd.all_containers[0].labels
 
@@ -98,7 +100,7 @@ def test_network_in_use_does_not_block_cleanup_of_others(how: str) -> None:
         work = (
             rig.agent.wipe()
             if how == "leaves"
-            else remove_leftovers(rig.agent._engine, rig.kernel.ports(rig.process))
+            else remove_leftovers(rig.agent._ports.engine, rig.kernel.ports(rig.process))
         )
         await rig.loop.spawn(rig.process, work)
         assert list(rig.dockerd.networks) == ["b"]
@@ -120,7 +122,7 @@ def test_unremovable_container_does_not_block_others(monkeypatch: pytest.MonkeyP
             await remove(self, container_id, **options)
 
         monkeypatch.setattr(SimEngine, "remove", busy)
-        await rig.loop.spawn(rig.process, force_remove_containers(rig.agent._engine, "cluster1", "n1"))
+        await rig.loop.spawn(rig.process, force_remove_containers(rig.agent._ports.engine, "cluster1", "n1"))
         assert [container.id for container in rig.dockerd.all_containers] == [stuck]
         monkeypatch.undo()
         await rig.wait_until(lambda: not rig.dockerd.all_containers)

@@ -18,7 +18,7 @@ from swarmpy.features.routes.adapter.proxy.process import MasterProcess
 from swarmpy.features.routes.adapter.proxy.proxy import HAProxy
 from swarmpy.features.routes.port.proxy import ProxyError
 from swarmpy.model.routes import Certificates
-from swarmpy.sim.fakes.routes import SimProxy
+from swarmpy.sim.fakes.routes.proxy import SimProxy
 from tests import haproxies
 from tests.contracts.proxy_site import DEAD, Reply, Site, config, self_signed
 

@@ -26,7 +26,7 @@ from swarmpy.model.objects import AcmeAccount
 from swarmpy.model.specs import SECOND
 from swarmpy.model.specs.dns_provider import DnsProvider
 from swarmpy.pki import server_certs
-from swarmpy.sim.fakes import routes_acme as fake
+from swarmpy.sim.fakes.routes import acme as fake
 from tests.plugins.prerequisites import require
 
 LOOPBACK = "127.0.0.1"

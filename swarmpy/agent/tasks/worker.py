@@ -152,10 +152,18 @@ class Worker:
         volumes: Volumes | None = None,
         hooks: Sequence[TaskHooks] = (),
     ) -> None:
-        self._cluster_id, self._engine, self._disk, self._clock = cluster_id, engine, disk, clock
-        self._mounts, self._state, self._trigger = mounts, state, trigger
-        self._network, self._engine_networks, self._session = network, network.engine_networks, session
-        self._facts, self._on_engine_status = facts, on_engine_status
+        self._cluster_id = cluster_id
+        self._engine = engine
+        self._disk = disk
+        self._clock = clock
+        self._mounts = mounts
+        self._state = state
+        self._trigger = trigger
+        self._network = network
+        self._engine_networks = network.engine_networks
+        self._session = session
+        self._facts = facts
+        self._on_engine_status = on_engine_status
         self._devices = devices or DeviceGrants()
         self.tasks = state.tasks
         self.payloads: dict[str, Payload] = {}
@@ -166,27 +174,32 @@ class Worker:
         """Keys whose action finished after the last poll began, which may therefore not show its result."""
         self._just_created: dict[str, Container] = {}
         """New containers by task ID, kept until a poll includes them so that they can start at once."""
-        self._empty, self._shutting_down = asyncio.Event(), False
+        self._empty = asyncio.Event()
+        self._shutting_down = False
         self._throttle = Throttle(idle_factor=9.0, max_delay=0.25)
-        self._unsaved, self._backoff = False, Backoff(logger)
+        self._unsaved = False
+        self._backoff = Backoff(logger)
         self._exits = ExitTracker(sockets, trigger.refresh, self._start_age)
         self.polled = asyncio.Event()
         """Set, and then replaced, after each container listing."""
-        self._executor = TaskExecutor(
-            engine,
-            network.engine_networks,
-            sockets,
-            mounts,
-            self._report_progress,
-            devices=self._devices,
-            volumes=volumes,
-            hooks=hooks,
-        )
         self._hooks = hooks
+        self._executor = self._make_executor(sockets, volumes)
         self.images = self._executor.images
         self.readiness = ReadinessMonitor(sockets, trigger.wake, trigger.refresh)
         """Polls the sockets of starting tasks. Its `run` must be running alongside the worker's."""
         self._answers = AnswerMonitor(sockets, trigger.wake)
+
+    def _make_executor(self, sockets: Sockets, volumes: Volumes | None) -> TaskExecutor:
+        return TaskExecutor(
+            self._engine,
+            self._engine_networks,
+            sockets,
+            self._mounts,
+            self._report_progress,
+            devices=self._devices,
+            volumes=volumes,
+            hooks=self._hooks,
+        )
 
     # ------------------------------------------------------------ desired state
 
@@ -324,7 +337,8 @@ class Worker:
             if self._containers is not None:
                 logger.warning("Engine unavailable: error=%s", error)
             self._on_engine_status(str(error))
-            self._containers, self._trigger.stale = None, True
+            self._containers = None
+            self._trigger.stale = True
             for key in await self._exits.exited_tasks(p.finite_task_ids(self.tasks)):
                 if key in self.tasks and self.tasks[key].status.state not in TERMINAL:
                     self._dispatch(p.report_lost_exit(self._clock.now(), self.tasks[key]))
@@ -472,7 +486,8 @@ class Worker:
                 self._update_task(action.key, prepared=True, image=result)
                 needs_poll = False
             if isinstance(action, Create):
-                self._just_created[action.key], needs_poll = created_container(result, action), False
+                self._just_created[action.key] = created_container(result, action)
+                needs_poll = False
                 self._exits.record_created(result)
         except (EngineUnavailableError, AlreadyCreatedError) as error:
             self._backoff.record_failure(

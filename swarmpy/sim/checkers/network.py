@@ -183,7 +183,7 @@ class NetworkChecker(Checker):
         node = self.state.nodes.get(node_id)
         machine = self.sim.machines.get(node.hostname) if node is not None else None
         agent = agent_of(machine) if machine is not None else None
-        return machine if agent is None or agent._node_id == node_id else None
+        return machine if agent is None or agent._node.node_id == node_id else None
 
     @staticmethod
     def container_of(task_id: str, machine: SimMachine | None) -> Container | None:
@@ -254,7 +254,7 @@ class NetworkChecker(Checker):
         agent = agent_of(machine)
         if now - machine.kernel.disturbed_at < REPAIR_PERIOD or not _is_member(machine):
             return False
-        if agent is not None and agent._node_id not in self.state.nodes:
+        if agent is not None and agent._node.node_id not in self.state.nodes:
             return False  # a removed node tears everything down
         return now - self._stable_since.get(_process_name(machine), now) >= seconds
 
@@ -293,7 +293,7 @@ class NetworkChecker(Checker):
         if agent is None or not agent.connected:
             return False
         # Check the leader's side too: agents take a while to notice that it restarted after a power loss.
-        session = node._member._manager._dispatcher.sessions.get(agent._node_id)
+        session = node._member._manager._dispatcher.sessions.get(agent._node.node_id)
         if session is None or session.suspect:
             return False
         net = self.sim.net

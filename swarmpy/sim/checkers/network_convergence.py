@@ -38,7 +38,7 @@ def _check_nodes(state: ClusterState, machines: dict[str, SimMachine]) -> Iterat
     for node in state.nodes:
         machine = machines.get(node.hostname)
         agent = agent_of(machine) if machine is not None else None
-        if machine is None or agent is None or agent._node_id != node.id:
+        if machine is None or agent is None or agent._node.node_id != node.id:
             continue
         tables = {key: all_tables[key] for key in sorted(node_networks(state, node.id))}
         if agent._reconciler.tables != tables:

@@ -44,7 +44,7 @@ from swarmpy.ports import (
 from swarmpy.sim.fakes.channel import SimChannel, fail_future
 from swarmpy.sim.fakes.environment import SimMachine
 from swarmpy.sim.fakes.mounts import SimMounts
-from swarmpy.sim.fakes.snapshots import SimLiveVolumes, frozen_containers
+from swarmpy.sim.fakes.snapshots.restic import SimLiveVolumes, frozen_containers
 from swarmpy.sim.fakes.transport import ANONYMOUS_PEER, SimTransport
 from swarmpy.sim.fakes.volumes import SimVolumes
 from swarmpy.sim.runtime.clock import SimEntropy

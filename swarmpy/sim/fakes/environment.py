@@ -16,8 +16,8 @@ from swarmpy.sim.fakes.engine import SimEngine
 from swarmpy.sim.fakes.kernel import MTU, Kernel
 from swarmpy.sim.fakes.libnetwork import Libnetwork
 from swarmpy.sim.fakes.notifications import SimMessenger
-from swarmpy.sim.fakes.routes_acme import SimAcme
-from swarmpy.sim.fakes.snapshots import SimRestic
+from swarmpy.sim.fakes.routes.acme import SimAcme
+from swarmpy.sim.fakes.snapshots.restic import SimRestic
 from swarmpy.sim.fakes.sockets import SimSockets
 from swarmpy.sim.fakes.transport import ANONYMOUS_PEER, SimTransport
 from swarmpy.sim.fakes.volumes import VolumeStorage

@@ -22,7 +22,7 @@ from swarmpy.sim.fakes.load_balancer import Netfilter, SimBalancer, SimMesh
 from swarmpy.sim.fakes.netstack import Namespace, Netstack
 from swarmpy.sim.fakes.overlay import SimOverlay
 from swarmpy.sim.fakes.prober import NullPathProber, SimProber, Underlay
-from swarmpy.sim.fakes.routes import SimProxy
+from swarmpy.sim.fakes.routes.proxy import SimProxy
 from swarmpy.sim.runtime.loop import SIMULATOR_CONTEXT, Killed, Process, SimLoop
 from swarmpy.sim.runtime.trace import Trace
 

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from swarmpy.features.routes.agent.proxy import RouteProxy
 from swarmpy.model.network.tables import Endpoint, NetworkTable, RouteSettings, ServiceEntry
 from swarmpy.model.routes import Certificates
-from swarmpy.sim.fakes.routes import SimProxy
+from swarmpy.sim.fakes.routes.proxy import SimProxy
 from swarmpy.sim.runtime.loop import SimLoop
 
 EVENT_LOOP = SimLoop

@@ -32,7 +32,7 @@ from swarmpy.model.objects import Repository, Snapshot, SnapshotSettings
 from swarmpy.model.snapshots import Manifest, ResticSnapshot, process_name
 from swarmpy.model.streams.snapshots import Lock
 from swarmpy.sim.fakes.dependencies import SimDependencies
-from swarmpy.sim.fakes.snapshots_gateway import SimGateway
+from swarmpy.sim.fakes.snapshots.gateway import SimGateway
 from swarmpy.sim.fakes.volumes import SimVolumes, mounted_volumes
 from swarmpy.sim.workloads.clients import service_spec
 from tests.node.test_volumes import NAMES, Database

@@ -15,7 +15,7 @@ from swarmpy.model.objects import Repository, SnapshotSettings
 from swarmpy.model.snapshots import Manifest, SavedVolume
 from swarmpy.plan.volumes import sources
 from swarmpy.sim.fakes.dependencies import SimDependencies
-from swarmpy.sim.fakes.snapshots_gateway import SimGateway
+from swarmpy.sim.fakes.snapshots.gateway import SimGateway
 from tests.node.test_volumes import NAMES, Database
 
 

@@ -17,7 +17,7 @@ from swarmpy.sim.checkers.base import CheckFailure, Transition
 from swarmpy.sim.checkers.volumes import VolumeChecker
 from swarmpy.sim.fakes.containers import Container
 from swarmpy.sim.fakes.environment import SimMachine
-from swarmpy.sim.fakes.snapshots import frozen_containers
+from swarmpy.sim.fakes.snapshots.restic import frozen_containers
 from swarmpy.sim.workloads.databases import Operation
 from swarmpy.sim.workloads.features.base import Feature
 from swarmpy.sim.workloads.operator import Operator

@@ -17,7 +17,7 @@ from swarmpy.model.snapshots import ResticSnapshot
 from swarmpy.model.streams.snapshots import Lock
 from swarmpy.model.streams.volumes import LocalVolume
 from swarmpy.sim.fakes.dockerd import Dockerd
-from swarmpy.sim.fakes.snapshots_gateway import SimGateway
+from swarmpy.sim.fakes.snapshots.gateway import SimGateway
 from swarmpy.sim.fakes.volumes import VolumeStorage
 
 LATENCY = 0.1

@@ -1,0 +1,1 @@
+"""Fakes of the proxy and of an ACME CA."""

@@ -1,0 +1,1 @@
+"""Fakes of restic, its gateway and volumes in use."""
