@@ -38,6 +38,7 @@ ON_DEMAND = {
     "swarmpy.features.snapshots.plan",
     "swarmpy.features.snapshots.port",
     "swarmpy.features.users.api.listener",
+    "swarmpy.api.cluster_handlers",
     "swarmpy.compose",
     "swarmpy.lab",
     "swarmpy.manager.manager",

@@ -83,11 +83,11 @@ class Request(web.Request):
 
 
 class Router:
-    """Routing table for all endpoints. `more` returns further routes, once a request matches none."""
+    """Routing table for all endpoints. Each of `more` adds routes in turn, while a request matches none."""
 
-    def __init__(self, routes: Iterable[Route], more: Callable[[], Iterable[Route]] | None = None) -> None:
+    def __init__(self, routes: Iterable[Route], *more: Callable[[], Iterable[Route]]) -> None:
         self._routes: list[Route] = []
-        self._more = more
+        self._more = list(more)
         self._index: dict[tuple[str, int], list[tuple[str, list[str], Handler]]] = defaultdict(list)
         """(method, path segments, handler) by first segment and number of segments."""
         self._add(routes)
@@ -95,15 +95,13 @@ class Router:
     @property
     def all(self) -> tuple[Route, ...]:
         """Every route."""
-        self._add_more()
+        while self._more:
+            self._add_more()
         return tuple(self._routes)
 
-    def _add_more(self) -> bool:
-        if self._more is None:
-            return False
-        self._add(self._more())
-        self._more = None
-        return True
+    def _add_more(self) -> None:
+        self._add(self._more[0]())
+        del self._more[0]
 
     def _add(self, routes: Iterable[Route]) -> None:
         for route in routes:
@@ -130,7 +128,8 @@ class Router:
                     await request.writer.write(_CONTINUE)
                 return await handler(request)
             allowed.add(method)
-        if self._add_more():
+        if self._more:
+            self._add_more()
             return await self.serve(request)
         if (user := restricted_user()) is not None and segments[:1] != ["swarmpy"]:
             # `docker inspect` asks for an image, volume and plugin of the name, and goes on only after a 404.

@@ -115,6 +115,7 @@ class ApiServer:
         remote = self._remote
         self.routes = Router(
             self._wrapped(remote.routes()) + routes + self._authorized(self.metrics.routes()),
+            self._cluster_routes,
             self._feature_routes,
         )
         http = web.Server(
@@ -131,7 +132,10 @@ class ApiServer:
             tcp_keepalive=False,
         )
         self._read_only = web.Server(
-            partial(error_middleware, handler=ReadOnlyApi(self._context, Router(routes)).serve),
+            partial(
+                error_middleware,
+                handler=ReadOnlyApi(self._context, Router(routes, self._cluster_routes)).serve,
+            ),
             request_factory=partial(Request, loop=loop),
             handler_cancellation=True,
             access_log=None,
@@ -185,6 +189,12 @@ class ApiServer:
         context = self._context
         handlers = [factory(context) for factory in HANDLERS]
         handlers.append(EventsApi(context, self._events))
+        return self._wrapped([route for one in handlers for route in one.routes()])
+
+    def _cluster_routes(self) -> list[Route]:
+        from swarmpy.api import cluster_handlers
+
+        handlers = [factory(self._context) for factory in cluster_handlers.HANDLERS]
         return self._wrapped([route for one in handlers for route in one.routes()])
 
     def _feature_routes(self) -> list[Route]:

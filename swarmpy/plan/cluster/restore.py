@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator
+from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
@@ -18,10 +19,12 @@ from swarmpy.plan.admission.cluster import require_cluster
 from swarmpy.plan.allocator.pools import skip_ahead
 from swarmpy.plan.network.key_rotation import ROTATION_PERIOD_NS, rotate
 from swarmpy.plan.orchestrator.slots import retire
-from swarmpy.plan.rules import Rules
 from swarmpy.plan.volumes.mounts import volume_mounts
 from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.cluster_state import ClusterState
+
+if TYPE_CHECKING:
+    from swarmpy.plan.rules import Rules
 
 DEFAULT_GRACE = 3600 * SECOND
 MAX_GRACE = 7 * 24 * 3600 * SECOND
