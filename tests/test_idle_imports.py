@@ -49,6 +49,7 @@ ON_DEMAND = {
     "swarmpy.features.notifications.plan",
     "swarmpy.plan.problems",
     "swarmpy.features.routes.plan",
+    "swarmpy.features.routes.adapter.acme.self_check",
     "swarmpy.features.routes.api",
     "swarmpy.plan.http_routes",
     "swarmpy.features.wireguard.plan",

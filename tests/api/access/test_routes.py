@@ -57,7 +57,9 @@ async def shop(team: Team, monkeypatch: pytest.MonkeyPatch) -> Team:
             for one in team.state.tasks
         ]
     )
-    monkeypatch.setattr(team.admin.control, "explain", lambda *args: msgspec.to_builtins(explain(*args)))
+    monkeypatch.setattr(
+        team.admin.control, "explain", lambda *args: msgspec.to_builtins(explain(*args, rules=RULES))
+    )
     team.admin.clock.time = 4 * 10**18
     raft = RaftStatus(role=RaftRole.LEADER, term=1, leader="", members=(), commit_index=1, applied_index=1)
     metrics = NodeMetrics(True, 0, 0, ManagerMetrics(raft, team.state, True, LeaderCounters()))

@@ -8,7 +8,6 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from typing import TYPE_CHECKING, TypeVar
 
-from swarmpy.features.routes.adapter.acme import dns_records, self_check
 from swarmpy.features.routes.port.acme import AcmeError, ChallengeType, OrderStatus
 from swarmpy.model.objects import AcmeAccount
 from swarmpy.model.specs.dns_provider import DnsProvider
@@ -55,10 +54,14 @@ class AcmeClient:
 
     async def self_check(self, account: AcmeAccount, host: str) -> list[str]:
         """Request a test token through `host`, and return the addresses that did not answer."""
+        from swarmpy.features.routes.adapter.acme import self_check
+
         return await self_check.run(host, self._http_port, account.thumbprint)
 
     async def set_record(self, provider: DnsProvider, host: str, value: str, *, present: bool) -> None:
         """Create or remove a TXT record. One at a time, because many providers rewrite the whole set."""
+        from swarmpy.features.routes.adapter.acme import dns_records
+
         async with self._dns_lock:
             await _in_thread(lambda: dns_records.set_record(provider, host, value, present=present))
 
