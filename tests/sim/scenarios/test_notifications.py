@@ -59,7 +59,7 @@ class Notified(ClusterHarness):
 
 def test_a_lost_node_gives_one_message_that_names_its_services(caplog):
     cluster = Notified(managers=1)
-    caplog.set_level("DEBUG", "swarmpy.manager")
+    caplog.set_level("DEBUG", "swarmpy")
 
     async def scenario():
         await cluster.add(URL)
