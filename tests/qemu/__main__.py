@@ -3,7 +3,7 @@
     python -m tests.qemu                     run all cases and print a table; exit 0 only if all pass
     python -m tests.qemu -k encrypted        run matching cases (pytest's -k)
     python -m tests.qemu --reboot            check that a reboot stops tasks gracefully
-    python -m tests.qemu --debian13          run the installer and a join on two bare Debian 13 machines
+    python -m tests.qemu --debian13          install, join, upgrade and reboot two bare Debian 13 machines
     python -m tests.qemu --bench [--write]   benchmark overlay networks against Docker Swarm
     python -m tests.qemu --hold              boot, print the ssh command, and wait for EOF or Ctrl-C
 
@@ -59,7 +59,7 @@ def main(argv: list[str]) -> int:
         "-k", dest="only", default="", metavar="WORDS", help="run matching cases (pytest's -k)"
     )
     parser.add_argument("--reboot", action="store_true", help="check that a reboot stops tasks gracefully")
-    parser.add_argument("--debian13", action="store_true", help="install and join two Debian 13 machines")
+    parser.add_argument("--debian13", action="store_true", help="install and maintain two Debian 13 machines")
     parser.add_argument("--bench", action="store_true", help="benchmark against Docker Swarm")
     report.add_write_option(parser)
     parser.add_argument("--hold", action="store_true", help="boot, print the ssh command, and wait")

@@ -1,11 +1,12 @@
-"""Installs swarmpy on two bare Debian 13 machines, joins them, and runs services on them.
+"""Installs swarmpy on two bare Debian 13 machines, joins them, and upgrades and reboots them over ssh.
 
-The manager starts with 0.3.0. The worker has this version. This module runs
+The manager starts with 0.3.0. The worker has this version, and runs the commands as a user with sudo. This module runs
 on the host, so that a step may reboot a machine. The steps build on each other and raise AssertionError.
 """
 
 from __future__ import annotations
 
+import shlex
 import subprocess
 import tempfile
 import time
@@ -37,7 +38,11 @@ sys.stdout.buffer.write(images.build_archive(preflight.find_busybox()))' | docke
 NODES = "swarmpy node ls --format '{{.Hostname}} {{.SwarmpyVersion}} {{.Status}} {{.Availability}}'"
 MAINTAINED = [f"{name} {__version__} Ready Active" for name in ("m1", "w1")]
 REQUEST = f"curl -s -m 30 -o /dev/null -w '%{{http_code}}' http://{MANAGER_ADDRESS}:8080/"
+CONTAINERS = "docker ps -q | xargs docker inspect -f '{{.Id}} {{.State.StartedAt}}'"
+BOOT_ID = "cat /proc/sys/kernel/random/boot_id"
 IN_DB = "docker exec $(docker ps -q -f name=db)"
+NODE = f"swarmpy -H ssh://admin@{MANAGER_ADDRESS} node"
+FLAGS = "--all --ssh-user admin --allow-downtime"
 
 
 def install(manager: Machine, worker: Machine) -> None:
@@ -80,7 +85,55 @@ def serve(manager: Machine, worker: Machine) -> None:
     _await_output(manager, f"{IN_DB} sh -c 'echo row | tee /data/table'", ["row"])
 
 
-STEPS: Sequence[Callable[[Machine, Machine], None]] = (install, join, serve)
+def authorize(manager: Machine, worker: Machine) -> None:
+    """Root on the worker may log in as `admin` on both machines."""
+    worker.run("ssh-keygen -q -t ed25519 -N '' -f .ssh/id_ed25519")
+    key = worker.run("cat .ssh/id_ed25519.pub")
+    for vm, address in ((manager, MANAGER_ADDRESS), (worker, WORKER_ADDRESS)):
+        vm.run("cat >/home/admin/.ssh/authorized_keys", text=key)
+        worker.run(f"ssh -o StrictHostKeyChecking=accept-new admin@{address} true")
+
+
+def upgrade(manager: Machine, worker: Machine) -> None:
+    """The command restarts the manager that it talks to, but no container."""
+    before = [vm.run(CONTAINERS) for vm in (manager, worker)]
+    assert worker.follow(f"{NODE} upgrade {FLAGS}", deadline=1800) == 0, "the command failed"
+    assert manager.run(NODES).splitlines() == MAINTAINED
+    assert [vm.run(CONTAINERS) for vm in (manager, worker)] == before
+
+
+def reboot_if_required(manager: Machine, worker: Machine) -> None:
+    """Only the manager gets a kernel, and the command outlasts its reboot."""
+    before = [vm.run(BOOT_ID) for vm in (manager, worker)]
+    patch = shlex.quote("[ $(uname -n) = w1 ] || run-parts --regex '^swarmpy$' /etc/kernel/postinst.d")
+    command = f"{NODE} reboot {FLAGS} --if-required --run {patch} ssh://{MANAGER_ADDRESS}"
+    assert worker.follow(command, deadline=1800) == 0, "the command failed"
+    assert manager.run(BOOT_ID) != before[0]
+    assert worker.run(BOOT_ID) == before[1]
+    assert manager.run(NODES).splitlines() == MAINTAINED
+    assert manager.run(IN_DB, "cat /data/table") == "row\n"
+    _await_output(manager, REQUEST, ["200"])
+
+
+def reboot_own_machine(manager: Machine, worker: Machine) -> None:
+    """The reboot ends the command, and the node returns to service without it."""
+    before = worker.run(BOOT_ID)
+    worker.run("touch /run/reboot-required")
+    worker.follow(f"{NODE} reboot {FLAGS} --if-required", deadline=1800)  # the session may end first
+    _await_output(worker, f"[ $({BOOT_ID}) = {before.strip()} ] || echo rebooted", ["rebooted"])
+    _await_output(manager, REQUEST, ["200"])
+    _await_output(manager, NODES, MAINTAINED)
+
+
+STEPS: Sequence[Callable[[Machine, Machine], None]] = (
+    install,
+    join,
+    serve,
+    authorize,
+    upgrade,
+    reboot_if_required,
+    reboot_own_machine,
+)
 
 
 def check(manager: Machine, worker: Machine, tell: Callable[[str], None]) -> None:
