@@ -36,6 +36,12 @@ ip link set eth0 up
 ip link set eth1 up
 ip route add default via "${ADDRESS%.*}.254"
 
+# UML's disk driver can miss an interrupt while its queue is full, and then waits until another disk raises one.
+while true; do
+    sleep 2
+    dd if=/dev/ubdb of=/dev/null count=1 iflag=direct status=none
+done &
+
 cd "$PROJECT" || exit
 dockerd --live-restore --userland-proxy=false >>/run/out/engine.log 2>&1 &
 while true; do
