@@ -1,12 +1,17 @@
-"""One manager and two workers go from 0.3.0 to this version by one command, and are rebooted by one.
+"""One manager and two workers go from 0.3.0 to this version by one command, and are rebooted by one. Then
+their database gets a replicated volume, and its machine loses power.
 
 Run by `make test-vagrant`; the cases build on each other.
 """
 
 from __future__ import annotations
 
+import itertools
 import subprocess
+import threading
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
@@ -21,6 +26,8 @@ pytestmark = pytest.mark.timeout(7200)
 POSTGRES = "postgres:local"
 NODES = "sudo swarmpy node ls --format '{{.SwarmpyVersion}} {{.Status}} {{.Availability}}'"
 SQL = "sudo swarmpy exec db psql -U postgres -qAtc"
+PASSWORD = "example"
+ROLES = ("primary", "secondary")
 
 
 @pytest.fixture(scope="module")
@@ -28,9 +35,13 @@ def machines(lab: VagrantLab, tmp_path_factory: pytest.TempPathFactory) -> Itera
     folder = tmp_path_factory.mktemp("old")
     subprocess.run(["git", "archive", "-o", folder / "old.tar", COMMITS["0.3.0"]], cwd=ROOT, check=True)
     lab.up_bare_machines()
-    for name in BARE:
+
+    def install(name: str) -> None:
         lab.upload(name, folder / "old.tar")
         lab.follow(name, "mkdir old && tar -C old -xf old.tar && sudo old/deploy/install.sh")
+
+    with ThreadPoolExecutor() as pool:
+        list(pool.map(install, BARE))
     lab.ssh("b1", "sudo usermod -aG docker vagrant")
     heartbeat = f"--dispatcher-heartbeat {HEARTBEAT_SECONDS}s"
     lab.ssh("b1", f"sudo swarmpy init --advertise-addr {BARE['b1']} {heartbeat}")
@@ -47,7 +58,10 @@ def start_database(lab: VagrantLab, archive: Path) -> None:
     archive.write_bytes(postgres.archive(POSTGRES))
     lab.upload("b1", archive)
     lab.follow("b1", f"sudo docker load -qi {archive.name} && sudo swarmpy image push {POSTGRES}")
-    flags = f"-e POSTGRES_PASSWORD=example --mount source=data,target={postgres.DATA} --stop-grace-period 2m"
+    flags = (
+        f"-e POSTGRES_PASSWORD={PASSWORD} --mount source=data,target={postgres.DATA} --stop-grace-period 2m "
+        "--constraint node.role==worker --publish 5432:5432"
+    )
     lab.follow("b1", f"sudo swarmpy service create -q --name db {flags} {POSTGRES}")
     create = f"{SQL} 'CREATE TABLE rows AS SELECT 42 AS n; SELECT n FROM rows'"
     until(lambda: lab.ssh("b1", create, check=False) == "42", "the row is stored", 900)
@@ -76,3 +90,60 @@ def test_reboot_loses_no_row(machines: VagrantLab) -> None:
     before = on_each(machines, boot_id)
     take_all(machines, "reboot", "--if-required", "--run", "touch /run/reboot-required")
     assert set(on_each(machines, boot_id)).isdisjoint(before)
+
+
+def query(statement: str) -> str | None:
+    """Ask through the manager's published port. Returns None if the database did not confirm it."""
+    url = f"postgresql://postgres:{PASSWORD}@{BARE['b1']}/postgres?connect_timeout=20"
+    psql = [postgres.installation() / "bin/psql", "-qAtc", statement, url]
+    done = subprocess.run(["timeout", "60", *psql], capture_output=True, text=True, check=False)
+    return None if done.returncode else done.stdout
+
+
+@contextmanager
+def writing() -> Iterator[list[int]]:
+    """Insert numbered rows, and yield the growing list of those that were confirmed."""
+    confirmed: list[int] = []
+    stop = threading.Event()
+
+    def write() -> None:
+        for number in itertools.count(100):
+            if query(f"INSERT INTO rows VALUES ({number})") is not None:
+                confirmed.append(number)
+            if stop.wait(0.5):
+                return
+
+    with ThreadPoolExecutor() as pool:
+        writer = pool.submit(write)
+        try:
+            yield confirmed
+        finally:
+            stop.set()
+            writer.result()
+
+
+def await_more(confirmed: list[int]) -> None:
+    goal = len(confirmed) + 20
+    until(lambda: len(confirmed) >= goal, "more rows are confirmed", 900)
+
+
+def current_copies(lab: VagrantLab) -> dict[str, str]:
+    """Return the node of each role."""
+    rows = lab.ssh("b1", "sudo swarmpy volume ls", check=False).splitlines()
+    return {role: row.split()[1] for row in rows for role in ROLES if f"{role}, current" in row}
+
+
+def test_database_fails_over_between_the_workers(machines: VagrantLab) -> None:
+    machines.follow("b1", "sudo swarmpy volume replicate data --size 320M")
+    until(lambda: len(current_copies(machines)) == 2, "both copies are current")
+    primary, secondary = map(current_copies(machines).get, ROLES)
+    machines.ssh("b1", "sudo swarmpy swarm update --dispatcher-heartbeat 30s")
+    with writing() as confirmed:
+        await_more(confirmed)
+        machines.vagrant("halt", "--force", primary)
+        until(lambda: current_copies(machines) == {"primary": secondary}, "the other copy is promoted")
+        await_more(confirmed)
+        machines.up("up", "--no-provision", primary)
+        swapped = {"primary": secondary, "secondary": primary}
+        until(lambda: current_copies(machines) == swapped, "the old primary has caught up", 900)
+    assert {42, *confirmed} <= set(map(int, query("SELECT n FROM rows").split()))
