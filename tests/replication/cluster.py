@@ -65,6 +65,7 @@ class Node:
         self.control = f"{_NETWORKS['control']}.{name[1:]}"
         self.directory = cluster.directory / name
         self.process: subprocess.Popen[bytes] | None = None
+        self.is_cut_off = False
         self._cluster = cluster
         (self.directory / "out").mkdir(parents=True)
         machine.image(self.directory / "disk", DISK_MEGABYTES)
@@ -145,9 +146,11 @@ class Node:
     @contextmanager
     def cut_off(self) -> Iterator[None]:
         self._cluster.ip(f"link set cluster-{self.name} nomaster")
+        self.is_cut_off = True
         try:
             yield
         finally:
+            self.is_cut_off = False
             self._cluster.ip(f"link set cluster-{self.name} master cluster")
 
     @contextmanager

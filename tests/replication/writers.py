@@ -88,8 +88,11 @@ class Writers:
         return True
 
     def _run(self, program: str, *arguments: str) -> str:
+        """Skip a node that is cut off: its frozen database still answers reads, without the later rows."""
         problem = ""
         for node in self._cluster.running:
+            if node.is_cut_off:
+                continue
             try:
                 done = subprocess.run(
                     [*self._command(program, node), *arguments],
