@@ -1,6 +1,8 @@
 #!/bin/sh
 # The first process of a node in User-mode Linux. The kernel's command line sets the variables in capitals.
 export PATH=/usr/local/sbin:/usr/sbin:/usr/bin:/sbin:/bin HOME=/run TMPDIR=/run/tmp PYTHONDONTWRITEBYTECODE=1
+# Linux 6.12 takes the directory of a hostfs only through the older system call.
+export LIBMOUNT_FORCE_MOUNT2=always
 mount -t proc proc /proc
 mount -t sysfs sysfs /sys
 mount -t cgroup2 cgroup2 /sys/fs/cgroup

@@ -48,7 +48,8 @@ ln -s {modules}/$(uname -r) /run/uml/lib/modules/
 printf '#!/bin/sh\\nexec {modprobe} -d /run/uml "$@"\\n' > /run/uml/modprobe
 chmod 755 /run/uml/modprobe
 echo /run/uml/modprobe > /proc/sys/kernel/modprobe
-mount -t hostfs none /run/out -o {out}
+# Linux 6.12 takes the directory only through the older system call.
+LIBMOUNT_FORCE_MOUNT2=always mount -t hostfs none /run/out -o {out}
 ip link set lo up
 {disk}
 {work}
