@@ -69,7 +69,10 @@ async def leader_text(rig: Rig) -> str:
     changes = [Put(structs.replace(service, spec=json.dumps(spec))), Put(old)]
     settings = SnapshotSettings(repository=Repository(location="/backups", password="secret"))
     volumes = (VolumeSnapshot(name="db", node_id="n", taken_at=10**18, error="its node is down"),)
-    copies = (Replica(id="a", node_id="n", current=True), Replica(id="b", node_id="o", state="syncing"))
+    copies = (
+        Replica(id="a", node_id="n", node_name="w1", current=True),
+        Replica(id="b", node_id="o", node_name="w2", state="syncing"),
+    )
     changes += [
         Put(ReplicatedVolume(id="v", name="data", size=1 << 30, phase="replicated", copies=copies)),
         Put(structs.replace(rig.control.current.cluster, snapshots=settings)),

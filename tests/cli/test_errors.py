@@ -317,7 +317,7 @@ import signal, sys
 from pathlib import Path
 sys.path.insert(0, {root!r})
 from tests.cli.fake_swarm_daemon import FakeDaemon
-print("a first line")
+print("a first line", flush=True)
 if {fails}:
     sys.exit("no Engine answers at unix:///nope")
 daemon = FakeDaemon(Path(sys.argv[sys.argv.index("--socket") + 1]))

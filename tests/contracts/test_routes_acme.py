@@ -185,7 +185,8 @@ async def test_each_step_of_an_order_can_be_repeated_by_a_new_leader(site):
     assert (first.state, first.chain) == ("valid", again.chain)
     bundle = server_certs.read_bundle((first.chain + key).encode(), HOST)
     assert round((bundle.not_after - bundle.not_before) / SECOND / 86400) == 90
-    assert await site.acme.renewal_time(site.account, first.chain) == 0
+    suggested = await site.acme.renewal_time(site.account, first.chain)
+    assert suggested == 0 or bundle.not_before < suggested < bundle.not_after  # Debian 12's Pebble has no ARI
     assert await site.acme.place(site.account, HOST, first.chain) != order
 
 
