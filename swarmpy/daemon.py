@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import asyncio
 import errno
+import faulthandler
 import grp
 import ipaddress
 import logging
@@ -562,6 +563,7 @@ def main(argv: list[str] | None = None) -> int:
     except OSError as error:
         logger.error("cannot create the state directory, check --state-dir: error=%s", error)
         return 1
+    faulthandler.enable()  # a crash in native code would otherwise leave nothing in the log
     priority.set_niceness(NICENESS)
     descriptors.raise_nofile_limit()
     try:

@@ -8,6 +8,7 @@ from pathlib import Path
 import msgspec
 
 from swarmpy.adapters.python_child import run_module
+from swarmpy.model import decoding
 from swarmpy.model.errors import Unavailable
 from swarmpy.model.streams.doctor import Report
 
@@ -26,7 +27,7 @@ class DoctorCommand:
         args = ("--host", self._host, "doctor", "--format", "json")
         try:
             async with self._lock:
-                return msgspec.json.decode(await run_module("swarmpy", *args, timeout=TIMEOUT), type=Report)
+                return decoding.from_json(await run_module("swarmpy", *args, timeout=TIMEOUT), Report)
         except (OSError, msgspec.DecodeError) as error:
             reason = "did not finish in time" if isinstance(error, TimeoutError) else f"failed: {error}"
             raise Unavailable(f"'swarmpy doctor' {reason}") from None

@@ -10,6 +10,7 @@ from contextlib import aclosing, suppress
 import msgspec
 from msgspec.structs import replace
 
+from swarmpy.model import decoding
 from swarmpy.model.calls import DONE, Done
 from swarmpy.model.errors import AlreadyExists, FailedPrecondition, NotFound, Unavailable, Unimplemented
 from swarmpy.model.streams import volumes as vs
@@ -176,7 +177,7 @@ class _ChannelLink:
         self._next_report = 0.0
 
     async def read(self) -> bytes:
-        return msgspec.convert((await self._channel.recv()).get("data"), bytes)
+        return decoding.convert((await self._channel.recv()).get("data"), bytes)
 
     async def write(self, data: bytes) -> None:
         await self._channel.send({"data": data})
@@ -192,7 +193,7 @@ async def _passes(channel: Channel) -> AsyncIterator[vs.Pass]:
     await channel.send({"ready": True})
     kind = None
     while kind is not vs.Pass.VERIFY:
-        yield (kind := msgspec.convert((await channel.recv()).get("pass"), vs.Pass))
+        yield (kind := decoding.convert((await channel.recv()).get("pass"), vs.Pass))
         await channel.send({"passed": True})
 
 
@@ -202,7 +203,7 @@ async def _receive_archive(channel: Channel) -> AsyncIterator[bytes]:
     while "end" not in (message := await channel.recv()):
         checksum.update(message["data"])
         yield message["data"]
-    if msgspec.convert(message["end"], vs.Checksum) != checksum:
+    if decoding.convert(message["end"], vs.Checksum) != checksum:
         raise Unavailable("the archive was corrupted in transit: try again")
 
 

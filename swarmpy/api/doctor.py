@@ -7,11 +7,10 @@ import time
 from collections.abc import Generator, Sequence
 from typing import TypeVar
 
-import msgspec
-
 from swarmpy.api import lookup
 from swarmpy.api.render import Json
 from swarmpy.api.summary import problem_row
+from swarmpy.model import decoding
 from swarmpy.model.calls import Empty
 from swarmpy.model.objects import Node
 from swarmpy.model.specs import SECOND
@@ -93,7 +92,7 @@ async def _ask_nodes(control: ControlPlane, clock: Clock, state: ClusterState) -
         async with open_call(control.open_stream, node, EXAMINE, Empty()) as stream:
             sent, started = clock.now(), clock.monotonic()
             await stream.send({})
-            theirs = msgspec.convert(await stream.recv(), Time).now
+            theirs = decoding.convert(await stream.recv(), Time).now
             half = int((clock.monotonic() - started) * SECOND / 2)
             answers.offsets[node.id] = Offset(theirs - sent - half, half)
             answers.findings[node.id] = (await stream.reply()).findings

@@ -11,6 +11,8 @@ from typing import Any
 import aiohttp
 import msgspec
 
+from swarmpy.model import decoding
+
 DEFAULT_API_VERSION = "1.44"
 """Advertised until the Engine responds. This is the oldest version that Docker 29.0 to 29.2 supports."""
 DEFAULT_MIN_API_VERSION = "1.12"
@@ -105,7 +107,7 @@ class EngineClient:
             if (refresh or not self._versions_known) and started >= self._retry_at:
                 try:
                     reply = await self.request("GET", "/version")
-                    info = msgspec.json.decode(reply.body, type=dict[str, Any])
+                    info = decoding.from_json(reply.body, dict[str, Any])
                 except (EngineUnavailableError, msgspec.DecodeError):
                     self._retry_at = clock() + BACKOFF_FACTOR * (clock() - started)
                     return self._api_version, self._min_api_version

@@ -12,6 +12,7 @@ import msgspec
 from aiohttp import web
 
 from swarmpy.api.errors import HttpError
+from swarmpy.model import decoding
 
 T = TypeVar("T")
 
@@ -131,7 +132,7 @@ def _too_deep_error() -> HttpError:
 def convert(kind: type[T], raw: dict[str, Any]) -> T:
     """Convert a decoded object to `kind`. Raises HttpError 400 with the path of the invalid field."""
     try:
-        return msgspec.convert({key: item for key, item in raw.items() if item is not None}, kind)
+        return decoding.convert({key: item for key, item in raw.items() if item is not None}, kind)
     except msgspec.ValidationError as error:
         raise HttpError(400, f"invalid JSON: {error}") from None
 

@@ -26,9 +26,8 @@ from dataclasses import asdict, dataclass, replace
 from ipaddress import IPv6Address
 from pathlib import Path
 
-import msgspec
-
 from swarmpy.lab.errors import LabError
+from swarmpy.model import decoding
 
 DEFAULT_NAME = "lab"
 REGISTRY_PORT = 5000
@@ -276,7 +275,7 @@ def list_labs() -> list[Lab]:
 def _read(path: Path) -> Lab:
     """Read a layout, ignoring fields that another version added. Raises LabError if it is damaged."""
     try:
-        return msgspec.json.decode(path.read_bytes(), type=Lab, dec_hook=lambda kind, value: kind(value))
+        return decoding.from_json(path.read_bytes(), Lab, hook=lambda kind, value: kind(value))
     except ValueError as error:
         raise LabError(
             f"cannot read {path}: {error}; remove the lab with `swarmpy lab down --name {path.parent.name}`"

@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable
 
 import msgspec
 
+from swarmpy.model import decoding
 from swarmpy.model.commands import AnyCommand, AttachContainer, DetachContainer, Result
 from swarmpy.ports import Body, Peer, RemoteError
 from swarmpy.state.cluster_state import ClusterState
@@ -23,7 +24,7 @@ class AttachmentService:
     async def attach(self, peer: Peer, body: Body) -> Body:
         """Attach a container to networks given by ID or name. Raises RemoteError."""
         try:
-            command = msgspec.convert(dict(body["command"]), AttachContainer)
+            command = decoding.convert(dict(body["command"]), AttachContainer)
         except (KeyError, TypeError, ValueError, msgspec.ValidationError) as error:
             raise RemoteError("InvalidArgument", f"malformed request: {error}") from None
         # A node may only attach its own containers, so override the node in the request.
@@ -36,7 +37,7 @@ class AttachmentService:
     async def detach(self, peer: Peer, body: Body) -> Body:
         """Release network attachments, ignoring unknown ones. Raises RemoteError."""
         try:
-            command = msgspec.convert(dict(body["command"]), DetachContainer)
+            command = decoding.convert(dict(body["command"]), DetachContainer)
         except (KeyError, TypeError, ValueError, msgspec.ValidationError) as error:
             raise RemoteError("InvalidArgument", f"malformed request: {error}") from None
         await self._submit(msgspec.structs.replace(command, node=peer.node_id))

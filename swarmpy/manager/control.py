@@ -25,7 +25,7 @@ from swarmpy.manager.streams import StreamBroker
 from swarmpy.manager.traffic import TrafficMeter
 from swarmpy.manager.usage import UsageCollector
 from swarmpy.manager.writer import Writer
-from swarmpy.model import codec
+from swarmpy.model import codec, decoding
 from swarmpy.model.audit import Caller
 from swarmpy.model.commands import AnyCommand, Result, decode_command
 from swarmpy.model.errors import Ambiguous, ClusterError, Unavailable, error_from_name
@@ -199,7 +199,7 @@ class ManagerControl:
         """Serve `control.submit`: commit a command forwarded by a follower."""
         try:
             command = decode_command(bytes(body["command"]))
-            caller = msgspec.convert(body.get("caller"), Caller | None)
+            caller = decoding.convert(body.get("caller"), Caller | None)
             result = await self._writer.submit(command, caller)
         except (KeyError, TypeError, codec.CodecError, msgspec.ValidationError) as error:
             raise RemoteError(

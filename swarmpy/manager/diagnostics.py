@@ -12,11 +12,9 @@ import logging
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 
-import msgspec
-
 from swarmpy.manager.dispatcher.notifier import AgentNotifier
 from swarmpy.manager.leader_client import CallLeader
-from swarmpy.model import codec
+from swarmpy.model import codec, decoding
 from swarmpy.model import messages as m
 from swarmpy.model.errors import NotFound, Unavailable
 from swarmpy.model.ids import random_id
@@ -144,7 +142,7 @@ class NetworkDiagnostics:
             reply = await self._call_leader("net.told", {"network": network_id})
         except (TransportError, RemoteError) as error:
             raise Unavailable(f"cannot get the network sync status from the leader: {error}") from None
-        return msgspec.convert(reply["nodes"], dict[str, NetworkSyncStatus])
+        return decoding.convert(reply["nodes"], dict[str, NetworkSyncStatus])
 
     async def applied_versions(self, version: int) -> Mapping[str, int]:
         """Return the state's version that each connected node has applied. Raises Unavailable."""
@@ -152,7 +150,7 @@ class NetworkDiagnostics:
             reply = await self._call_leader("net.applied", {"version": version})
         except (TransportError, RemoteError) as error:
             raise Unavailable(f"cannot ask the leader what the nodes have applied: {error}") from None
-        return msgspec.convert(reply["nodes"], dict[str, int])
+        return decoding.convert(reply["nodes"], dict[str, int])
 
     # ------------------------------------------------------------ leader
 

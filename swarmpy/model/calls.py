@@ -8,6 +8,8 @@ from typing import Any, Generic, TypeVar
 
 import msgspec
 
+from swarmpy.model import decoding
+
 Q = TypeVar("Q", bound=msgspec.Struct)
 R = TypeVar("R", bound=msgspec.Struct)
 
@@ -47,7 +49,7 @@ class NodeCall(Generic[Q, R]):
 
     def decode_request(self, body: Mapping[str, Any]) -> Q:
         """Return the request in a stream's parameters."""
-        return msgspec.convert(body, self.request)
+        return decoding.convert(body, self.request)
 
     def encode_reply(self, reply: R) -> dict[str, Any]:
         """Return the message that carries a reply."""
@@ -56,4 +58,4 @@ class NodeCall(Generic[Q, R]):
 
     def decode_reply(self, body: Mapping[str, Any]) -> R:
         """Return the reply in a message."""
-        return msgspec.convert(body, self.reply)
+        return decoding.convert(body, self.reply)

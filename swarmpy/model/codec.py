@@ -12,10 +12,11 @@ from typing import Any, TypeVar
 import msgspec
 from msgspec import inspect
 
+from swarmpy.model import decoding
+
 T = TypeVar("T")
 
 _ENCODER = msgspec.msgpack.Encoder()
-_DECODERS: dict[Any, msgspec.msgpack.Decoder[Any]] = {}
 
 
 class CodecError(ValueError):
@@ -44,11 +45,8 @@ def decode(kind: type[T], data: bytes | memoryview) -> T:
 
 def decode_any(kind: Any, data: bytes | memoryview) -> Any:
     """Like `decode`, for types that are not classes, such as unions."""
-    decoder = _DECODERS.get(kind)
-    if decoder is None:
-        decoder = _DECODERS[kind] = msgspec.msgpack.Decoder(kind)
     try:
-        return decoder.decode(data)
+        return decoding.from_msgpack(data, kind)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         raise CodecError(f"cannot decode {getattr(kind, '__name__', kind)}: {error}") from None
 
@@ -59,9 +57,9 @@ def decode_lenient(kind: Any, body: Any) -> Any:
     Raises ValueError with the path of the invalid field.
     """
     try:
-        return msgspec.convert(body, kind)
+        return decoding.convert(body, kind)
     except msgspec.ValidationError:
-        return msgspec.convert(_drop_unknown_fields(_type_info(kind), body), kind)
+        return decoding.convert(_drop_unknown_fields(_type_info(kind), body), kind)
 
 
 @cache

@@ -13,7 +13,7 @@ from collections.abc import Iterable
 
 import msgspec
 
-from swarmpy.model import platforms
+from swarmpy.model import decoding, platforms
 from swarmpy.model.objects import Variant
 from swarmpy.model.specs import ContainerSpec
 from swarmpy.model.syntax.grammar import short_image
@@ -48,7 +48,7 @@ class ImageConfig(msgspec.Struct, frozen=True):
 
 def parse_config(data: bytes) -> ImageConfig:
     """Parse an image configuration. Raises ValueError."""
-    return msgspec.json.decode(data, type=ImageConfig)
+    return decoding.from_json(data, ImageConfig)
 
 
 def canonical_name(reference: str) -> str:

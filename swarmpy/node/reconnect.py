@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
+from swarmpy.model import decoding
 from swarmpy.model.errors import FailedPrecondition, Unavailable
 from swarmpy.model.messages import ManagerPeer
 from swarmpy.node import addresses
@@ -50,7 +51,7 @@ async def find_managers(
     """
     address = addresses.join(*addresses.split(address, addresses.DEFAULT_PORT))
     try:
-        reply = msgspec.convert(
+        reply = decoding.convert(
             await transport.call(address, "cluster.managers", {}, timeout=CALL_TIMEOUT), _Reply
         )
     except RemoteError as error:

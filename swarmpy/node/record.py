@@ -11,6 +11,7 @@ from typing import Any
 
 import msgspec
 
+from swarmpy.model import decoding
 from swarmpy.ports import Disk
 
 FILE = "node.json"
@@ -69,10 +70,10 @@ def load(disk: Disk) -> MembershipRecord | None:
             raise ValueError(RECORD_MISSING)
         return None
     try:
-        envelope = msgspec.json.decode(disk.read(FILE), type=_Envelope)
+        envelope = decoding.from_json(disk.read(FILE), _Envelope)
         if zlib.crc32(envelope.record) != envelope.crc32:
             raise ValueError("checksum mismatch")
-        return msgspec.json.decode(envelope.record, type=MembershipRecord)
+        return decoding.from_json(envelope.record, MembershipRecord)
     except (ValueError, RecursionError) as error:  # msgspec's errors are ValueErrors
         raise ValueError(
             f"this node's membership record is corrupt ({error}): leave with --force and join again"

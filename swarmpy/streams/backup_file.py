@@ -11,7 +11,7 @@ from dataclasses import dataclass
 import msgspec
 
 from swarmpy import __version__
-from swarmpy.model import codec
+from swarmpy.model import codec, decoding
 from swarmpy.pki import backup
 from swarmpy.pki.backup import BackupError, Data
 from swarmpy.plan.levels import FEATURE_LEVEL
@@ -60,7 +60,7 @@ def decode(plaintext: Data) -> Backup:
     view = memoryview(plaintext)
     try:
         end = _LENGTH.size + _LENGTH.unpack_from(view)[0]
-        manifest = msgspec.json.decode(view[_LENGTH.size : end], type=Manifest)
+        manifest = decoding.from_json(view[_LENGTH.size : end], Manifest)
     except (struct.error, ValueError, RecursionError) as error:
         raise BackupError(f"the backup's manifest is invalid ({error}): use another backup") from None
     too_new = (

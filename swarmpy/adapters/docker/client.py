@@ -16,6 +16,7 @@ import aiohttp
 import msgspec
 
 from swarmpy.adapters.docker.decoding import decode_error
+from swarmpy.model import decoding
 from swarmpy.ports import EngineError, EngineUnavailableError
 
 T = TypeVar("T")
@@ -138,7 +139,7 @@ class DockerClient:
         async with self.stream(method, path, query=query, body=body, read_timeout=read_timeout) as response:
             raw = await response.read()
         try:
-            return msgspec.json.decode(raw) if raw else None
+            return decoding.from_json(raw) if raw else None
         except msgspec.DecodeError as error:
             raise EngineError(
                 f"the response from {self._url} is not JSON: {raw[:60]!r}; is it a Docker Engine?"
@@ -199,7 +200,7 @@ class DockerClient:
         async with self._send("GET", "/version", {}, read_timeout=READ_TIMEOUT) as response:
             raw = await response.read()
         try:
-            engine = msgspec.json.decode(raw, type=dict[str, Any])
+            engine = decoding.from_json(raw, dict[str, Any])
             newest = min(str(engine["ApiVersion"]), MAX_API_VERSION, key=_parse_version)
             return max(newest, str(engine.get("MinAPIVersion") or newest), key=_parse_version)
         except (msgspec.MsgspecError, KeyError, ValueError):  # something other than an Engine responded

@@ -27,6 +27,7 @@ import msgspec
 from aiohttp import web
 
 from swarmpy.adapters.driver import messages
+from swarmpy.model import decoding
 from swarmpy.ports.network import EndpointHandler, EndpointRequest, NetworkError
 
 log = logging.getLogger(__name__)
@@ -179,7 +180,7 @@ class NetworkDriver:
             return {"Err": f"the swarmpy network driver failed ({type(error).__name__}); see the swarmpy log"}
 
     async def _create(self, body: bytes) -> Body:
-        call = msgspec.json.decode(body, type=messages.CreateEndpoint)
+        call = decoding.from_json(body, messages.CreateEndpoint)
         endpoint = EndpointRequest(_require_id(call.id), messages.driver_options(call.options))
         self._options.pop(call.id, None)
         addresses, mac = await self._call_handler(
@@ -192,7 +193,7 @@ class NetworkDriver:
         return response
 
     async def _join(self, body: bytes) -> Body:
-        call = msgspec.json.decode(body, type=messages.Join)
+        call = decoding.from_json(body, messages.Join)
         options = self._options.get(_require_id(call.id))
         if options is None:
             raise NetworkError(
@@ -206,7 +207,7 @@ class NetworkDriver:
         return messages.join_response(joined)
 
     async def _leave(self, body: bytes) -> Body:
-        call = msgspec.json.decode(body, type=messages.Endpoint)
+        call = decoding.from_json(body, messages.Endpoint)
         key = _require_id(call.id)
         await self._call_handler(key, lambda: self._active_handler.leave(key), "detach the endpoint")
         return {}
@@ -214,7 +215,7 @@ class NetworkDriver:
     async def _delete(self, body: bytes) -> Body:
         """Handle DeleteEndpoint. Also detach, because the Engine skips Leave after a failed Join."""
         response = await self._leave(body)
-        self._options.pop(msgspec.json.decode(body, type=messages.Endpoint).id, None)
+        self._options.pop(decoding.from_json(body, messages.Endpoint).id, None)
         return response
 
     @property

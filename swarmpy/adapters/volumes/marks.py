@@ -12,6 +12,7 @@ from pathlib import Path
 
 import msgspec
 
+from swarmpy.model import decoding
 from swarmpy.model.streams.volumes import Mark
 
 FILE_NAME = "swarmpy-mark.json"
@@ -21,7 +22,7 @@ _lock = threading.Lock()
 def read(mountpoint: Path) -> Mark | None:
     """Return the mark of the volume at `mountpoint`, or None if it has no readable one."""
     try:
-        return msgspec.json.decode(mountpoint.with_name(FILE_NAME).read_bytes(), type=Mark)
+        return decoding.from_json(mountpoint.with_name(FILE_NAME).read_bytes(), Mark)
     except (OSError, msgspec.MsgspecError):
         return None
 

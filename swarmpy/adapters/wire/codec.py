@@ -137,4 +137,4 @@ def _reject_extension(code: int, data: memoryview) -> Any:
     raise ValueError("msgpack extension types are not allowed")
 
 
-_DECODER = msgspec.msgpack.Decoder(ext_hook=_reject_extension)
+_DECODER = msgspec.msgpack.Decoder(ext_hook=_reject_extension)  # noqa: TID251  it has no type to compile

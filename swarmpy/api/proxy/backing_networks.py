@@ -4,12 +4,11 @@ from __future__ import annotations
 
 from urllib.parse import quote
 
-import msgspec
-
 from swarmpy.api import filters
 from swarmpy.api.context import ApiContext
 from swarmpy.api.proxy.endpoints import Json
 from swarmpy.api.proxy.forward import engine_get
+from swarmpy.model import decoding
 from swarmpy.plan.agent.network.attachments import RELEASE_DELAY
 
 NETWORK_LABEL = "io.swarmpy.network"
@@ -24,5 +23,5 @@ async def backing_networks(context: ApiContext) -> list[Json]:
     reply = await engine_get(
         context, f"/networks?filters={quote(filters.encode({'label': [NETWORK_LABEL]}))}"
     )
-    found = msgspec.json.decode(reply.body, type=list[Json]) if reply.status == 200 else []
+    found = decoding.from_json(reply.body, list[Json]) if reply.status == 200 else []
     return [item for item in found if NETWORK_LABEL in (item.get("Labels") or {})]

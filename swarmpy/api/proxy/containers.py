@@ -25,6 +25,7 @@ from swarmpy.api.proxy import endpoints
 from swarmpy.api.proxy.backing_networks import DETACH_TIMEOUT, NETWORK_LABEL, backing_networks
 from swarmpy.api.proxy.forward import engine_get, forward_to_engine, to_response
 from swarmpy.api.router import Route
+from swarmpy.model import decoding
 from swarmpy.model.errors import ClusterError, FailedPrecondition, NotFound, Unavailable
 from swarmpy.model.objects import Attachment, StandaloneContainer
 from swarmpy.plan.access.roles import READ_VALUES
@@ -117,7 +118,7 @@ class ContainerProxy:
             path = str(request.rel_url.update_query(filters=text))
         reply = await self._forward(request, path=path)
         if reply.status == 200:
-            found = msgspec.json.decode(reply.body, type=list[Json])
+            found = decoding.from_json(reply.body, list[Json])
             changed = [endpoints.rewrite_inspect(item) for item in found]
             if any(changed):
                 return render.json_response(found)

@@ -16,6 +16,7 @@ from swarmpy.api.context import ApiContext
 from swarmpy.api.errors import HttpError
 from swarmpy.api.proxy.forward import forward_to_engine, to_response
 from swarmpy.api.router import Request, Router
+from swarmpy.model import decoding
 from swarmpy.plan.agent.tasks.api_socket import LABEL, READ_ONLY
 
 _ID = r"[A-Za-z0-9][A-Za-z0-9_.-]*"
@@ -47,7 +48,7 @@ class ReadOnlyApi:
         response = await self._routes.serve(request)
         body = response.body if isinstance(response, web.Response) else None
         if isinstance(response, web.Response) and isinstance(body, bytes) and body[:1] in (b"{", b"["):
-            response.body = msgspec.json.encode(redact(msgspec.json.decode(body))) + b"\n"
+            response.body = msgspec.json.encode(redact(decoding.from_json(body))) + b"\n"
         return response
 
 

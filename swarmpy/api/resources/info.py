@@ -14,6 +14,7 @@ from swarmpy.api.engine_client import ENGINE_UNAVAILABLE, EngineUnavailableError
 from swarmpy.api.errors import HttpError, error_response
 from swarmpy.api.proxy.forward import forward_to_engine, to_response
 from swarmpy.api.router import Route
+from swarmpy.model import decoding
 from swarmpy.model.errors import ClusterError
 from swarmpy.plan.access.roles import READ
 
@@ -52,7 +53,7 @@ class InfoApi:
             reply = await self._context.engine.request("GET", path, timeout=INFO_TIMEOUT)
             if reply.status != 200:
                 return web.Response(status=reply.status, body=reply.body, content_type="application/json")
-            result = msgspec.json.decode(reply.body, type=dict[str, Any])
+            result = decoding.from_json(reply.body, dict[str, Any])
         except EngineUnavailableError as error:
             result = {
                 "Name": "",

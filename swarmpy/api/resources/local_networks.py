@@ -13,6 +13,7 @@ from swarmpy.api.context import ApiContext
 from swarmpy.api.errors import HttpError
 from swarmpy.api.proxy.backing_networks import NETWORK_LABEL
 from swarmpy.api.proxy.forward import engine_get
+from swarmpy.model import decoding
 from swarmpy.model.errors import NotFound
 
 _NOT_FOUND = re.compile(r"network (.+) not found")
@@ -31,7 +32,7 @@ async def local_network_error(context: ApiContext, reference: str) -> str:
         return ""
     if reply.status != 200:
         return ""
-    network = msgspec.json.decode(reply.body, type=_EngineNetwork)
+    network = decoding.from_json(reply.body, _EngineNetwork)
     if NETWORK_LABEL in (network.labels or {}):  # backs a cluster network
         return ""
     return (

@@ -12,7 +12,6 @@ from functools import partial
 from typing import Any
 from urllib.parse import quote
 
-import msgspec
 from aiohttp import web
 
 from swarmpy.api import filters, lookup, render, render_networks
@@ -24,6 +23,7 @@ from swarmpy.api.proxy.backing_networks import DETACH_TIMEOUT, NETWORK_LABEL, ba
 from swarmpy.api.proxy.forward import engine_get, forward_to_engine, to_response
 from swarmpy.api.resources.local_networks import local_network_error
 from swarmpy.api.router import Route
+from swarmpy.model import decoding
 from swarmpy.model.commands import CreateNetwork, RemoveNetwork, Result
 from swarmpy.model.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound
 from swarmpy.model.kinds import NETWORK
@@ -93,7 +93,7 @@ class NetworksApi:
         reply = await self._forward(request)
         if reply.status != 200 and (reply.status < 500 or not cluster_networks):
             return to_response(reply)
-        engine_networks = msgspec.json.decode(reply.body, type=list[Json]) if reply.status == 200 else []
+        engine_networks = decoding.from_json(reply.body, list[Json]) if reply.status == 200 else []
         return render.json_response(
             [
                 *cluster_networks,
@@ -145,7 +145,7 @@ class NetworksApi:
         reply = await engine_get(self._context, f"/networks/{quote(name)}")
         if reply.status != 200:
             return to_response(reply)
-        found = msgspec.json.decode(reply.body, type=Json)
+        found = decoding.from_json(reply.body, Json)
         if restricted_user():
             found = {key: found.get(key) for key in ("Name", "Driver")}
         return render.json_response({**found, "Id": name, "Scope": "swarm"})
@@ -224,7 +224,7 @@ class NetworksApi:
         reply = await self._forward(request, path=path)
         if reply.status != 200:
             return to_response(reply)
-        result = msgspec.json.decode(reply.body, type=Json)
+        result = decoding.from_json(reply.body, Json)
         deleted: list[str] = list(result.get("NetworksDeleted") or [])
         state = await self._state()
         unused = (
@@ -287,7 +287,7 @@ class NetworksApi:
             return {}
         if reply.status != 200:
             return {}
-        found = msgspec.json.decode(reply.body, type=Json)
+        found = decoding.from_json(reply.body, Json)
         if (found.get("Labels") or {}).get(NETWORK_LABEL) != item.id:
             return {}
         containers: Mapping[str, Any] = found.get("Containers") or {}
@@ -319,7 +319,7 @@ async def _engine_has_network(context: ApiContext, name: str) -> bool:
         return False
     if reply.status != 200 or _as_backing_network(reply) is not None:
         return False
-    return str(msgspec.json.decode(reply.body, type=Json).get("Name")) == name
+    return str(decoding.from_json(reply.body, Json).get("Name")) == name
 
 
 async def check_name_free(context: ApiContext, name: str) -> None:
@@ -353,7 +353,7 @@ def _as_backing_network(reply: EngineResponse) -> Json | None:
     """Return the network in `reply` if it is a backing network, otherwise None."""
     if reply.status != 200:
         return None
-    found = msgspec.json.decode(reply.body, type=Json)
+    found = decoding.from_json(reply.body, Json)
     return found if NETWORK_LABEL in (found.get("Labels") or {}) else None
 
 

@@ -18,6 +18,7 @@ from typing import Any
 import msgspec
 from aiohttp import web
 
+from swarmpy.model import decoding
 from swarmpy.model.calls import NodeCall, Q
 from swarmpy.model.errors import Unavailable
 from swarmpy.model.objects import Node, Task
@@ -81,7 +82,7 @@ class RemoteTask:
     def decode(self, data: bytes) -> dict[str, Any]:
         """Decode a response body that must be a JSON object."""
         try:
-            return msgspec.json.decode(data, type=dict[str, Any])
+            return decoding.from_json(data, dict[str, Any])
         except (ValueError, RecursionError) as error:
             raise self._malformed(error) from None
 

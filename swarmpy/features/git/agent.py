@@ -6,11 +6,10 @@ import asyncio
 from collections.abc import AsyncIterator
 from functools import partial
 
-import msgspec
-
 from swarmpy.features.git.port import PRIVATE_IMAGE, Builder
 from swarmpy.features.images import streams as transfer
 from swarmpy.features.images.port import ImagePorts
+from swarmpy.model import decoding
 from swarmpy.model.errors import FailedPrecondition, Unavailable
 from swarmpy.model.images import engine_tag
 from swarmpy.model.objects import Image
@@ -30,7 +29,7 @@ class BuildStream:
 
     async def serve(self, exported: set[str] | None) -> None:
         """Build. On a worker, `exported` has the blobs of all builds; the last to end removes them."""
-        recipe = msgspec.convert(await self._channel.recv(), Recipe)
+        recipe = decoding.convert(await self._channel.recv(), Recipe)
         stored = self._store.digests()
         try:
             with self._store.hold():

@@ -16,6 +16,7 @@ from swarmpy.manager.dispatcher.heartbeats import HeartbeatMonitor
 from swarmpy.manager.dispatcher.session import Session
 from swarmpy.manager.dispatcher.tcp_probes import TcpProber
 from swarmpy.manager.dispatcher.validation import resolve_node_address
+from swarmpy.model import decoding
 from swarmpy.model.lifecycle import NodeState
 from swarmpy.model.messages import DUPLICATE_REASON, Claim
 from swarmpy.plan.nodes import duplicates
@@ -65,7 +66,7 @@ class ClaimArbiter:
     async def check_call(self, peer: Peer, body: Body) -> None:
         """Return if `peer` may act for its node, for example by leaving. Raises RemoteError otherwise."""
         try:
-            claim = msgspec.convert(body.get("claim"), Claim | None)
+            claim = decoding.convert(body.get("claim"), Claim | None)
         except msgspec.ValidationError as error:
             raise RemoteError("InvalidArgument", f"malformed claim: {error}") from None
         holder = self._sessions.get(peer.node_id)

@@ -10,6 +10,7 @@ from typing import Annotated, Any, TypeVar
 import msgspec
 import msgspec.inspect
 
+from swarmpy.model import decoding
 from swarmpy.model.errors import InvalidArgument
 
 SECOND = 1_000_000_000
@@ -113,6 +114,6 @@ def parse_spec(text: str) -> Any:
 def convert_spec(kind: type[S], raw: Any) -> S:
     """Convert parsed JSON to `kind`. Raises InvalidArgument with the path of the invalid field."""
     try:
-        return msgspec.convert(raw, kind)
+        return decoding.convert(raw, kind)
     except msgspec.ValidationError as error:
         raise InvalidArgument(f"invalid {kind.__name__}: {error}") from None

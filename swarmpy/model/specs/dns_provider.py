@@ -6,6 +6,8 @@ from typing import Annotated
 
 import msgspec
 
+from swarmpy.model import decoding
+
 _Zone = Annotated[str, msgspec.Meta(pattern=r"\A[a-z0-9-]+(\.[a-z0-9-]+)*\Z", max_length=253)]
 EXAMPLE = '{"provider": "cloudflare", "zones": ["example.com"], "options": {"auth_token": "..."}}'
 
@@ -29,7 +31,7 @@ class DnsProvider(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
 def read_dns_provider(data: bytes) -> DnsProvider:
     """Decode a secret. Raises ValueError, whose message quotes none of its values."""
     try:
-        return msgspec.json.decode(data.removeprefix(b"\xef\xbb\xbf"), type=DnsProvider)
+        return decoding.from_json(data.removeprefix(b"\xef\xbb\xbf"), DnsProvider)
     except (msgspec.DecodeError, UnicodeError, RecursionError) as error:
         reason = str(error) if isinstance(error, msgspec.DecodeError) else "JSON is malformed"
         raise ValueError(f"{reason}; expected JSON such as {EXAMPLE}") from None

@@ -13,7 +13,7 @@ from operator import attrgetter
 
 import msgspec
 
-from swarmpy.model import ids
+from swarmpy.model import decoding, ids
 from swarmpy.model.labels import ROUTES_LABEL
 from swarmpy.model.lifecycle import TERMINAL, TaskState
 from swarmpy.model.objects import RUN_ACTIVE, Node, Service, Task, TaskStatus
@@ -125,7 +125,7 @@ def changes_endpoint(old_spec: str, new_spec: str) -> bool:
 
 def _stored_parts(spec: str) -> tuple[str, str]:
     try:
-        raw = msgspec.json.decode(spec or "{}")
+        raw = decoding.from_json(spec or "{}")
         template, endpoint = (msgspec.json.encode(raw.get(part) or {}) for part in TASK_SPEC_FIELDS)
     except msgspec.MsgspecError:  # non-standard JSON, such as NaN, that only the stdlib accepts
         raw = json.loads(spec)

@@ -6,10 +6,9 @@ import asyncio
 import logging
 from collections.abc import AsyncIterator
 
-import msgspec
-
 from swarmpy.features.disks.agent.monitor import DiskMonitor
 from swarmpy.features.disks.plan import ledger, pressure
+from swarmpy.model import decoding
 from swarmpy.model.errors import Unavailable
 from swarmpy.model.streams import disks as m
 from swarmpy.ports import Channel, EngineError
@@ -35,7 +34,7 @@ class DiskStreams:
         needed = set[str]()
         part = m.Needed()
         while not part.last:
-            part = msgspec.convert(await channel.recv(), m.Needed)
+            part = decoding.convert(await channel.recv(), m.Needed)
             needed.update(part.keys)
         async with self._lock:
             before = await self._monitor.poll()

@@ -14,6 +14,7 @@ import msgspec
 import swarmpy
 from swarmpy.features.git.adapter.protocol import LENGTH, MAX_FRAME_BYTES, Reply, Request, frame
 from swarmpy.features.git.port import Checkout, Listing, LoadOptions
+from swarmpy.model import decoding
 from swarmpy.model.errors import ClusterError, InvalidArgument, Unavailable
 from swarmpy.model.objects import GitRepository
 
@@ -50,7 +51,7 @@ class _Sandbox:
         self.send(msgspec.json.encode(request))
         try:
             async with asyncio.timeout(timeout):
-                return msgspec.json.decode(await self.receive(), type=Reply)
+                return decoding.from_json(await self.receive(), Reply)
         except TimeoutError:
             raise Unavailable(f"the server did not finish its answer within {timeout:g} s") from None
         except msgspec.MsgspecError as error:

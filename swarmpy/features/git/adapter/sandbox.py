@@ -25,6 +25,7 @@ from swarmpy.features.git.adapter import jail, loader
 from swarmpy.features.git.adapter.protocol import LENGTH, Reply, Request, frame
 from swarmpy.features.git.plan.settings import parse_url
 from swarmpy.features.git.port import Listing, LoadOptions, Project
+from swarmpy.model import decoding
 from swarmpy.model.objects import GitRepository
 
 _KEYS, _GIT, _FILES = Path("/keys"), Path("/git"), Path("/files")
@@ -162,7 +163,7 @@ class _Frames(io.RawIOBase):
 
 def main() -> None:
     """Serve one request."""
-    request = msgspec.json.decode(_receive(), type=Request)
+    request = decoding.from_json(_receive(), Request)
     zones = str(files("tzdata"))
     if request.options is not None:
         loader.import_everything()

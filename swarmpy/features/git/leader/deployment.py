@@ -22,6 +22,7 @@ from swarmpy.features.stacks.plan.deploy.model import optional_key_ids
 from swarmpy.features.stacks.plan.releases import steps as stored
 from swarmpy.features.stacks.streams import create_directory, inspect_sources
 from swarmpy.manager.leader_loop import LeaderContext
+from swarmpy.model import decoding
 from swarmpy.model.audit import Caller
 from swarmpy.model.commands import RecordImage, ReviseFile, UpdateBuild
 from swarmpy.model.errors import ClusterError, FailedPrecondition, InvalidArgument, Unavailable
@@ -168,7 +169,7 @@ class Deployment:
         if self._project.error:
             raise InvalidArgument(self._project.error)
         try:
-            request = msgspec.convert(self._project.request, Request)
+            request = decoding.convert(self._project.request, Request)
         except msgspec.ValidationError as error:
             raise InvalidArgument(f"invalid stack: {error}") from None
         notes = list(self._project.warnings)

@@ -20,6 +20,7 @@ import msgspec
 
 from swarmpy.features.images.adapter.store import FileBlobStore
 from swarmpy.features.images.port import ReadBlob
+from swarmpy.model import decoding
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.images import MAX_CONFIG_BYTES, engine_tag, parse_config
 from swarmpy.model.objects import Blob, Image
@@ -63,7 +64,7 @@ def unpack_platforms(archive: IO[bytes], store: FileBlobStore) -> list[Image]:
             entries = list(_indexed_entries(directory, members))
             if "manifest.json" in members or not entries:
                 manifest = _read_small(directory, members["manifest.json"])
-                named = msgspec.json.decode(manifest, type=list[_ManifestEntry] | None) or []
+                named = decoding.from_json(manifest, list[_ManifestEntry] | None) or []
                 entries[:0] = (one for one in named if not entries or one in entries)
             images: dict[str, Image] = {}
             for image in (_image(directory, members, entry) for entry in entries):
@@ -84,7 +85,7 @@ def _indexed_entries(directory: Path, members: dict[str, Blob]) -> Iterator[_Man
     """Yield the images below `index.json`. It also lists the platforms that the Engine has not pulled."""
     names = ["index.json"] if "index.json" in members else []
     for name in names:  # grows by each manifest once
-        manifest = msgspec.json.decode(_read_small(directory, members[name]), type=_OciManifest)
+        manifest = decoding.from_json(_read_small(directory, members[name]), _OciManifest)
         children = dict.fromkeys(_path(child.digest) for child in manifest.manifests or ())
         names += [child for child in children if child in members and child not in names]
         if manifest.config is not None:

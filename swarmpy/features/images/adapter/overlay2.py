@@ -20,6 +20,7 @@ from pathlib import Path
 import msgspec
 
 from swarmpy.features.images.adapter.store import FileBlobStore, append
+from swarmpy.model import decoding
 from swarmpy.model.images import parse_config
 from swarmpy.model.objects import Blob, Image
 
@@ -99,9 +100,9 @@ def _joined(chunks: Iterable[bytes]) -> Iterator[bytes]:
 
 def _tar_stream(root: Path, layer: Path) -> Iterator[bytes]:
     files = root / "overlay2" / (layer / "cache-id").read_text().strip() / "diff"
-    decoder = msgspec.json.Decoder(_Entry)
     with gzip.open(layer / "tar-split.json.gz") as lines:
-        for entry in map(decoder.decode, lines):
+        for line in lines:
+            entry = decoding.from_json(line, _Entry)
             if entry.type != _FILE_ENTRY:
                 yield base64.b64decode(entry.payload or "")
             elif entry.size:

@@ -18,7 +18,7 @@ import msgspec
 from swarmpy.agent.tasks.hooks import Progress
 from swarmpy.features.images import streams as transfer
 from swarmpy.features.images.port import ImagePorts
-from swarmpy.model import platforms
+from swarmpy.model import decoding, platforms
 from swarmpy.model.calls import DONE
 from swarmpy.model.errors import ClusterError, Unavailable
 from swarmpy.model.images import DIGEST, MAX_CONFIG_BYTES, engine_tag, parse_config
@@ -238,7 +238,7 @@ class ImageFetcher:
 def _checked(description: object, image_id: str) -> Image:
     """Return the image that a stream offers. Its ID then vouches for the configuration and the layers."""
     try:
-        image = description if isinstance(description, Image) else msgspec.convert(description, Image)
+        image = description if isinstance(description, Image) else decoding.convert(description, Image)
     except msgspec.ValidationError as error:
         raise Unavailable(f"malformed image description: {error}") from None
     well_formed = all(DIGEST.fullmatch(blob.digest) and blob.size >= 0 for blob in image.blobs)

@@ -22,7 +22,7 @@ from swarmpy.api.router import Route, Target
 from swarmpy.features.images.api import inventory
 from swarmpy.features.images.api.push import Emit, Push
 from swarmpy.features.images.port import ImagePorts
-from swarmpy.model import platforms
+from swarmpy.model import decoding, platforms
 from swarmpy.model.commands import PruneImages, UntagImage
 from swarmpy.model.errors import ClusterError, InvalidArgument
 from swarmpy.model.lifecycle import Role
@@ -261,7 +261,7 @@ def _listed(request: web.Request, key: str, parse: Callable[[str], str]) -> list
 def _keep_arm_off_x86(response: web.Response) -> None:
     """Clients take "arm" for any architecture. Unless the image is for amd64 too, answer with a synonym."""
     with suppress(ValueError, LookupError, TypeError):
-        answer = msgspec.json.decode(response.body if isinstance(response.body, bytes) else b"")
+        answer = decoding.from_json(response.body if isinstance(response.body, bytes) else b"")
         architectures = [platform["architecture"] for platform in answer["Platforms"]]
         if "arm" in architectures and "amd64" not in architectures:
             for platform in answer["Platforms"]:

@@ -17,7 +17,7 @@ import msgspec
 from swarmpy.api.context import ApiContext
 from swarmpy.features.images.api.push import Emit, Exports, Push
 from swarmpy.features.images.port import BlobStore, ImagePorts
-from swarmpy.model import platforms
+from swarmpy.model import decoding, platforms
 from swarmpy.model.compression import Decompressor
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument
 from swarmpy.model.images import DIGEST, MAX_CONFIG_BYTES, parse_config
@@ -109,7 +109,7 @@ class Upload(Push):
         self, state: ClusterState, only: Sequence[str], sources: Sequence[str], *, dry_run: bool
     ) -> Exports:
         try:
-            header = msgspec.json.decode(await self._body.line(), type=_Header)
+            header = decoding.from_json(await self._body.line(), _Header)
             configs = {data: parse_config(data) for data in header.configs}
         except (ValueError, RecursionError) as error:
             raise InvalidArgument(f"invalid upload: {error}") from None

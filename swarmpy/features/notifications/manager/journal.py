@@ -6,6 +6,7 @@ import logging
 
 import msgspec
 
+from swarmpy.model import decoding
 from swarmpy.model.commands import RecordOutage
 from swarmpy.ports import Disk
 
@@ -31,9 +32,7 @@ class Journal:
     async def load(cls, disk: Disk) -> Journal:
         """Read the file. Without it, the worst that can happen is a repeated message."""
         try:
-            return cls(
-                disk, msgspec.json.decode(await disk.run_blocking(lambda: disk.read(FILE)), type=_Content)
-            )
+            return cls(disk, decoding.from_json(await disk.run_blocking(lambda: disk.read(FILE)), _Content))
         except (OSError, msgspec.DecodeError):
             return cls(disk, _Content())
 

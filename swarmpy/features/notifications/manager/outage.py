@@ -19,6 +19,7 @@ from swarmpy.features.notifications.plan import messages
 from swarmpy.features.notifications.plan.admission import LOST_QUORUM, backoff
 from swarmpy.features.notifications.port import SEND_TIMEOUT, Messenger, NotificationError
 from swarmpy.manager.parts import ManagerContext
+from swarmpy.model import decoding
 from swarmpy.model.commands import RecordOutage
 from swarmpy.model.errors import ClusterError
 from swarmpy.model.ids import node_id_of
@@ -125,7 +126,7 @@ class OutageReporter:
             reply = await self._manager.transport.call(
                 member.address, "notify.outage", {}, timeout=ASK_TIMEOUT
             )
-            return msgspec.convert(reply, _Report)
+            return decoding.convert(reply, _Report)
         except RemoteError as error:
             is_removed = error.code == "PermissionDenied"  # the cluster has gone on without this manager
             return _Report(has_leader=True) if is_removed else None

@@ -11,6 +11,7 @@ from typing import Generic, TypeVar
 import msgspec
 
 from swarmpy.features.replication.adapter.backing import sync_directory
+from swarmpy.model import decoding
 from swarmpy.model.drbd import Link
 
 logger = logging.getLogger(__name__)
@@ -55,7 +56,7 @@ class Files(Generic[T]):
         self._lock = threading.Lock()
         for path in sorted(directory.glob("*.json")):
             try:
-                self.values[path.stem] = msgspec.json.decode(path.read_bytes(), type=kind)
+                self.values[path.stem] = decoding.from_json(path.read_bytes(), kind)
             except (OSError, msgspec.MsgspecError) as error:
                 logger.warning("cannot read the record of a replica: path=%s error=%s", path, error)
 

@@ -9,6 +9,7 @@ import msgspec
 from msgspec.structs import replace
 
 from swarmpy.agent.journal import DIRECTORY
+from swarmpy.model import decoding
 from swarmpy.model.streams.replicas import Assignment
 from swarmpy.ports import Disk
 
@@ -25,7 +26,7 @@ def lasting_part(assignment: Assignment) -> Assignment:
 def load(disk: Disk) -> dict[str, Assignment]:
     """Return the saved assignments by copy ID. A missing or damaged file reads as empty."""
     try:
-        return msgspec.json.decode(disk.read(FILE), type=dict[str, Assignment])
+        return decoding.from_json(disk.read(FILE), dict[str, Assignment])
     except FileNotFoundError:
         return {}
     except (msgspec.MsgspecError, OSError) as error:

@@ -7,7 +7,6 @@ import logging
 from collections.abc import Mapping
 from contextlib import suppress
 
-import msgspec
 from msgspec.structs import replace
 
 from swarmpy.agent.backoff import Backoff
@@ -16,6 +15,7 @@ from swarmpy.features.replication.agent import memory
 from swarmpy.features.replication.agent.copy import CopyWorker
 from swarmpy.features.replication.plan import steps
 from swarmpy.features.replication.port import ReplicaError, Replicas
+from swarmpy.model import decoding
 from swarmpy.model.drbd import Device
 from swarmpy.model.streams import replicas as rs
 from swarmpy.ports import Channel
@@ -159,7 +159,7 @@ class Reconciler:
             with suppress(TimeoutError):
                 while True:
                     async with asyncio.timeout(rs.SILENCE_TIMEOUT):
-                        self._assign(msgspec.convert(await channel.recv(), rs.Assignments))
+                        self._assign(decoding.convert(await channel.recv(), rs.Assignments))
         finally:
             self._listeners.remove(has_report)
             self._wake.set()

@@ -18,12 +18,12 @@ from itertools import count
 from pathlib import PurePath
 from typing import Any, NoReturn
 
-import msgspec
 from msgspec.structs import replace
 
 from swarmpy.features.snapshots.port.live_volumes import DisturbedError, LiveVolumes, Writer
 from swarmpy.features.snapshots.port.restic import Restic, ResticError
 from swarmpy.features.snapshots.streams.repository import write_file
+from swarmpy.model import decoding
 from swarmpy.model.calls import DONE, Done, NodeCall, R
 from swarmpy.model.errors import FailedPrecondition, Unavailable
 from swarmpy.model.snapshots import DATA_DIRECTORY, PROBE, VOLUME, tags_of
@@ -215,7 +215,7 @@ class _Save:
     async def _await_turn(self) -> None:
         """Wait until the other nodes with volumes of the same services are ready too."""
         await self._channel.send({"ready": True})
-        self._parents = msgspec.convert((await self._receive()).get("freeze"), dict[str, ss.Parent])
+        self._parents = decoding.convert((await self._receive()).get("freeze"), dict[str, ss.Parent])
 
     async def _freeze(self, volumes: list[LocalVolume]) -> None:
         names = [volume.name for volume in volumes]

@@ -8,6 +8,7 @@ from contextlib import aclosing
 import msgspec
 
 from swarmpy.features.snapshots.port.restic import IncompleteListingError, Restic, ResticError
+from swarmpy.model import decoding
 from swarmpy.model.objects import Repository
 from swarmpy.model.snapshots import MANIFEST, MANIFEST_FILE, Manifest, ResticSnapshot, host_of
 
@@ -54,7 +55,7 @@ async def read_manifest(restic: Restic, repository: Repository, restic_id: str) 
             if len(data) > MAX_MANIFEST_BYTES:
                 break
     try:
-        return msgspec.json.decode(data, type=Manifest)
+        return decoding.from_json(data, Manifest)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
         raise ResticError(f"restic snapshot {restic_id[:8]} has no valid manifest: {error}") from None
 

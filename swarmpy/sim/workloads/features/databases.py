@@ -6,10 +6,9 @@ import asyncio
 import json
 from collections.abc import Iterator
 
-import msgspec
-
 from swarmpy.features.snapshots.streams.repository import manifests
 from swarmpy.model import commands as c
+from swarmpy.model import decoding
 from swarmpy.model.objects import Node, Repository, Snapshot, SnapshotSettings
 from swarmpy.model.snapshots import Manifest
 from swarmpy.ports import ControlPlane
@@ -99,7 +98,7 @@ class Databases(Feature):
             if run.state != "complete" or (before is not None and before.ended):
                 continue
             files, (rows, nodes) = self.sim.restic.files, self._requests[run.id]
-            manifest = msgspec.json.decode(files[run.restic_id], type=Manifest)
+            manifest = decoding.from_json(files[run.restic_id], Manifest)
             copies = [files[item.restic_id] for item in manifest.volumes if item.snapshot_id == run.id]
             if (
                 rows
@@ -122,7 +121,7 @@ class Databases(Feature):
                 yield "freeze-ends", f"a container on {machine.name} is still frozen"
         restic = self.sim.restic
         for item in manifests(restic.stored.values()):
-            parts = msgspec.json.decode(restic.files[item.id], type=Manifest).restic_ids
+            parts = decoding.from_json(restic.files[item.id], Manifest).restic_ids
             if not restic.stored.keys() >= set(parts):
                 yield "snapshot-is-whole", f"a part of the snapshot {item.id[:8]} was removed"
 

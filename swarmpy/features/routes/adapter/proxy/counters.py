@@ -13,6 +13,7 @@ import msgspec
 from msgspec.structs import replace
 
 from swarmpy.features.routes.adapter.proxy.servers import ServerReading
+from swarmpy.model import decoding
 from swarmpy.model.routes import CANARY_SUFFIX
 from swarmpy.model.streams.traffic import Counts, Outcomes, Versions
 
@@ -40,7 +41,7 @@ class RequestTotals:
         self._path = directory / "counters"
         self._stored = _Stored()
         with suppress(OSError, msgspec.DecodeError):
-            self._stored = msgspec.msgpack.decode(self._path.read_bytes(), type=_Stored)
+            self._stored = decoding.from_msgpack(self._path.read_bytes(), _Stored)
 
     @property
     def services(self) -> Mapping[str, Versions]:

@@ -29,6 +29,7 @@ from swarmpy.features.snapshots.adapter.restic.process import (
 )
 from swarmpy.features.snapshots.port.gateway import Gateway
 from swarmpy.features.snapshots.port.restic import IncompleteListingError, ResticError, Saved
+from swarmpy.model import decoding
 from swarmpy.model.objects import Repository
 from swarmpy.model.snapshots import DATA_DIRECTORY, TAG, ResticSnapshot, process_name
 from swarmpy.model.specs import SECOND
@@ -83,7 +84,7 @@ class _Report(msgspec.Struct):
 
 def _decode(output: bytes, kind: Any) -> Any:
     try:
-        return msgspec.json.decode(output, type=kind)
+        return decoding.from_json(output, kind)
     except msgspec.MsgspecError as error:
         raise ResticError(f"cannot understand restic's output: {error}") from None
 
@@ -144,7 +145,7 @@ async def _follow_backup(
         async with asyncio.timeout(STALL_TIMEOUT) as stall:
             while line := await read_line(restic.stdout):
                 try:
-                    report = msgspec.json.decode(line[max(line.find(b"{"), 0) :], type=_Report)
+                    report = decoding.from_json(line[max(line.find(b"{"), 0) :], _Report)
                 except msgspec.MsgspecError:
                     continue
                 if report.message_type == "summary":

@@ -22,6 +22,7 @@ from swarmpy.features.snapshots.adapter.restic.relay import relay
 from swarmpy.features.snapshots.adapter.restic.session import Session
 from swarmpy.features.snapshots.port.gateway import Access, Contents, Grant
 from swarmpy.features.snapshots.port.restic import Restic, ResticError
+from swarmpy.model import decoding
 from swarmpy.model.errors import Unavailable
 from swarmpy.model.objects import Repository
 from swarmpy.model.snapshots import RESTIC_ID, SCRATCH, cluster_directory, is_volume_directory, within
@@ -78,7 +79,7 @@ class RcloneGateway:
         if (output := await rclone.output(storage, root, *command)) is None:
             await self.check(storage)  # a mount that is gone has no such directory either
         try:
-            files = msgspec.json.decode(output or b"[]", type=list[_Listed])
+            files = decoding.from_json(output or b"[]", list[_Listed])
         except msgspec.MsgspecError as error:
             raise ResticError(f"cannot understand rclone's output: {error}") from None
         for file in files:

@@ -13,6 +13,8 @@ import msgspec
 from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
 from cryptography.hazmat.primitives.poly1305 import Poly1305
 
+from swarmpy.model import decoding
+
 NONCE_BYTES = MAC_BYTES = 16
 HEADER_LENGTH_BYTES = 4
 """A pack ends with the length of its header, which is just before that."""
@@ -54,7 +56,7 @@ class MasterKey:
         """Return whether a pack with this header holds directory listings, and no content of files."""
         if len(header) <= NONCE_BYTES + MAC_BYTES:
             return False
-        key = msgspec.json.decode(self.text, type=_Keys).encrypt
+        key = decoding.from_json(self.text, _Keys).encrypt
         entries = _aes_ctr(key, header[:NONCE_BYTES], header[NONCE_BYTES:-MAC_BYTES])
         offset = 0
         while offset < len(entries) and entries[offset] in _TREE_ENTRY_BYTES:

@@ -17,6 +17,7 @@ import msgspec
 
 from swarmpy.features.snapshots.adapter.restic.guard import FORBIDDEN, Guard, Reply, Upload
 from swarmpy.features.snapshots.port.restic import ResticError
+from swarmpy.model import decoding
 from swarmpy.model.errors import ClusterError
 from swarmpy.model.streams.snapshots import StorageRequest
 from swarmpy.ports import Body, Stream
@@ -45,7 +46,7 @@ class Session:
         with suppress(ClusterError, msgspec.ValidationError):
             while True:
                 await self._slots.acquire()
-                request = msgspec.convert((await self._stream.recv()).get("request"), StorageRequest)
+                request = decoding.convert((await self._stream.recv()).get("request"), StorageRequest)
                 task = asyncio.create_task(self._answer(request, await self._receive()), name="gateway")
                 self._answers[task] = request.method
                 task.add_done_callback(self._answers.pop)
@@ -83,7 +84,7 @@ class Session:
             with ExitStack() as cleanup:
                 file = cleanup.enter_context(await asyncio.to_thread(self._temporary_file))
                 while "end" not in message:
-                    await asyncio.to_thread(append, file, msgspec.convert(message.get("data"), bytes))
+                    await asyncio.to_thread(append, file, decoding.convert(message.get("data"), bytes))
                     message = await self._stream.recv()
                 cleanup.pop_all()
         except OSError as error:
