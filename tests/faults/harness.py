@@ -211,7 +211,10 @@ class Harness:
         """Wait until the cluster is healthy and the last faulted node runs tasks. Return seconds since the
         repair.
         """
-        wait_until(self.whole, WAIT_TIMEOUT, f"the cluster is whole again ({self.missing()})")
+        try:
+            wait_until(self.whole, WAIT_TIMEOUT, "the cluster is whole again")
+        except AssertionError as error:
+            raise AssertionError(f"{error} ({self.missing()})") from None
         for name in list(dict.fromkeys(self.struck))[-1:]:
             self.pulse(name)
         wait_until(self.whole, WAIT_TIMEOUT, "the cluster is whole again")
