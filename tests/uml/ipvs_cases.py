@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import random
 import socket
 import subprocess
 import time
@@ -20,7 +21,7 @@ from swarmpy.adapters.linux import ip_config
 from swarmpy.adapters.linux.netns import run_in_netns, run_in_new_netns
 from swarmpy.adapters.nftables import NftBalancer
 from swarmpy.adapters.nftables.balancer_rules import IPVS_MARK_CHAIN, TABLE
-from swarmpy.ports import NetworkError, Return, SandboxTable
+from swarmpy.ports import NetworkError, Return, SandboxTable, VirtualService
 from tests.contracts.netlab import Lab, call, connect, dial, exchange, udp_socket, without_syn_retransmits
 from tests.contracts.test_balancer import (  # noqa: F401  fixtures
     BACKENDS,
@@ -190,6 +191,30 @@ async def test_drift_is_detected_and_repaired(balancer: IpvsBalancer, lab: Lab) 
     run_in_netns(lab.client, tables, "-t", "mangle", "-F", "INPUT")
 
 
+async def test_an_update_does_not_hide_the_drift_of_another_service(balancer: IpvsBalancer, lab: Lab) -> None:  # noqa: F811
+    first = table(*BACKENDS)
+    second = SandboxTable(services=first.services + table(BACKENDS[0], vip="10.50.0.98").services)
+    await balancer.apply(lab.client, first, None)
+    run_in_netns(lab.client, DAMAGE["a server removed"])
+    print_of = await balancer.apply(lab.client, second, first)
+    assert await balancer.observe(lab.client) != print_of
+    assert await balancer.apply(lab.client, second, None) == print_of == await balancer.observe(lab.client)
+
+
+async def test_any_sequence_of_updates_leaves_the_last_table(balancer: IpvsBalancer, lab: Lab) -> None:  # noqa: F811
+    """Also if the caller is wrong about the table before."""
+    chance, backends, history = random.Random(1), {}, [None]
+    for _ in range(60):
+        vip = f"10.50.1.{chance.randrange(1, 6)}"
+        backends[vip] = tuple(sorted(chance.sample(BACKENDS, chance.randrange(4))))
+        if chance.random() < 0.25:
+            del backends[vip]
+        wanted = SandboxTable(services=tuple(VirtualService(*item) for item in sorted(backends.items())))
+        before = chance.choice(history) if chance.random() < 0.2 else history[-1]
+        assert await balancer.apply(lab.client, wanted, before) == await balancer.observe(lab.client)
+        history.append(wanted)
+
+
 async def test_interrupted_apply_is_completed(
     balancer: IpvsBalancer,  # noqa: F811
     lab: Lab,  # noqa: F811
@@ -244,8 +269,12 @@ async def test_one_change_among_1000_services(
     print(f"1,000 services of 10: {time.monotonic() - started:.2f} s")
     assert len(told) == 2 * 1000 * 11
     told.clear()
+    read: list[int] = []
+    list_servers = kernel._list_servers
+    monkeypatch.setattr(kernel, "_list_servers", lambda nl, mark: read.append(mark) or list_servers(nl, mark))
     started = time.monotonic()
     print_of = await balancer.apply(lab.client, large_table(changed=500), large_table())
+    assert len(read) == 2, "only the changed service is read"
     print(f"one of them changed: {time.monotonic() - started:.2f} s")
     assert Counter(item.kind for item in told) == {
         # Ten addresses shift by one, so nine stay.

@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Container, Mapping, Set
 from dataclasses import replace
 from functools import cache
 from typing import TypeVar
@@ -27,6 +27,8 @@ from swarmpy.ports import NetworkError, SandboxTable, VirtualService
 T = TypeVar("T")
 logger = logging.getLogger(__name__)
 
+_MAX_CACHED = 4096
+
 
 class IpvsBalancer:
     """Client-side VIP load balancing with IPVS, in each container's namespace."""
@@ -36,6 +38,8 @@ class IpvsBalancer:
     def __init__(self, marker_types: tuple[type[PacketMarker], ...] = (NftMarker, IptablesMarker)) -> None:
         self._marker_types = marker_types
         self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+        self._applied: dict[str, SandboxTable] = {}
+        """The table of each sandbox's last update, if that was completed."""
 
     async def probe(self) -> bool:
         """Return whether IPVS works, by testing it in a temporary namespace. A failure is logged."""
@@ -62,8 +66,8 @@ class IpvsBalancer:
         return await self._run_locked(sandbox, self._observe, sandbox)
 
     async def apply(self, sandbox: str, table: SandboxTable, before: SandboxTable | None) -> str:
-        """Reconcile `sandbox` with `table`. `before` is unused: the current state is read from the kernel."""
-        return await self._run_locked(sandbox, self._apply, sandbox, table)
+        """Reconcile `sandbox` with `table`, and return the digest that `observe` must find."""
+        return await self._run_locked(sandbox, self._apply, sandbox, table, before)
 
     async def clear(self, sandbox: str) -> None:
         """Remove all managed services, rules and routes from `sandbox`."""
@@ -74,7 +78,17 @@ class IpvsBalancer:
         async with self._locks.setdefault(sandbox, asyncio.Lock()):
             return await asyncio.to_thread(run_in_netns, sandbox, func, *args)
 
-    def _apply(self, sandbox: str, table: SandboxTable) -> str:
+    def _apply(self, sandbox: str, table: SandboxTable, before: SandboxTable | None = None) -> str:
+        """Reading a service's servers takes a request, so an update leaves the others' drift to `observe`."""
+        last = self._applied.pop(sandbox, None)
+        unchanged = set(last.services) & set(table.services) if last and last == before != table else set()
+        digest = self._update(sandbox, table, {diff.normalize_address(one.vip) for one in unchanged})
+        if len(self._applied) >= _MAX_CACHED:
+            self._applied.clear()  # most entries are for sandboxes that ended without `clear`
+        self._applied[sandbox] = table
+        return digest
+
+    def _update(self, sandbox: str, table: SandboxTable, unchanged: Set[str]) -> str:
         if any(service.canaries for service in table.services) and not _has_weights():
             table = replace(table, services=tuple(map(_without_canaries, table.services)))
         marker = self._marker()
@@ -83,10 +97,13 @@ class IpvsBalancer:
         conntrack.keep_half_closed()
         current = marker.read(sandbox)
         known = diff.without_flags(current.numbers)
-        services, numbers = _allocate_numbers(desired, known, _remove_drained(known))
-        changed = _changed_vips(services, known, desired)
+        kept = {vip: number for vip, number in known.items() if current.label and vip in unchanged}
+        skip = set(_marks(kept))
+        services, numbers = _allocate_numbers(desired, known, _remove_drained(known, skip), skip)
+        pending = _without(desired, kept)
+        changed = _changed_vips(services, _without(known, kept), pending)
         updates, removals = diff.partition_commands(
-            diff.plan_commands(services, desired, numbers, sandbox), numbers
+            diff.plan_commands(services, pending, numbers, sandbox), numbers
         )
         # Add services before packets are marked for them, and remove services only after the marking stops.
         kernel.execute(updates)
@@ -109,6 +126,7 @@ class IpvsBalancer:
         return diff.digest(current.label, active)
 
     def _clear(self, sandbox: str) -> None:
+        self._applied.pop(sandbox, None)
         marker = self._marker()
         marks = _marks(diff.without_flags(marker.read(sandbox).numbers))
         marker.clear(sandbox)
@@ -153,11 +171,17 @@ def _without_canaries(service: VirtualService) -> VirtualService:
     return VirtualService(service.vip, tuple(one for one in service.backends if one not in service.canaries))
 
 
-def _remove_drained(numbers: Mapping[str, int]) -> Mapping[int, diff.Service]:
-    """Remove drained servers and services, and return the remaining services."""
+def _without(by_vip: Mapping[str, T], vips: Container[str]) -> dict[str, T]:
+    return {vip: value for vip, value in by_vip.items() if vip not in vips}
+
+
+def _remove_drained(numbers: Mapping[str, int], skip: Container[int] = ()) -> Mapping[int, diff.Service]:
+    """Remove drained servers and services, and return the remaining services, except those in `skip`."""
     live = _marks(numbers)
-    services = kernel.list_services(live)
-    return kernel.list_services(live) if kernel.execute(diff.remove_drained(services, live)) else services
+    services = kernel.list_services(live, skip)
+    return (
+        kernel.list_services(live, skip) if kernel.execute(diff.remove_drained(services, live)) else services
+    )
 
 
 def _marks(numbers: Mapping[str, int]) -> list[int]:
@@ -165,7 +189,10 @@ def _marks(numbers: Mapping[str, int]) -> list[int]:
 
 
 def _allocate_numbers(
-    desired: Mapping[str, tuple[str, ...]], known: Mapping[str, int], services: Mapping[int, diff.Service]
+    desired: Mapping[str, tuple[str, ...]],
+    known: Mapping[str, int],
+    services: Mapping[int, diff.Service],
+    skip: Container[int],
 ) -> tuple[Mapping[int, diff.Service], dict[str, int]]:
     """Return the services and each VIP's number.
 
@@ -174,7 +201,9 @@ def _allocate_numbers(
     """
     while True:
         numbers = diff.assign_numbers(desired, known, services)
-        unlisted = kernel.get_services(mark for mark in _marks(numbers) if mark not in services)
+        unlisted = kernel.get_services(
+            mark for mark in _marks(numbers) if mark not in services and mark not in skip
+        )
         if not unlisted:
             return services, numbers
         services = {**services, **unlisted}

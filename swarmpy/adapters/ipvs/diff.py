@@ -17,6 +17,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from enum import IntEnum
+from functools import lru_cache
 
 from swarmpy.adapters.nftables.balancer_rules import rotate_backends, split_backends
 from swarmpy.ports import NetworkError, SandboxTable, VirtualService
@@ -117,6 +118,7 @@ def is_ipv6(mark: int) -> bool:
     return bool(mark & _IPV6_FLAG)
 
 
+@lru_cache(maxsize=4096)  # each change repeats the same addresses for every sandbox
 def normalize_address(address: str) -> str:
     """Return the canonical form of `address`. Raises NetworkError if it is invalid."""
     try:

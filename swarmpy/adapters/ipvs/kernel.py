@@ -15,7 +15,7 @@ import shutil
 import socket
 import struct
 import subprocess
-from collections.abc import Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator
 from contextlib import suppress
 from functools import cache
 from pathlib import Path
@@ -100,8 +100,8 @@ def _genl_family() -> int:
     return int(struct.unpack_from("=H", attributes(reply[4:])[1])[0])
 
 
-def list_services(expected: Iterable[int] = ()) -> dict[int, Service]:
-    """Return our services by mark. Raises NetworkError.
+def list_services(expected: Iterable[int] = (), skip: Container[int] = ()) -> dict[int, Service]:
+    """Return our services by mark, except those in `skip`. Raises NetworkError.
 
     The kernel's dump can skip services while other namespaces change theirs, because its resume position
     counts theirs too. Marks in `expected` that are missing from the dump are therefore looked up
@@ -112,9 +112,9 @@ def list_services(expected: Iterable[int] = ()) -> dict[int, Service]:
         found = {
             mark: Service(dict(_list_servers(nl, mark)), scheduler)
             for mark, scheduler in listed
-            if is_managed(mark)
+            if is_managed(mark) and mark not in skip
         }
-    return found | get_services(mark for mark in expected if mark not in found)
+    return found | get_services(mark for mark in expected if mark not in found and mark not in skip)
 
 
 def get_services(marks: Iterable[int]) -> dict[int, Service]:
