@@ -113,8 +113,9 @@ def _runs(outcomes: Sequence[Outcome]) -> str:
     longer = ""
     if slow:
         longer = f" In {len(slow)} of them the machine was slow, and deadlines were up to {max(slow):.1f} times as long."
+    when = f"on {days[0]}" if len(days) == 1 else f"from {days[0]} to {days[-1]}"
     return (
-        f"The {len(outcomes)} cases below ran from {days[0]} to {days[-1]}, at load averages of {loads[0]:.1f} to "
+        f"The {len(outcomes)} cases below ran {when}, at load averages of {loads[0]:.1f} to "
         f"{loads[-1]:.1f}, with commit {commits}.{longer}"
     )
 
