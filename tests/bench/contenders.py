@@ -11,7 +11,7 @@ import threading
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote
@@ -19,10 +19,12 @@ from urllib.parse import quote
 from swarmpy.lab import cluster, engine_client, nodes
 from swarmpy.lab import lab as labs
 from swarmpy.lab.layout import Lab, Node
-from swarmpy.lab.processes import wait_until
+from swarmpy.lab.processes import timeout_scale, wait_until
 
 NANO = 1_000_000_000
 WAIT_TIMEOUT = 180.0
+REPLAY_AFTER = 30.0
+"""Seconds without an event."""
 
 
 class ApiCallError(Exception):
@@ -205,7 +207,12 @@ class DockerSwarm(Contender):
 
     def dissolve(self) -> None:
         for node in reversed(self.lab.members):
+            wait_until(lambda node=node: self._has_left(node), WAIT_TIMEOUT, f"{node.name} leaves the swarm")
+
+    def _has_left(self, node: Node) -> bool:
+        with suppress(ApiCallError):  # on a slow machine, the Engine stops waiting for its own agent
             self.ask(node, "POST", "/swarm/leave?force=1")
+        return bool(self.ask(node, "GET", "/info")["Swarm"]["LocalNodeState"] == "inactive")
 
     def socket(self, node: Node) -> Path:
         return nodes.engine_socket(self.lab, node)
@@ -247,16 +254,21 @@ def _live_restore(lab: Lab, node: Node) -> bool:
 
 
 class EventLog:
-    """Container events from the Engines, as (Unix time, event, labels)."""
+    """Container events from the Engines, as (Unix time, event, labels).
 
-    def __init__(self) -> None:
+    An Engine that gets too little CPU drops events from its streams. `replay` adds those that it remembers.
+    """
+
+    def __init__(self, replay: Callable[[EventLog], None]) -> None:
         self.seen: list[tuple[float, str, dict[str, str]]] = []
         self._moved = threading.Condition()
+        self._replay = replay
 
     def add(self, at: float, event: str, labels: dict[str, str]) -> None:
         """Record an event and wake any waiters."""
         with self._moved:
-            self.seen.append((at, event, labels))
+            if (at, event, labels) not in self.seen:
+                self.seen.append((at, event, labels))
             self._moved.notify_all()
 
     def times(self, event: str, service: str) -> list[float]:
@@ -268,22 +280,31 @@ class EventLog:
 
     def wait(self, enough: Callable[[], bool], seconds: float = WAIT_TIMEOUT) -> None:
         """Wait until `enough` returns true. Raises TimeoutError."""
-        end = time.monotonic() + seconds
+        end = time.monotonic() + seconds * timeout_scale()
         with self._moved:
             while not enough():
-                left = end - time.monotonic()
-                if left <= 0 or not self._moved.wait(left):
+                if time.monotonic() > end:
                     raise TimeoutError(f"timed out waiting for container events: {len(self.seen)} received")
+                if not self._moved.wait(REPLAY_AFTER):
+                    self._replay(self)
 
 
 @contextmanager
 def watch_events(lab: Lab, asked: list[Node] | None = None) -> Iterator[EventLog]:
     """Collect the Engines' container events during the block."""
-    watched, streams = EventLog(), []
+    wanted = quote(json.dumps({"type": ["container"], "event": ["start", "die", "destroy"]}))
+    since = time.time()
+
+    def replay(watched: EventLog) -> None:
+        for node in asked or lab.members:
+            target = f"/events?filters={wanted}&since={since:.9f}&until={time.time():.9f}"
+            for line in engine_client.request(nodes.engine_socket(lab, node), "GET", target)[1].splitlines():
+                _add(watched, line)
+
+    watched, streams = EventLog(replay), []
     for node in asked or lab.members:
         connection = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
         connection.connect(str(nodes.engine_socket(lab, node)))
-        wanted = quote(json.dumps({"type": ["container"], "event": ["start", "die", "destroy"]}))
         connection.sendall(f"GET /events?filters={wanted} HTTP/1.1\r\nHost: e\r\n\r\n".encode())
         thread = threading.Thread(target=_listen, args=(connection, watched), daemon=True)
         thread.start()
@@ -297,12 +318,16 @@ def watch_events(lab: Lab, asked: list[Node] | None = None) -> Iterator[EventLog
             connection.close()
 
 
+def _add(watched: EventLog, line: bytes) -> None:
+    said = json.loads(line)
+    watched.add(said["timeNano"] / NANO, said["Action"], said["Actor"]["Attributes"])
+
+
 def _listen(connection: socket.socket, watched: EventLog) -> None:
     reply = http.client.HTTPResponse(connection)
     try:
         reply.begin()
         while line := reply.readline():
-            said = json.loads(line)
-            watched.add(said["timeNano"] / NANO, said["Action"], said["Actor"]["Attributes"])
+            _add(watched, line)
     except (OSError, ValueError, http.client.HTTPException):
         return  # the stream was closed locally, or the node was killed

@@ -22,6 +22,7 @@ from tests.bench.results import Samples
 
 PORT = 8080
 REQUESTS = 400
+REPEATS = 3
 SERVICES = 20
 NETWORK = "bench"
 SERVE = "mkdir -p /w && echo version=$V host=$(hostname) >/w/index.html && exec httpd -f -p 80 -h /w"
@@ -54,14 +55,12 @@ def _spec(name: str, replicas: int, version: int, *, published: bool) -> dict[st
 
 @contextmanager
 def network(one: Contender) -> Iterator[None]:
-    """Create an overlay network for the duration of the block."""
+    """Create an overlay network for the block. After a failure it stays, until the cluster is dissolved."""
     one.ask(
         one.first, "POST", "/networks/create", {"Name": NETWORK, "Driver": "overlay", "CheckDuplicate": True}
     )
-    try:
-        yield
-    finally:
-        one.ask(one.first, "DELETE", f"/networks/{NETWORK}")
+    yield
+    one.ask(one.first, "DELETE", f"/networks/{NETWORK}")
 
 
 def mesh(one: Contender, notes: Samples) -> None:
@@ -90,13 +89,14 @@ def mesh(one: Contender, notes: Samples) -> None:
             time.monotonic() - started,
         )
         wait_until(lambda: _running(one, "web") == 3, WAIT_TIMEOUT, "all tasks are running")
-        told = _load(one, CLIENT, [], f"{far.address}:{PORT}")
-        notes.add("routing mesh: new connections/s", one.name, told["sent"] / told["seconds"])
-        notes.add("routing mesh: failed requests", one.name, told["failed"])
-        inside = _namespace(one, far, "web")
-        told = _load(one, far.name, inside, f"{_vip(one, 'web')}:80")
-        notes.add("VIP: new connections/s", one.name, told["sent"] / told["seconds"])
-        notes.add("VIP: failed requests", one.name, told["failed"])
+        paths = {
+            "routing mesh": (CLIENT, [], f"{far.address}:{PORT}"),
+            "VIP": (far.name, _namespace(one, far, "web"), f"{_vip(one, 'web')}:80"),
+        }
+        for path in [*paths] * REPEATS:
+            told = _load(one, *paths[path])
+            notes.add(f"{path}: new connections/s", one.name, told["sent"] / told["seconds"])
+            notes.add(f"{path}: failed requests", one.name, told["failed"])
         notes.add("rolling update under load: failed requests (%)", one.name, _update_under_load(one, far))
         one.remove("web")
 
@@ -125,22 +125,21 @@ def _update_under_load(one: Contender, far: Node) -> float:
 
 def many(one: Contender, notes: Samples) -> None:
     """Create two-task services on one network and time until the last task starts."""
+    names = [f"many-{number}" for number in range(SERVICES)]
     with network(one):
         with watch_events(one.lab) as watched:
             started = time.time()
-            for number in range(SERVICES):
-                one.create(f"many-{number}", 2, **_spec("", 2, 1, published=False))
-            watched.wait(lambda: len(watched.seen) >= 2 * SERVICES)
-            notes.add(f"{SERVICES} services of 2 tasks on one network, last container (s)", one.name,
-                      watched.seen[2 * SERVICES - 1][0] - started)  # fmt: skip
-        for number in range(SERVICES):
-            one.ask(one.first, "DELETE", f"/services/many-{number}")
-        for number in range(SERVICES):
-            wait_until(
-                lambda number=number: not _any(one, f"many-{number}"),
-                WAIT_TIMEOUT,
-                "the containers are removed",
-            )
+            for name in names:
+                one.create(name, 2, **_spec("", 2, 1, published=False))
+            watched.wait(lambda: all(len(watched.times("start", name)) >= 2 for name in names))
+        last = max(watched.times("start", name)[1] for name in names)
+        notes.add(
+            f"{SERVICES} services of 2 tasks on one network, last container (s)", one.name, last - started
+        )
+        for name in names:
+            one.ask(one.first, "DELETE", f"/services/{name}")
+        for name in names:
+            wait_until(lambda name=name: not _any(one, name), WAIT_TIMEOUT, "the containers are removed")
 
 
 def _any(one: Contender, service: str) -> bool:
