@@ -79,10 +79,11 @@ class IpvsBalancer:
             return await asyncio.to_thread(run_in_netns, sandbox, func, *args)
 
     def _apply(self, sandbox: str, table: SandboxTable, before: SandboxTable | None = None) -> str:
-        """Reading a service's servers takes a request, so an update leaves the others' drift to `observe`."""
+        """Every sandbox repeats each update, so that leaves the drift of the rest to `observe`."""
         last = self._applied.pop(sandbox, None)
-        unchanged = set(last.services) & set(table.services) if last and last == before != table else set()
-        digest = self._update(sandbox, table, {diff.normalize_address(one.vip) for one in unchanged})
+        digest = self._update(
+            sandbox, table, _unchanged_vips(last, table) if last and last == before else set()
+        )
         if len(self._applied) >= _MAX_CACHED:
             self._applied.clear()  # most entries are for sandboxes that ended without `clear`
         self._applied[sandbox] = table
@@ -93,11 +94,12 @@ class IpvsBalancer:
             table = replace(table, services=tuple(map(_without_canaries, table.services)))
         marker = self._marker()
         desired = diff.backends_of(table)
-        kernel.configure()
-        conntrack.keep_half_closed()
         current = marker.read(sandbox)
         known = diff.without_flags(current.numbers)
         kept = {vip: number for vip, number in known.items() if current.label and vip in unchanged}
+        if not kept:
+            kernel.configure()
+            conntrack.keep_half_closed()
         skip = set(_marks(kept))
         services, numbers = _allocate_numbers(desired, known, _remove_drained(known, skip), skip)
         pending = _without(desired, kept)
@@ -169,6 +171,13 @@ def _has_weights() -> bool:
 
 def _without_canaries(service: VirtualService) -> VirtualService:
     return VirtualService(service.vip, tuple(one for one in service.backends if one not in service.canaries))
+
+
+def _unchanged_vips(before: SandboxTable, table: SandboxTable) -> set[str]:
+    """Return none unless exactly the services differ: a repair, or the setup after a start, checks all."""
+    if before == table or replace(before, services=table.services) != table:
+        return set()
+    return {diff.normalize_address(one.vip) for one in set(before.services) & set(table.services)}
 
 
 def _without(by_vip: Mapping[str, T], vips: Container[str]) -> dict[str, T]:

@@ -193,7 +193,8 @@ def has_egress_rule(in_link: str) -> bool:
 def read_sysctl(path: str) -> str:
     """Read a sysctl below /proc/sys/net. Return "" if it cannot be read."""
     try:
-        return (Path("/proc/sys/net") / path).read_text().strip()
+        with open(f"/proc/sys/net/{path}", "rb", buffering=0) as file:  # text mode doubles the system calls
+            return file.read(4096).decode().strip()
     except OSError:
         return ""
 
