@@ -1,9 +1,13 @@
-"""IPVS tests in one User-mode Linux boot: the load balancer contract, IPVS specifics and a lossy underlay."""
+"""IPVS tests in User-mode Linux: the load balancer contract, IPVS specifics and a lossy underlay.
+
+One boot runs the short cases, and a second the long ones.
+"""
 
 from __future__ import annotations
 
 import inspect
 import sys
+from collections.abc import Collection
 from xml.etree import ElementTree
 
 import pytest
@@ -24,14 +28,20 @@ CASES = {
     for name, case in vars(module).items()
     if name.startswith("test_") and "balancer" in inspect.signature(case).parameters
 }
+LONG = {
+    "tests/uml/ipvs_cases.py::test_any_sequence_of_updates_leaves_the_last_table",
+    "tests/uml/ipvs_cases.py::test_one_change_among_1000_services",
+    "tests/uml/list_cases.py::test_list_is_complete_despite_concurrent_removals",
+    "tests/uml/loss_cases.py::test_services_over_a_lossy_underlay",
+}
+SHORT = CASES - LONG
 
 
-@pytest.fixture(scope="module")
-def outcomes() -> dict[str, list[str]]:
+def run(cases: Collection[str]) -> dict[str, list[str]]:
     """Return each case's results by name, one per parameter set."""
     done = machine.run(
         [sys.executable, "-m", "pytest", "-p", "no:randomly", "-q", "--tb=short", "-rP", "--durations=10",
-         "-o", "timeout=200", "--junitxml=/run/out/junit.xml", *sorted(CASES, reverse=True)],
+         "-o", "timeout=200", "--junitxml=/run/out/junit.xml", *sorted(cases, reverse=True)],
         modules=MODULES, environment={"SWARMPY_BALANCER": "ipvs"}, deadline=560,
     )  # fmt: skip
     print(done.output)
@@ -45,12 +55,29 @@ def outcomes() -> dict[str, list[str]]:
     return found
 
 
+@pytest.fixture(scope="module")
+def outcomes() -> dict[str, list[str]]:
+    return run(SHORT)
+
+
+@pytest.fixture(scope="module")
+def long_outcomes() -> dict[str, list[str]]:
+    return run(LONG)
+
+
 def test_exactly_the_expected_cases_ran(outcomes: dict[str, list[str]]) -> None:
-    assert outcomes.keys() == CASES
-    assert len(CASES) > 20
+    assert outcomes.keys() == SHORT
+    assert len(SHORT) > 20
 
 
-@pytest.mark.parametrize("case", sorted(CASES))
+@pytest.mark.full
+@pytest.mark.parametrize("case", sorted(LONG))
+def test_long_cases_on_a_kernel_with_ipvs(long_outcomes: dict[str, list[str]], case: str) -> None:
+    failures = [text for text in long_outcomes[case] if text]
+    assert not failures, "\n\n".join(failures)
+
+
+@pytest.mark.parametrize("case", sorted(SHORT))
 def test_on_a_kernel_with_ipvs(outcomes: dict[str, list[str]], case: str) -> None:
     failures = [text for text in outcomes[case] if text]
     assert not failures, "\n\n".join(failures)
