@@ -10,6 +10,7 @@ pytest_plugins = [
     "tests.plugins.cluster",
     "tests.plugins.debian13",
     "tests.plugins.event_loops",
+    "tests.plugins.garbage",
     "tests.plugins.hypothesis_profiles",
     "tests.plugins.pickle_guard",
     "tests.plugins.prerequisites",

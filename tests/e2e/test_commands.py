@@ -91,6 +91,7 @@ def test_docker_cli_manages_cluster(cluster: Cluster) -> None:
     assert replicas() == ""
 
 
+@pytest.mark.full
 def test_rolling_image_update(cluster: Cluster) -> None:
     cluster.create("roll", "--replicas", "3", "--update-monitor", "1s")
     cluster.wait_running("roll", 3)

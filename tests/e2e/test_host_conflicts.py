@@ -47,6 +47,7 @@ def create(cluster: Cluster, name: str, *args: str) -> str:
     return cluster.swarmpy("service", "create", "-d", "--name", name, *args, WEB_1).stderr
 
 
+@pytest.mark.full
 def test_host_port_and_missing_address_are_reported(cluster: Cluster) -> None:
     captured = "port 2222/tcp of service early is also used by program sshd on node w1"
     missing = "published on nosuch0, but no node has an interface of that name"

@@ -84,6 +84,7 @@ def test_network_and_service_options(cluster: Cluster, front: str) -> None:
     )
 
 
+@pytest.mark.full
 def test_dual_stack_discovery_and_load_balancing(cluster: Cluster) -> None:
     cluster.docker("network", "create", "-d", "overlay", "--ipv6", "both")
     for name, replicas in (("web", 3), ("client", 1)):

@@ -175,6 +175,7 @@ def test_secret_change_rolls_services_and_rollback_restores_it(cluster, tmp_path
     cluster.swarmpy("stack", "rm", "hello")
 
 
+@pytest.mark.full
 def test_jobs_complete_and_failed_deployment_is_reported(cluster, tmp_path):
     words = ["--name", "job", "--mode", "replicated-job", "--replicas", "3", "--max-concurrent", "2"]
     assert "job complete" in cluster.docker("service", "create", *words, BUSYBOX, "true").stdout
@@ -244,6 +245,7 @@ def test_task_keeps_the_daemons_socket_across_a_restart(cluster):
     wait_until(lambda: all(map(is_served, sockets)), 30, "the task's sockets are served again")
 
 
+@pytest.mark.full
 def test_swarm_scoped_network_of_other_driver_exists_on_each_node(cluster):
     cluster.docker("network", "create", "--config-only", "--subnet", "172.29.7.0/24", "lan-config", node="w1")
     cluster.docker(

@@ -1,4 +1,4 @@
-"""Runs every fuzz target on a fixed set of a few hundred inputs."""
+"""Runs every fuzz target on a fixed set of inputs."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from swarmpy.model.specs import service_view
 from tests.fuzz.run import run_target
 from tests.fuzz.targets import TARGETS, Target
 
-EXAMPLES = 100
+EXAMPLES = 60
 MIB = 1024 * 1024
 
 

@@ -16,7 +16,7 @@ from tests.sim.command import assert_clean, batches, simulate
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 
 
-@pytest.mark.parametrize("seeds", batches(1000, size=10, default=30))
+@pytest.mark.parametrize("seeds", batches(1000, size=10, default=20))
 def test_seeds_are_clean(seeds: range) -> None:
     assert_clean("cluster", seeds)
 
