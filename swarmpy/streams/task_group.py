@@ -36,7 +36,7 @@ class TaskGroup(asyncio.TaskGroup):  # noqa: TID251  the one place that corrects
         self._earlier_cancellations = owner.cancelling()
         return await super().__aenter__()
 
-    def create_task(self, coro: Coroutine[Any, Any, T], **options: Any) -> asyncio.Task[T]:  # type: ignore[override]  # no generators
+    def create_task(self, coro: Coroutine[Any, Any, T], **options: Any) -> asyncio.Task[T]:  # type: ignore[override, unused-ignore]  # generators, before 3.12
         """Start a task in the group."""
         task = super().create_task(coro, **options)
         _children.setdefault(self._owner, WeakSet()).add(task)
