@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import subprocess
 import time
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -75,12 +76,22 @@ class Pebble:
         dns = f"{self.address}:{self.dns_port}"
         return {
             "pebble-dns": [
-                *("pebble-challtestsrv", "-http01=", "-https01=", "-tlsalpn01=", f"-dns01={dns}"),
+                *("pebble-challtestsrv", "-http01=", "-https01=", "-tlsalpn01=", *_dns_flags(dns)),
                 *("-defaultIPv6=", f"-defaultIPv4={self.target}"),
                 f"-management={self.address}:{self.dns_management_port}",
             ],
             "pebble": ["env", "PEBBLE_VA_NOSLEEP=1", "pebble", f"-config={config}", f"-dnsserver={dns}"],
         }
+
+
+def _dns_flags(address: str) -> list[str]:
+    """Return the flags that serve plain DNS alone. They differ between Pebble's releases."""
+    usage = subprocess.run(["pebble-challtestsrv", "-help"], capture_output=True, text=True, check=False)
+    offered = usage.stderr.split()
+    flags = [f"-dns01={address}" if "-dns01" in offered else f"-dnsserver={address}"]
+    if "-doh" in offered:
+        flags.append("-doh=")
+    return flags
 
 
 def of_lab(lab: Lab) -> Pebble:
