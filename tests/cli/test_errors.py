@@ -127,6 +127,7 @@ network bogus
 
 
 def _as_swarmpy(text: str) -> str:
+    text = text.replace("flag: Invalid", "flag: invalid")  # Debian's build capitalizes the errors about ports
     return text.replace("See 'docker", "Run 'docker").replace("docker", "swarmpy")
 
 

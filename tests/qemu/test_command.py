@@ -28,6 +28,7 @@ def test_image_build_failure_is_reported(
     assert not (tmp_path / "none").exists()
 
 
+@pytest.mark.ssh
 def test_vm_exit_during_boot_is_reported(tmp_path: Path) -> None:
     """With an empty kernel and disk, the emulator exits immediately."""
     for name in ("disk", "kernel", "initrd", "key"):
