@@ -100,6 +100,9 @@ def test_install_sh_stops_before_changing_anything(tmp_path, os_release, before,
     script = f'source "{INSTALL}"; OS_RELEASE={tmp_path}/os-release; install_packages() {{ exit 99; }}\n{before}\nmain "$@"'
     done = subprocess.run(
         ["bash", "-c", script, "install.sh", *(arguments or [ROOT])],
+        env={
+            key: value for key, value in os.environ.items() if key != "PYTHON"
+        },  # `make PYTHON=...` exports it
         capture_output=True,
         text=True,
         check=False,
