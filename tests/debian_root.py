@@ -32,6 +32,7 @@ NETWORK_SETTINGS = (
 ISOLATED = ("unshare", "--mount", "--pid", "--fork", "--kill-child", "--propagation", "private")
 """No mount or process outlives the command, so removing the root removes nothing else."""
 # Not chroot: a process that enters a mount namespace, as runc does, would leave it. The shell stays to reap orphans.
+# /var/lock is a link to /run/lock. While that is missing, dpkg refuses packages that contain /var/lock, as drbd-utils does.
 ENTER = f"""set -e
 mount --bind "$0" "$0"
 cd "$0"
@@ -39,6 +40,7 @@ mount -t proc proc proc
 mount --rbind /sys sys
 mount --rbind /dev dev
 mount -t tmpfs -o mode=755 tmpfs run
+mkdir -m 1777 run/lock
 pivot_root . mnt
 umount --lazy /mnt
 cd /{PROJECT_DIR}
