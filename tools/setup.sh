@@ -94,7 +94,7 @@ refresh_lists() {
         if ((--tries == 0)); then break; fi
         sleep 5
     done
-    printf '%s' "$words" | sed 's/^/setup:   /'
+    if [ -n "$words" ]; then printf '%s\n' "$words" | sed 's/^/setup:   /'; fi
 }
 
 # Of the packages named, those that this distribution has: apt-get installs none at all where it does not know one.
