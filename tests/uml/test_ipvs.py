@@ -55,6 +55,11 @@ def run(cases: Collection[str]) -> dict[str, list[str]]:
     return found
 
 
+def assert_passed(results: list[str]) -> None:
+    failures = [text for text in results if text]
+    assert not failures, "\n\n".join(failures)
+
+
 @pytest.fixture(scope="module")
 def outcomes() -> dict[str, list[str]]:
     return run(SHORT)
@@ -73,11 +78,9 @@ def test_exactly_the_expected_cases_ran(outcomes: dict[str, list[str]]) -> None:
 @pytest.mark.full
 @pytest.mark.parametrize("case", sorted(LONG))
 def test_long_cases_on_a_kernel_with_ipvs(long_outcomes: dict[str, list[str]], case: str) -> None:
-    failures = [text for text in long_outcomes[case] if text]
-    assert not failures, "\n\n".join(failures)
+    assert_passed(long_outcomes[case])
 
 
 @pytest.mark.parametrize("case", sorted(SHORT))
 def test_on_a_kernel_with_ipvs(outcomes: dict[str, list[str]], case: str) -> None:
-    failures = [text for text in outcomes[case] if text]
-    assert not failures, "\n\n".join(failures)
+    assert_passed(outcomes[case])
