@@ -63,7 +63,10 @@ class AgentPart(TaskHooks):
         return None
 
     async def restore(self) -> None:
-        """Read what it saved, before any task runs. If this raises OSError, it is called again."""
+        """Read what it saved, before any task runs. If this raises OSError, it is called again.
+
+        It must not call the Engine: at boot, the Engine starts only after the agent has.
+        """
 
     def loops(self) -> Mapping[str, Callable[[], Awaitable[None]]]:
         """Return its loops by name. They run until the agent stops, and are restarted if they fail."""

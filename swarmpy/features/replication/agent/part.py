@@ -46,8 +46,8 @@ class ReplicationPart(AgentPart):
         return [handle(SYNC, self._serve)]
 
     async def restore(self) -> None:
-        """Find out what to say in the first description."""
-        await self._examine()
+        """Find out what to say in the first description. The room follows, because it needs the Engine."""
+        await self._check()
 
     def loops(self) -> Mapping[str, Callable[[], Awaitable[None]]]:
         """Return the reconciler's loop, and the one that keeps the description current."""
@@ -57,27 +57,36 @@ class ReplicationPart(AgentPart):
         """Add whether the node can hold copies, and whether it does."""
         return replace(description, replication=self._support)
 
-    async def _examine(self) -> None:
-        old = self._support
-        problem, room = "", None
-        try:
-            problem = "" if old is not None and not old.problem else await self._host.check()
-        except ReplicaError as error:
-            problem = str(error)
-        if not problem:
-            with suppress(ReplicaError):  # the Engine is down
-                room = _described_room(await self._host.room(), old.room if old else None)
-        self._support = ReplicaSupport(problem=problem, has_copies=self._host.has_copies(), room=room)
+    async def _check(self) -> None:
+        support = self._support or ReplicaSupport()
+        problem = ""
+        if self._support is None or support.problem:
+            try:
+                problem = await self._host.check()
+            except ReplicaError as error:
+                problem = str(error)
+        self._support = replace(support, problem=problem, has_copies=self._host.has_copies())
         if self._support.has_copies:
             self._is_needed.set()
 
+    async def _measure(self) -> None:
+        support = self._support
+        if support is None or support.problem:
+            return
+        room = None
+        with suppress(ReplicaError):  # the Engine is down
+            room = _described_room(await self._host.room(), support.room)
+        self._support = replace(support, room=room)
+
     async def _keep_examining(self) -> None:
+        described = self._support
         while True:
-            await asyncio.sleep(EXAMINE_INTERVAL)
-            before = self._support
-            await self._examine()
-            if self._support != before:
+            await self._measure()
+            if self._support != described:
+                described = self._support
                 self._agent.description_changed()
+            await asyncio.sleep(EXAMINE_INTERVAL)
+            await self._check()
 
     async def shut_down(self) -> None:
         """Flush and disconnect the copies while the network is still up."""
