@@ -24,7 +24,11 @@ STEPS = {
     "test-replication": ("make", "--no-print-directory", "test-replication"),
     "qemu": (sys.executable, "-m", "tests.qemu"),
     "qemu-debian13": (sys.executable, "-m", "tests.qemu", "--debian13"),
-    "test-vagrant": ("make", "--no-print-directory", "test-vagrant"),
+    # One step for each cluster, so that an interruption loses only that one.
+    **{
+        f"vagrant-{name}": ("make", "--no-print-directory", "test-vagrant", f"TESTFLAGS=-k cases_{name}.py")
+        for name in ("lab", "production", "maintenance")
+    },
 }
 RESULTS = ".release-check"
 """It has a directory for each tree."""
