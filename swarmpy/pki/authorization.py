@@ -56,6 +56,7 @@ class Rule:
     - `own_node`: a "node_id" in the body must be the caller's own, even for managers.
     - `max_body`, `max_reply`: size limits in bytes; for a channel, per message in each direction.
     - `new_connection`: use a new connection, because the call tests whether one can be opened.
+    - `max_pings`: a channel is dropped after this many unanswered pings, which are a second apart.
     """
 
     method: str
@@ -65,6 +66,7 @@ class Rule:
     max_body: int = 1 * MIB
     max_reply: int = 1 * MIB
     new_connection: bool = False
+    max_pings: int = 1
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,7 +104,8 @@ _ALL_RULES = (
     # because decoding a message blocks the leader.
     Rule("session", "channel", _NODES, own_node=True, max_body=4 * MIB, max_reply=16 * MIB),
     Rule("logs.publish", "channel", _NODES, own_node=True, max_body=1 * MIB),
-    Rule("stream.attach", "channel", _NODES, own_node=True),
+    # A session reconnects, but a stream's work is lost with it, so it outlasts 15 s of silence.
+    Rule("stream.attach", "channel", _NODES, own_node=True, max_pings=13),
     Rule("image.request", "call", _NODES, own_node=True, max_body=1 * KIB, max_reply=1 * KIB),
     Rule("net.report", "call", _NODES, own_node=True, max_body=1 * MIB, max_reply=1 * KIB),
     # Managers only.

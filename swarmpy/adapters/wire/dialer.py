@@ -164,7 +164,11 @@ async def connect(
         response.close()
         raise aiohttp.ServerDisconnectedError
     frames = WebSocketProtocol(
-        connection.transport, rule.max_reply + codec.FRAME_OVERHEAD, settings.heartbeat, client=True
+        connection.transport,
+        rule.max_reply + codec.FRAME_OVERHEAD,
+        settings.heartbeat,
+        client=True,
+        max_pings=rule.max_pings,
     )
     assert connection.protocol is not None  # implied by having a transport
     connection.protocol.set_parser(frames, None)  # a REJECT may have arrived with the response

@@ -37,13 +37,16 @@ class WebSocketProtocol(asyncio.Protocol):
     """Takes over an upgraded connection. Messages are queued until `listen` is called.
 
     A message over `limit` bytes aborts the connection. The peer is pinged after `heartbeat` seconds of
-    silence, and dropped after half as long again.
+    silence. Each ping has half as long to be answered, and the peer is dropped after `max_pings` were not.
     """
 
-    def __init__(self, transport: asyncio.Transport, limit: int, heartbeat: float, *, client: bool) -> None:
+    def __init__(
+        self, transport: asyncio.Transport, limit: int, heartbeat: float, *, client: bool, max_pings: int = 1
+    ) -> None:
         self.transport = transport
         self._limit = limit
         self._heartbeat = heartbeat
+        self._max_pings = max_pings
         self._mask = _NO_MASK if client else b""
         self._buffer = bytearray()
         self._pending: deque[bytes] = deque()
@@ -59,8 +62,8 @@ class WebSocketProtocol(asyncio.Protocol):
         self._loop = asyncio.get_running_loop()
         self._received_at = self._pong_sent_at = self._loop.time()
         """When data last arrived, and when an unsolicited pong was last sent during a partial message."""
-        self._ping_sent = False
-        """Whether a ping was sent since data last arrived. After a local pause, this forces a ping and a read
+        self._pings = 0
+        """Pings sent since data last arrived. After a local pause, counting them forces a ping and a read
         before the peer is dropped.
         """
         self._close_sent = self._closing = False
@@ -145,7 +148,7 @@ class WebSocketProtocol(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         """Buffer `data` and dispatch the complete frames."""
         self._received_at = self._loop.time()
-        self._ping_sent = False
+        self._pings = 0
         self._buffer += data
         self._abort_on_error(self._dispatch_frames)
         # The sender cannot ping in the middle of a long message, so send it unsolicited pongs.
@@ -242,13 +245,14 @@ class WebSocketProtocol(asyncio.Protocol):
             self._write_frame(CLOSE, b"")
 
     def _check_keepalive(self) -> None:
-        if self._ping_sent:
+        if self._pings >= self._max_pings:
             self._mark_closed("stopped responding")
             abort_transport(self.transport)  # a TLS shutdown would wait for the dead peer
             return
         remaining = self._received_at + self._heartbeat - self._loop.time()
         if remaining < _TIMER_RESOLUTION:
-            self._ping_sent, remaining = True, self._heartbeat / 2
+            self._pings += 1
+            remaining = self._heartbeat / 2
             self._write_frame(PING, b"")
         self._timer = self._loop.call_later(remaining, self._check_keepalive)
 

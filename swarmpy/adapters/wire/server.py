@@ -145,7 +145,13 @@ class RpcServer:
         if request.transport is None:
             return socket
         limit = (rule.max_body if rule else 0) + codec.FRAME_OVERHEAD
-        frames = WebSocketProtocol(request.transport, limit, self._settings.heartbeat, client=False)
+        frames = WebSocketProtocol(
+            request.transport,
+            limit,
+            self._settings.heartbeat,
+            client=False,
+            max_pings=rule.max_pings if rule else 1,
+        )
         try:
             peer, not_after = self._authenticator.authenticate(request.transport)
             self._authenticator.check_rate_limit(peer)

@@ -15,8 +15,8 @@ class TransportSettings:
     """Times in seconds and sizes in bytes.
 
     A channel's peer is pinged after `heartbeat` of silence and dropped after half as long again, so the
-    default detects a dead peer within 3 s. `window` is how far a sender may run ahead of the receiver's
-    reads.
+    default detects a dead peer within 3 s, unless the method's rule allows more pings. `window` is how far a
+    sender may run ahead of the receiver's reads.
     """
 
     heartbeat: float = 2.0

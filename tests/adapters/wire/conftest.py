@@ -124,6 +124,10 @@ class Relay:
         """Silently drop all traffic from now on."""
         self._open.clear()
 
+    def resume(self) -> None:
+        """Deliver what `deafen` has held back, as TCP does after an outage."""
+        self._open.set()
+
     def lose(self) -> None:
         """Silently drop traffic on the existing connections; new ones work."""
         self._open.clear()

@@ -150,6 +150,25 @@ async def test_peer_paused_for_one_heartbeat_stays_connected(town: NodeFactory, 
 
 
 @pytest.mark.virtual_time
+async def test_stream_outlasts_a_short_outage_but_not_a_long_one(town: NodeFactory, relays) -> None:
+    """A stream carries work such as a restore, which cannot be resumed on another connection."""
+    server = await town.server(settings=QUICK)
+    relay, address = await relays(server)
+    server.on_channel("stream.attach", echo)
+    channel = await town.transport("w1", "worker", settings=QUICK).open(address, "stream.attach", {})
+    relay.deafen()
+    await asyncio.sleep(5 * QUICK.heartbeat)
+    relay.resume()
+    await channel.send({"n": 1})
+    assert await channel.recv() == {"n": 1}
+    relay.deafen()
+    started = virtual_now()
+    with pytest.raises(TransportError, match="stopped responding"):
+        await channel.recv()
+    assert virtual_now() - started < 10 * QUICK.heartbeat
+
+
+@pytest.mark.virtual_time
 async def test_unresponsive_peer_is_detected_by_both_ends(town: NodeFactory, relays) -> None:
     server = await town.server(settings=QUICK)
     relay, address = await relays(server)
