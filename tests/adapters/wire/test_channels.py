@@ -24,6 +24,17 @@ async def echo(channel, hello):
         await channel.send(await channel.recv())
 
 
+async def cut_off_working_channel(channel, relay):
+    """Wait until the channel is dropped, and return the virtual time at which it was cut off."""
+    await channel.send({"n": 1})
+    assert await channel.recv() == {"n": 1}
+    relay.deafen()
+    started = virtual_now()
+    with pytest.raises(TransportError, match="stopped responding"):
+        await channel.recv()
+    return started
+
+
 async def until(condition, seconds=5.0):
     end = time.monotonic() + seconds
     while not condition():
@@ -159,12 +170,7 @@ async def test_stream_outlasts_a_short_outage_but_not_a_long_one(town: NodeFacto
     relay.deafen()
     await asyncio.sleep(5 * QUICK.heartbeat)
     relay.resume()
-    await channel.send({"n": 1})
-    assert await channel.recv() == {"n": 1}
-    relay.deafen()
-    started = virtual_now()
-    with pytest.raises(TransportError, match="stopped responding"):
-        await channel.recv()
+    started = await cut_off_working_channel(channel, relay)
     assert virtual_now() - started < 10 * QUICK.heartbeat
 
 
@@ -182,12 +188,7 @@ async def test_unresponsive_peer_is_detected_by_both_ends(town: NodeFactory, rel
 
     server.on_channel("session", session)
     channel = await town.transport("w1", "worker", settings=QUICK).open(address, "session", {})
-    await channel.send({"n": 1})
-    assert await channel.recv() == {"n": 1}
-    relay.deafen()
-    started = virtual_now()
-    with pytest.raises(TransportError, match="stopped responding"):
-        await channel.recv()
+    started = await cut_off_working_channel(channel, relay)
     await asyncio.wait_for(ended.wait(), 2)
     assert virtual_now() - started < 1.0
 
