@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import io
+import os
+import shutil
 import tarfile
 
 import pytest
 from msgspec.structs import replace
 
+from swarmpy.adapters.linux.background import NICENESS
 from swarmpy.features.images.adapter.archive import unpack
 from swarmpy.features.images.adapter.store import FileBlobStore
-from swarmpy.features.snapshots.adapter.restic import make_restic
+from swarmpy.features.snapshots.adapter.restic import make_restic, process
 from swarmpy.features.snapshots.api.volume_restores import find_manifest
 from swarmpy.features.snapshots.streams.cluster import load_images, load_state, save_cluster
 from swarmpy.features.snapshots.streams.repository import write_manifest
@@ -21,6 +24,7 @@ from swarmpy.model.specs import SECOND
 from swarmpy.plan.images import blob_sizes
 from swarmpy.state.changes import Put
 from swarmpy.state.cluster_state import ClusterState
+from tests.cli.ssh.server import write_script
 from tests.features.images.test_archive import export
 from tests.restic_servers import path_repository
 
@@ -78,3 +82,22 @@ async def test_state_and_images_in_use_return(tmp_path):
     with pytest.raises(InvalidArgument, match="choose one with --cluster"):
         await find_manifest(restic, repository, "", None)
     assert (await find_manifest(restic, repository, "c", None)).id == "2"
+
+
+async def test_images_are_stored_at_low_priority(tmp_path, monkeypatch):
+    """In the daemon's unit, restic would take the CPU from the applications, and from the gateway."""
+    restic, repository = make_restic(tmp_path / "cache"), path_repository(tmp_path)
+    await restic.init(repository)
+    store = FileBlobStore(tmp_path / "leader")
+    image = unpack(io.BytesIO(export()), store)
+    use = ReleaseSpec(id=image.id, stack="s", kind="service", name="web", data=b"", pushed_image=image.id)
+    state = ClusterState().with_changes(list(map(Put, (Cluster(id="c"), image, use))), 1, 1)
+    log = tmp_path / "runs"
+    write_script(tmp_path / "bin/restic", f'echo "$(nice) $*" >>{log}; exec {shutil.which("restic")} "$@"')
+    monkeypatch.setattr(process, "PATH", f"{tmp_path}/bin:{process.PATH}")
+
+    options = {"host": host_of("c"), "tags": tags_of(CLUSTER, "1"), "salt": bytes(32)}
+    await save_cluster(restic, repository, state, store, now=DAY, **options)
+
+    niceness = [int(run.split()[0]) for run in log.read_text().splitlines() if "images.tar" in run]
+    assert niceness == [max(NICENESS, os.nice(0))]

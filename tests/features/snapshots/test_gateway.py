@@ -3,6 +3,7 @@
 import asyncio
 import hashlib
 import os
+import shutil
 import subprocess
 from contextlib import ExitStack, asynccontextmanager
 from pathlib import Path
@@ -19,6 +20,7 @@ from swarmpy.features.snapshots.streams.volume_repositories import VolumeReposit
 from swarmpy.model.objects import Repository
 from swarmpy.model.snapshots import TAG, volume_directory, within
 from tests import restic_servers as servers
+from tests.cli.ssh.server import write_script
 from tests.features.snapshots.test_restic import KINDS, SERVERS
 
 pytestmark = [pytest.mark.restic, pytest.mark.full]
@@ -272,3 +274,14 @@ def test_rclone_is_sent_where_restic_goes(location, remote, settings):
         found, env = rclone.configure(stack, Repository(location=location, password="x", env=servers.S3_ENV))
     prefix = f"RCLONE_{location.partition(':')[0].upper()}_"
     assert (found, {key: env.get(prefix + key) for key in settings}) == (remote, settings)
+
+
+@pytest.mark.timeout(300)
+async def test_a_volume_is_stored_although_rclone_waits_a_minute_for_the_cpu(
+    nodes, storage, tmp_path, monkeypatch
+):
+    delayed = f'[ "$1" != serve ] || sleep 65; exec {shutil.which("rclone")} "$@"'
+    write_script(tmp_path / "bin/rclone", delayed)
+    monkeypatch.setattr(rclone, "PATH", f"{tmp_path}/bin:{rclone.PATH}")
+    saved = await nodes.save(storage)
+    assert saved in (await nodes.manager.gateway.repositories(storage, "cluster"))[OWN].snapshots

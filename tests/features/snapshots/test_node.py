@@ -128,7 +128,7 @@ class Cluster(Database):
     async def backup(self, repository, *_, host, tags, **__):
         return await self._store(host, tags, directory=self.gateway.directory(repository))
 
-    async def backup_stream(self, _repository, _name, chunks, *, host, tags, time=0):
+    async def backup_stream(self, _repository, _name, chunks, *, host, tags, time=0, **_):
         saved = await self._store(host, tags, time)
         self.files[saved.id] = b"".join([chunk async for chunk in chunks])
         return saved

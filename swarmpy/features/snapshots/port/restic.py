@@ -94,8 +94,12 @@ class Restic(Protocol):
         host: str,
         tags: Sequence[str],
         time: int = 0,
+        background: bool = False,
     ) -> Saved:
-        """Store `chunks` as the file /NAME, dated `time` (ns) or now. If `chunks` raises, store nothing."""
+        """Store `chunks` as the file /NAME, dated `time` (ns) or now. If `chunks` raises, store nothing.
+
+        `background` is for bulk data, which is stored at low priority, as volumes are.
+        """
 
     def dump(self, repository: Repository, snapshot: str, path: str) -> AsyncGenerator[bytes, None]:
         """Yield a file of a snapshot. An error can follow the last chunk."""

@@ -85,9 +85,10 @@ async def _save_images(
         if content in earlier.tags and earlier.id[:SHORT_ID_LENGTH] in listed:
             return earlier.id
     async with aclosing(pack_blobs(store, blobs)) as chunks:
-        return (
-            await restic.backup_stream(repository, IMAGES_FILE, chunks, host=host, tags=(*tags, content))
-        ).id
+        saved = await restic.backup_stream(
+            repository, IMAGES_FILE, chunks, host=host, tags=(*tags, content), background=True
+        )
+    return saved.id
 
 
 async def pack_blobs(store: BlobStore, blobs: Sequence[Blob]) -> AsyncGenerator[bytes, None]:

@@ -60,10 +60,18 @@ class SimRestic:
         return await self._store(repository, self.directories[directory], host, tags)
 
     async def backup_stream(
-        self, repository: Repository, _name: str, chunks: AsyncIterator[bytes], **options: Any
+        self,
+        repository: Repository,
+        _name: str,
+        chunks: AsyncIterator[bytes],
+        *,
+        host: str,
+        tags: Sequence[str],
+        time: int = 0,
+        **_: Any,
     ) -> Saved:
         """See `Restic.backup_stream`."""
-        return await self._store(repository, b"".join([chunk async for chunk in chunks]), **options)
+        return await self._store(repository, b"".join([chunk async for chunk in chunks]), host, tags, time)
 
     async def snapshots(self, _repository: Repository, _host: str = "") -> list[ResticSnapshot]:
         """See `Restic.snapshots`."""

@@ -252,6 +252,7 @@ class ResticCommands:
         host: str,
         tags: Sequence[str],
         time: int = 0,
+        background: bool = False,
     ) -> Saved:
         """Store `chunks` as one file."""
         command = [*_backup_command(host, tags), "--force", "--stdin", f"--stdin-filename={name}"]
@@ -260,7 +261,7 @@ class ResticCommands:
         source = _Replayable(chunks)
 
         async def attempt() -> Saved:
-            async with self._run(repository, command) as restic:
+            async with self._run(repository, command, background=background) as restic:
                 result = asyncio.create_task(_follow_backup(restic))
                 writing = asyncio.create_task(source.write_to(restic.stdin))
                 try:

@@ -25,7 +25,8 @@ from swarmpy.model.restic import sftp_server
 
 LISTING_TYPE = "application/vnd.x.restic.rest.v2"
 USER = "swarmpy"
-START_TIMEOUT, COMMAND_TIMEOUT, SILENCE_TIMEOUT = 60.0, 600.0, 600.0
+TIMEOUT = 600.0
+"""Seconds for its start, a command or a reply. At low priority, it may get 1% of a busy manager's CPU."""
 MAX_UPLOADS = 8
 """How many files are on their way to one storage. rclone keeps a part of each in memory."""
 _DIRECTORY_NOT_FOUND = 3
@@ -150,7 +151,7 @@ async def output(repository: Repository, directory: str, *arguments: str) -> byt
     """Run a command on a directory of the storage. Returns None if that does not exist."""
     async with _started(repository, directory, arguments, {}) as process:
         try:
-            printed, log = await asyncio.wait_for(process.communicate(), COMMAND_TIMEOUT)
+            printed, log = await asyncio.wait_for(process.communicate(), TIMEOUT)
         except TimeoutError:
             raise _error(repository, "") from None
     if process.returncode == _DIRECTORY_NOT_FOUND and not (printed.strip(b"[]\n")):
@@ -186,7 +187,7 @@ class Server:
     async def wait_ready(self) -> None:
         """Wait until it listens. Raises ResticError."""
         with suppress(TimeoutError):
-            await asyncio.wait_for(self._known.wait(), START_TIMEOUT)
+            await asyncio.wait_for(self._known.wait(), TIMEOUT)
         if not self._url:
             raise self.error()
 
@@ -238,7 +239,7 @@ async def serving(repository: Repository) -> AsyncIterator[Server]:
     password = secrets.token_hex()
     env = {"RCLONE_USER": USER, "RCLONE_PASS": password}
     command = ("serve", "restic", "--addr=127.0.0.1:0", "--cache-objects=false")
-    timeout = aiohttp.ClientTimeout(sock_read=SILENCE_TIMEOUT)
+    timeout = aiohttp.ClientTimeout(sock_read=TIMEOUT)
     async with (
         _started(repository, "", command, env) as process,
         aiohttp.ClientSession(
