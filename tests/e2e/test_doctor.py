@@ -19,6 +19,11 @@ NETWORK = "ward"
 
 
 @pytest.fixture
+def began() -> float:
+    return time.monotonic()
+
+
+@pytest.fixture
 def ward(cluster: Cluster) -> Cluster:
     """A cluster with one task of a service on every node, with its own network and a published port."""
     cluster.docker("network", "create", "-d", "overlay", NETWORK)
@@ -62,13 +67,14 @@ def wait_healthy(cluster: Cluster, seconds: float = 30) -> dict[str, Any]:
     return last
 
 
-def test_healthy_cluster_has_no_findings_and_nodes_are_in_sync(ward: Cluster) -> None:
+def test_healthy_cluster_has_no_findings_and_nodes_are_in_sync(began: float, ward: Cluster) -> None:
     found = run_doctor(ward, NETWORK)
     assert [item["name"] for item in found["networks"]] == [NETWORK]
     assert len(found["reported"]) == 5
-    assert [item for item in run_doctor(ward)["findings"] if "routing mesh" in item["what"]] == [], (
-        "the mesh was not modified"
-    )
+    for what in (item["what"] for item in run_doctor(ward)["findings"] if "routing mesh" in item["what"]):
+        age = re.search(r"repaired (\d+) s ago", what)
+        assert age, what
+        assert int(age[1]) > time.monotonic() - began, f"only an earlier case may have caused this: {what}"
     assert found["tried"] == 5 * 4 * 2  # every ordered pair of nodes, on the underlay and the overlay
     assert "No problems found." in ward.swarmpy("net", "doctor", NETWORK).stdout
     # The API includes each node's sync status, which the docker CLI must tolerate.
