@@ -67,14 +67,21 @@ def wait_healthy(cluster: Cluster, seconds: float = 30) -> dict[str, Any]:
     return last
 
 
+def repair_age(finding: str) -> int:
+    """Return how many seconds ago the reported repair was made."""
+    age = re.search(r"(\d+) s ago", finding)
+    assert age, finding
+    return int(age[1])
+
+
 def test_healthy_cluster_has_no_findings_and_nodes_are_in_sync(began: float, ward: Cluster) -> None:
     found = run_doctor(ward, NETWORK)
     assert [item["name"] for item in found["networks"]] == [NETWORK]
     assert len(found["reported"]) == 5
+    # The Engine rewrites the FORWARD chain when it creates a bridge. If an earlier case set up the mesh at
+    # that moment, its rules may have landed ahead of DOCKER-USER, and moving them counts as a repair.
     for what in (item["what"] for item in run_doctor(ward)["findings"] if "routing mesh" in item["what"]):
-        age = re.search(r"repaired (\d+) s ago", what)
-        assert age, what
-        assert int(age[1]) > time.monotonic() - began, f"only an earlier case may have caused this: {what}"
+        assert repair_age(what) > time.monotonic() - began, what
     assert found["tried"] == 5 * 4 * 2  # every ordered pair of nodes, on the underlay and the overlay
     assert "No problems found." in ward.swarmpy("net", "doctor", NETWORK).stdout
     # The API includes each node's sync status, which the docker CLI must tolerate.
@@ -118,7 +125,7 @@ def test_flushed_rules_are_repaired_and_reported(ward: Cluster) -> None:
         notes = [
             item["what"] for item in found["findings"] if (item["node"], item["network"]) == ("w1", network)
         ]
-        return "\n".join(note for note in notes if int(re.findall(r"(\d+) s ago", note)[0]) <= round(since))
+        return "\n".join(note for note in notes if repair_age(note) <= round(since))
 
     assert "forwarding entries were missing or wrong" in repaired(NETWORK), found
     assert "the routing mesh was modified externally" in repaired(""), found
