@@ -2,8 +2,9 @@
 
 python -m tests.engines --fetch     unpack Debian 13's, for the fixtures in tests/plugins/debian13.py
 python -m tests.engines [ARGS]      `make test-engines`: run the Engine contracts and the end-to-end cases of
-                                    `make test` with each Engine first on PATH, the API's tests with the newest docker
-                                    CLI, and `tests.haproxies`. ARGS are passed to pytest. Then `tests.pythons`.
+                                    `make test`, and those marked `engines`, with each Engine first on PATH, the API's
+                                    tests with the newest docker CLI, and `tests.haproxies`. ARGS are passed to pytest.
+                                    Then `tests.pythons`.
 """
 
 from __future__ import annotations
@@ -105,7 +106,8 @@ def main(arguments: list[str]) -> int:
         version = version_of(directory)
         print(f"\n{version}", flush=True)
         started = time.monotonic()
-        pytest = [sys.executable, "-m", "pytest", "-m", "lab and not full", "--ignore=tests/lab", *arguments]
+        markers = "lab and (engines or not full)"
+        pytest = [sys.executable, "-m", "pytest", "-m", markers, "--ignore=tests/lab", *arguments]
         passed = subprocess.run(pytest, env=environment, check=False).returncode == 0
         results.append((version, passed, time.monotonic() - started))
     try:

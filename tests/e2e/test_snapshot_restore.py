@@ -67,6 +67,8 @@ def files_of(repository):
     return {path: path.stat().st_mtime_ns for path in Path(repository[0]).rglob("*")}
 
 
+@pytest.mark.full
+@pytest.mark.engines
 def test_snapshot_then_restore(cluster, repository):
     def shell(script):
         return cluster.swarmpy("exec", "notes", "sh", "-c", script).stdout

@@ -132,6 +132,8 @@ def captured_bytes(path: Path, expression: str) -> int:
     return len(subprocess.run(command, input=path.read_bytes(), capture_output=True, check=True).stdout)
 
 
+@pytest.mark.full
+@pytest.mark.engines
 @on_lab("m1,w1,w2")
 def test_stack_talks_and_moves_a_volume_across_nats_without_cleartext(
     cluster: Cluster, tmp_path: Path
