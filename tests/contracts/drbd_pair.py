@@ -181,14 +181,27 @@ async def fake_pair() -> AsyncIterator[tuple[FakeSide, FakeSide]]:
         running.cancel()
 
 
+def mount_disk(directory: Path) -> None:
+    """Mount a new ext4 file system, whose image is beside the directory."""
+    directory.mkdir()
+    image = directory.with_suffix(".img")
+    zeroed = "assume_storage_prezeroed=1"
+    subprocess.run(["mkfs.ext4", "-q", "-E", zeroed, image, "1G"], check=True, stdout=subprocess.DEVNULL)
+    subprocess.run(["mount", "-o", "loop,noinit_itable", image, directory], check=True)
+
+
 @asynccontextmanager
 async def real_pair(directory: Path) -> AsyncIterator[tuple[RealSide, RealSide]]:
     subprocess.run(["mount", "-t", "tmpfs", "-o", "size=2G", "disk", directory], check=True)
+    for name in ADDRESSES:
+        mount_disk(directory / name)
     sides = RealSide("a", directory / "a"), RealSide("b", directory / "b")
     try:
         yield sides
     finally:
         for side in sides:
             await side.tidy()
+    for image in directory.glob("*.img"):
+        subprocess.run(["umount", image.with_suffix("")], check=True)
     assert not list(Path("/sys/block").glob("loop*/loop")), "a loop device was left behind"
     subprocess.run(["umount", directory], check=True)

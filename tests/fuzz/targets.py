@@ -1388,7 +1388,16 @@ def proxy_configurations(case: tuple[str, str, str]) -> None:
 
 @target(
     _joined(
-        "0: ", "cs:", "Connected", " ro:Primary/Secondary", " ds:UpToDate/Failed", " C s-", "\n", " oos:", "7"
+        "0: ",
+        "cs:",
+        "Connected",
+        " ro:Primary/Secondary",
+        " ds:UpToDate/Failed",
+        " C s-",
+        "\n",
+        " lo:0 ",
+        " oos:",
+        "7",
     )
 )
 def drbd_status(text: str) -> None:

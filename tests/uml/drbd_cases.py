@@ -2,24 +2,46 @@
 
 from __future__ import annotations
 
+import asyncio
+import os
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
 
 from swarmpy.adapters.volumes import files
 from swarmpy.ports import VolumeError
-from tests.contracts.drbd_pair import ID, VOLUME
-from tests.contracts.test_replicas import SIZE, pair, serving, state, switch
+from tests.contracts.drbd_pair import ID, VOLUME, mount_disk
+from tests.contracts.test_replicas import (
+    SIZE,
+    blocked_write,
+    in_sync,
+    join,
+    pair,
+    serving,
+    state,
+    switch,
+    until,
+)
 
 __all__ = ["pair"]
 
+FLUSH_UNTIL_EOF = """
+import os, select, sys
+file = os.open(sys.argv[1], os.O_WRONLY)
+print(flush=True)
+while not select.select([0], [], [], 0)[0]:
+    os.fdatasync(file)
+"""
+
 
 def flushes(side) -> int:
+    """Return how often the node's disk has flushed its cache."""
     [device] = [
         entry.parents[1]
         for entry in Path("/sys/block").glob("loop*/loop/backing_file")
-        if entry.read_text() == f"{side.root}/swarmpy-replicas/{ID}/data.img\n"
+        if entry.read_text() == f"{side.root}.img\n"
     ]
     return int((device / "stat").read_text().split()[15])
 
@@ -47,6 +69,64 @@ async def test_fsync_reaches_both_disks_and_space_stays_reserved(pair):
     subprocess.run(["fstrim", a.directory], check=False, capture_output=True)
     for side in pair:
         assert (side.root / f"swarmpy-replicas/{ID}/data.img").stat().st_blocks * 512 >= SIZE
+
+
+async def test_fdatasync_of_an_overwrite_reaches_both_disks_before_it_returns(pair):
+    """It needs no journal commit, so the file system sends only the data and an empty flush."""
+    a, b = pair
+    await serving(a, b)
+    with (a.directory / "file").open("r+b", buffering=0) as file:
+        for _ in range(20):
+            before = [flushes(side) for side in pair]
+            os.pwrite(file.fileno(), b"x", 0)
+            os.fdatasync(file.fileno())
+            assert all(flushes(side) > count for side, count in zip(pair, before, strict=True))
+
+
+async def test_no_flush_hangs_after_a_freeze(pair):
+    a, b = pair
+    await serving(a, b)
+    for _ in range(3):
+        command = (sys.executable, "-I", "-S", "-c", FLUSH_UNTIL_EOF, a.directory / "file")
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+        flushers = [await asyncio.create_subprocess_exec(*command, **pipes) for _ in range(4)]
+        for flusher in flushers:
+            await flusher.stdout.readline()
+        await b.replicas.disconnect(ID)
+        await until(a, lambda device: device.frozen)
+        await a.replicas.disconnect(ID)
+        await a.replicas.resume(ID)
+        async with asyncio.timeout(30):
+            for flusher in flushers:
+                flusher.stdin.close()
+                assert await flusher.wait() == 0
+        await join(a)
+        await join(b)
+        await in_sync(a, b)
+
+
+async def test_abandon_waits_for_a_slow_disk(pair):
+    """DRBD panics the kernel if a request succeeds after a forced detach."""
+    a, b = pair
+    # Direct writes through a loop device pass a frozen file system, so freeze the one below.
+    below = a.root.with_name("below")
+    slow = below / "slow"
+    mount_disk(below)
+    mount_disk(slow)
+    await a.replicas.create(ID, VOLUME, SIZE)
+    data = a.root / f"swarmpy-replicas/{ID}/data.img"
+    subprocess.run(["mv", data, slow], check=True)
+    data.symlink_to(slow / data.name)
+    await serving(a, b)
+    subprocess.run(["fsfreeze", "--freeze", below], check=True)
+    write = await blocked_write(a, b"2")
+    abandoning = asyncio.create_task(a.replicas.abandon(ID))
+    await asyncio.wait([abandoning], timeout=3)
+    subprocess.run(["fsfreeze", "--unfreeze", below], check=True)
+    await abandoning
+    assert not await write
+    assert not (await state(a)).primary
+    subprocess.run(["umount", slow], check=True)
 
 
 async def test_replace_is_all_or_nothing(pair):

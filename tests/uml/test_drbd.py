@@ -12,6 +12,7 @@ pytestmark = [pytest.mark.uml, pytest.mark.drbd, pytest.mark.timeout(900)]
 
 CONTRACT = "tests/contracts/test_replicas.py"
 FAILOVER = f"{CONTRACT}::test_failover_keeps_confirmed_writes_and_confirms_no_other"
+FLUSH = "tests/uml/drbd_cases.py::test_no_flush_hangs_after_a_freeze"
 
 
 def run(*selection: str) -> str:
@@ -27,9 +28,11 @@ def run(*selection: str) -> str:
 
 
 def test_failover():
-    assert "1 passed" in run(FAILOVER)
+    assert "2 passed" in run(FAILOVER, FLUSH)
 
 
 @pytest.mark.full
 def test_whole_contract():
-    assert "skipped" not in run(CONTRACT, "tests/uml/drbd_cases.py", "--deselect", FAILOVER)
+    assert "skipped" not in run(
+        CONTRACT, "tests/uml/drbd_cases.py", "--deselect", FAILOVER, "--deselect", FLUSH
+    )

@@ -8,11 +8,13 @@ from __future__ import annotations
 import errno
 import fcntl
 import os
+import re
 import struct
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
+from swarmpy.features.replication.adapter import attributes
 from swarmpy.features.replication.adapter.space import metadata_size
 
 DATA = "data.img"
@@ -25,6 +27,8 @@ _DIRECT_IO = 16
 _LOOP_CONFIG = struct.Struct("=II52xI240x")
 """struct loop_config: the file, the sector size and the flags."""
 _SECTOR_BYTES = 512
+_FIRST_SYNCHRONOUS_KERNEL = (6, 1)
+"""Older kernels ignore a file's synchronous attribute in the direct writes of a loop device."""
 
 
 def reserve(directory: Path, size: int) -> None:
@@ -66,12 +70,32 @@ def _loop_devices(path: Path) -> Iterator[Path]:
 
 
 @contextmanager
-def loop_device(path: Path) -> Iterator[Path]:
+def data_device(path: Path) -> Iterator[tuple[Path, bool]]:
+    """Yield a loop device for the file, and whether each of its writes is durable once it has completed.
+
+    That is so wherever it has direct I/O. Without that, it would wait for the disk after every page.
+    """
+    kernel = tuple(int(number) for number in re.findall(r"\d+", os.uname().release)[:2])
+    if kernel >= _FIRST_SYNCHRONOUS_KERNEL and attributes.change(path, attributes.SYNCHRONOUS, on=True):
+        with loop_device(path, os.O_SYNC) as device:  # the flag covers requests to write zeroes
+            if int(Path("/sys/block", device.name, "loop/dio").read_text()):
+                yield device, True
+                return
+    attributes.change(path, attributes.SYNCHRONOUS, on=False)
+    with loop_device(path) as device:
+        yield device, False
+
+
+@contextmanager
+def loop_device(path: Path, flags: int = 0) -> Iterator[Path]:
     """Yield a loop device for the file. The kernel releases it when its last user has closed it.
 
     It bypasses the page cache where it can, and ignores discards, which would give reserved space back.
     """
-    with path.open("r+b") as file, Path("/dev/loop-control").open("rb") as control:
+    with (
+        os.fdopen(os.open(path, os.O_RDWR | flags), "r+b") as file,
+        Path("/dev/loop-control").open("rb") as control,
+    ):
         config = _LOOP_CONFIG.pack(file.fileno(), _SECTOR_BYTES, _AUTOCLEAR | _DIRECT_IO)
         while True:
             device = Path(f"/dev/loop{fcntl.ioctl(control, _GET_FREE)}")

@@ -73,9 +73,10 @@ async def recover(minor: int, metadata: Path) -> bool:
     return int(found[1], 16) > 1  # the lowest bit is a role
 
 
-async def attach(minor: int, data: Path, metadata: Path) -> None:
-    """Attach block devices, after `recover`."""
-    await setup("attach", minor, data, metadata, "flexible", *_DISK_OPTIONS)
+async def attach(minor: int, data: Path, metadata: Path, *, synchronous: bool) -> None:
+    """Attach block devices, after `recover`. A synchronous `data` needs no flushes."""
+    flushes = f"--disk-flushes={'no' if synchronous else 'yes'}"
+    await setup("attach", minor, data, metadata, "flexible", flushes, *_DISK_OPTIONS)
 
 
 async def connect(resource: str, link: Link, *, discard: bool) -> None:

@@ -2,11 +2,8 @@
 
 from __future__ import annotations
 
-import fcntl
 import json
-import os
 import secrets
-import struct
 from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
@@ -15,16 +12,13 @@ from urllib.parse import quote
 
 from swarmpy.adapters.docker.client import DockerClient
 from swarmpy.adapters.volumes import files
+from swarmpy.features.replication.adapter import attributes
 from swarmpy.features.replication.adapter.backing import sync_directory
 from swarmpy.features.replication.port import ReplicaError
 from swarmpy.ports import EngineError
 
 COPIED_OUT = "swarmpy-next"
 _SET_ASIDE = "swarmpy-plain-"
-_FLAGS = struct.Struct("l")
-_GET_FLAGS = 0x80006601 | _FLAGS.size << 16
-_SET_FLAGS = 0x40006602 | _FLAGS.size << 16
-_IMMUTABLE = 0x10
 
 
 class EngineDirectories:
@@ -76,14 +70,7 @@ def _directory(volume: Mapping[str, Any]) -> Path:
 
 def set_immutable(directory: Path, *, immutable: bool) -> None:
     """Keep even root from writing to an unmounted directory, where its file system can. Blocks."""
-    with suppress(OSError):
-        descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
-        try:
-            [flags] = _FLAGS.unpack(fcntl.ioctl(descriptor, _GET_FLAGS, bytes(_FLAGS.size)))
-            flags = flags | _IMMUTABLE if immutable else flags & ~_IMMUTABLE
-            fcntl.ioctl(descriptor, _SET_FLAGS, _FLAGS.pack(flags))
-        finally:
-            os.close(descriptor)
+    attributes.change(directory, attributes.IMMUTABLE, on=immutable)
 
 
 def vacate(directory: Path) -> None:

@@ -39,6 +39,8 @@ class Runtime(msgspec.Struct, kw_only=True):
     """Whether it has had its disk, so that being diskless means a failure."""
     ahead: bool = False
     """What the metadata said when it was attached."""
+    synchronous: bool = False
+    """Whether each write to its backing file is durable once it has completed."""
     link: Link | None = None
     size: int = 0
     """What the mounted file system has been made or grown for."""

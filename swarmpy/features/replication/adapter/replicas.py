@@ -21,6 +21,7 @@ from swarmpy.features.replication.adapter import (
     module,
     processes,
     programs,
+    write_cache,
 )
 from swarmpy.features.replication.adapter.filesystem import FileSystem
 from swarmpy.features.replication.adapter.flushers import Flushers
@@ -55,9 +56,10 @@ class DrbdReplicas:
         self._next_firewall_check = 0.0
         self._replacing = asyncio.Lock()
         self._flushers = Flushers()
+        self._marks = write_cache.Marks()
 
     async def observe(self) -> dict[str, Device]:
-        """Return all copies. This also records failed disks, repairs the firewall, and resumes flushing."""
+        """Return all copies. This also records failed disks, repairs settings, and resumes flushing."""
         resources = self._resources
         resources.events.changed.clear()
         if resources.runtimes.values:
@@ -72,6 +74,8 @@ class DrbdReplicas:
         for device in found.values():
             if device.mounted:
                 self._flushers.start(self._files(device.id).root)
+        synchronous = {one.minor for one in resources.runtimes.values.values() if one.synchronous}
+        await self._marks.restore({minor: minors[minor] for minor in synchronous & minors.keys()})
         await resources.save_failures()
         return found
 
@@ -317,6 +321,7 @@ class DrbdReplicas:
     async def close(self) -> None:
         """Stop watching DRBD and flushing."""
         await self._flushers.close()
+        await self._marks.close()
         await self._resources.events.stop()
 
     def _errors(self, verb: str, copy_id: str) -> AbstractContextManager[None]:

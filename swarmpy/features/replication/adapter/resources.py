@@ -11,7 +11,7 @@ from ipaddress import ip_address
 from itertools import count
 from pathlib import Path
 
-from swarmpy.features.replication.adapter import backing, drbd, module, programs, space
+from swarmpy.features.replication.adapter import backing, drbd, module, programs, space, write_cache
 from swarmpy.features.replication.adapter.records import Files, Record, Runtime
 from swarmpy.features.replication.adapter.status import Status
 from swarmpy.features.replication.port import ReplicaError
@@ -174,12 +174,20 @@ class Resources:
             with suppress(OSError):  # a full disk is no reason to withhold the data
                 await asyncio.to_thread(backing.reserve, storage, record.reserved)
             with (
-                backing.loop_device(storage / backing.DATA) as data,
+                backing.data_device(storage / backing.DATA) as (data, synchronous),
                 backing.loop_device(storage / backing.METADATA) as metadata,
             ):
                 runtime.ahead = await drbd.recover(runtime.minor, metadata)
+                runtime.synchronous = synchronous
                 self.runtimes.save(copy_id)
-                await drbd.attach(runtime.minor, data, metadata)
+                await write_cache.mark(runtime.minor, write_through=synchronous)
+                await drbd.attach(runtime.minor, data, metadata, synchronous=synchronous)
+            if not synchronous:
+                logger.warning(
+                    "a replicated volume can hang when it loses its peer, use Linux 6.1 or later "
+                    "and ext4, XFS or Btrfs on 512-byte sectors: volume=%s",
+                    record.volume,
+                )
             await settled(lambda: not drbd.read()[runtime.minor].attaching)
         runtime.attached = True
         self.runtimes.save(copy_id)
@@ -237,11 +245,21 @@ class Resources:
                 return
 
     async def detach(self, copy_id: str) -> None:
-        """Give up the disk at once, which does not count as a failure."""
-        if self.device(copy_id).disk is not DiskState.DISKLESS:
-            self.runtimes.values[copy_id].attached = False
-            self.runtimes.save(copy_id)
-            await self.command(copy_id, "detach", "--force")
+        """Give up a primary's disk, which does not count as a failure. Its I/O waits until `resume-io`.
+
+        DRBD panics the kernel if a request succeeds after a forced detach, so none may be in flight.
+        """
+        device = self.device(copy_id)
+        if device.disk is DiskState.DISKLESS:
+            return
+        runtime = self.runtimes.values[copy_id]
+        if not device.frozen:
+            await self.command(copy_id, "suspend-io")
+        if not await settled(lambda: not drbd.read()[runtime.minor].disk_requests):
+            raise ReplicaError("its disk has not completed all requests")
+        runtime.attached = False
+        self.runtimes.save(copy_id)
+        await self.command(copy_id, "detach", "--force")
 
     async def down(self, copy_id: str) -> None:
         """Remove a secondary's resource from the kernel, which releases its loop devices."""

@@ -10,7 +10,7 @@ from swarmpy.model.drbd import Connection, DiskState
 _MINOR = re.compile(
     r"^ *(?P<minor>\d{1,7}): cs:(?P<connection>\w+)"
     r"(?: ro:(?P<role>\w+)/(?P<peer_role>\w+) ds:(?P<disk>\w+)/(?P<peer_disk>\w+) . (?P<io>[rs]).*\n"
-    r".* oos:(?P<kibibytes>\d{1,20}))?",
+    r".* lo:(?P<disk_requests>\d{1,10}) .* oos:(?P<kibibytes>\d{1,20}))?",
     re.MULTILINE | re.ASCII,
 )
 _CONNECTIONS = {
@@ -39,6 +39,7 @@ class Status:
     peer_disk: DiskState = DiskState.UNKNOWN
     frozen: bool = False
     out_of_sync: int = 0
+    disk_requests: int = 0
 
 
 def parse(text: str) -> dict[int, Status]:
@@ -53,6 +54,7 @@ def parse(text: str) -> dict[int, Status]:
             peer_disk=_DISKS.get(found["peer_disk"] or DiskState.UNKNOWN, DiskState.DISKLESS),
             frozen=found["io"] == "s",
             out_of_sync=int(found["kibibytes"] or 0) << 10,
+            disk_requests=int(found["disk_requests"] or 0),
         )
         for found in _MINOR.finditer(text)
     }
