@@ -181,13 +181,16 @@ async def fake_pair() -> AsyncIterator[tuple[FakeSide, FakeSide]]:
         running.cancel()
 
 
-def mount_disk(directory: Path) -> None:
+def mount_disk(directory: Path, sector_size: int = 512) -> None:
     """Mount a new ext4 file system, whose image is beside the directory."""
     directory.mkdir()
     image = directory.with_suffix(".img")
     zeroed = "assume_storage_prezeroed=1"
     subprocess.run(["mkfs.ext4", "-q", "-E", zeroed, image, "1G"], check=True, stdout=subprocess.DEVNULL)
-    subprocess.run(["mount", "-o", "loop,noinit_itable", image, directory], check=True)
+    attach = ["losetup", "--find", "--show", f"--sector-size={sector_size}", image]
+    device = subprocess.check_output(attach, text=True).strip()
+    subprocess.run(["mount", "-o", "noinit_itable", device, directory], check=True)
+    subprocess.run(["losetup", "--detach", device], check=True)  # takes effect when it is unmounted
 
 
 @asynccontextmanager

@@ -11,8 +11,9 @@ from pathlib import Path
 import pytest
 
 from swarmpy.adapters.volumes import files
+from swarmpy.features.replication.port import ReplicaError
 from swarmpy.ports import VolumeError
-from tests.contracts.drbd_pair import ID, VOLUME, mount_disk
+from tests.contracts.drbd_pair import ID, VOLUME, RealSide, mount_disk
 from tests.contracts.test_replicas import (
     SIZE,
     blocked_write,
@@ -103,6 +104,39 @@ async def test_no_flush_hangs_after_a_freeze(pair):
         await join(a)
         await join(b)
         await in_sync(a, b)
+
+
+async def assert_holds_no_copy(side, advice):
+    assert advice in await side.host.check_storage()
+    with pytest.raises(ReplicaError, match=advice):
+        await side.replicas.create(ID, VOLUME, SIZE)
+    with pytest.raises(ReplicaError, match="not been reserved"):
+        await side.replicas.attach(ID)
+    await side.tidy()
+
+
+@pytest.mark.parametrize("storage", ["tmpfs", "4096-byte sectors"])
+async def test_no_copy_is_made_on_storage_that_needs_flushes(pair, storage):
+    root = pair[0].root.with_name("c")
+    if storage == "tmpfs":
+        root.mkdir()
+    else:
+        mount_disk(root, sector_size=4096)
+    await assert_holds_no_copy(RealSide("c", root), "512-byte sectors")
+
+
+async def test_an_old_kernel_gets_no_new_copy_but_serves_an_existing_one(pair, monkeypatch):
+    a, b = pair
+    assert await a.host.check_storage() == ""
+    for side in pair:
+        await side.replicas.create(ID, VOLUME, SIZE)
+    old = os.uname_result(("Linux", "node", "5.15.0-130-generic", "", "x86_64"))
+    monkeypatch.setattr(os, "uname", lambda: old)
+    root = a.root.with_name("c")
+    mount_disk(root)
+    await assert_holds_no_copy(RealSide("c", root), "Linux 6.1 or later")
+    await serving(a, b)
+    assert await a.write(b"2")
 
 
 async def test_abandon_waits_for_a_slow_disk(pair):

@@ -21,6 +21,9 @@ class ReplicaHost(Protocol):
     async def check(self) -> str:
         """Return why this node cannot hold a copy and what to install, or "". Loads no module."""
 
+    async def check_storage(self) -> str:
+        """Return why the node's kernel or disk is unsuitable for a new copy, or "". It needs the Engine."""
+
     async def room(self) -> int:
         """Return the bytes that a new copy could reserve."""
 
@@ -53,6 +56,7 @@ class Replicas(Protocol):
         """Reserve `size` bytes for a copy of the Engine's volume `volume`, or extend its reservation.
 
         A new copy is zeroed, and `Inconsistent` once attached. `size` is a multiple of 1 MiB.
+        It is refused on storage that `check_storage` rejects.
         """
 
     async def attach(self, copy_id: str) -> None:

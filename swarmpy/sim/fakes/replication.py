@@ -40,6 +40,7 @@ class SimReplicas:
         self.copies: dict[str, Copy] = {}
         self.unsupported = ""
         """What `check` returns."""
+        self.storage_problem = ""
         self._drbd = drbd
         self._volumes = volumes
         self._in_use = in_use
@@ -80,6 +81,10 @@ class SimReplicas:
     async def check(self) -> str:
         """Return `unsupported`."""
         return self.unsupported
+
+    async def check_storage(self) -> str:
+        """Return `storage_problem`."""
+        return self.storage_problem
 
     async def room(self) -> int:
         """Return the free bytes of the machine's volume storage, less the reservations."""

@@ -7,9 +7,11 @@ from __future__ import annotations
 
 import errno
 import fcntl
+import mmap
 import os
 import re
 import struct
+import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -69,14 +71,40 @@ def _loop_devices(path: Path) -> Iterator[Path]:
                 yield Path("/dev", entry.parts[3])
 
 
+def _is_kernel_suitable() -> bool:
+    kernel = tuple(int(number) for number in re.findall(r"\d+", os.uname().release)[:2])
+    return kernel >= _FIRST_SYNCHRONOUS_KERNEL
+
+
+def advice() -> str:
+    """Return what this node must change if `data_device` is not synchronous."""
+    if not _is_kernel_suitable():
+        return "its kernel is too old, so install Linux 6.1 or later"
+    return "its Engine's data directory must be on ext4, XFS or Btrfs, on a disk with 512-byte sectors"
+
+
+def would_be_synchronous(directory: Path) -> bool:
+    """Predict what `data_device` says of a file in the directory, without using a loop device."""
+    if not _is_kernel_suitable():
+        return False
+    with tempfile.TemporaryFile(dir=directory) as file, mmap.mmap(-1, _SECTOR_BYTES) as aligned_sector:
+        try:
+            fcntl.fcntl(file, fcntl.F_SETFL, os.O_DIRECT)
+            os.write(file.fileno(), aligned_sector)
+        except OSError as error:
+            if error.errno != errno.EINVAL:
+                raise
+            return False
+        return attributes.change(Path(f"/proc/self/fd/{file.fileno()}"), attributes.SYNCHRONOUS, on=True)
+
+
 @contextmanager
 def data_device(path: Path) -> Iterator[tuple[Path, bool]]:
     """Yield a loop device for the file, and whether each of its writes is durable once it has completed.
 
     That is so wherever it has direct I/O. Without that, it would wait for the disk after every page.
     """
-    kernel = tuple(int(number) for number in re.findall(r"\d+", os.uname().release)[:2])
-    if kernel >= _FIRST_SYNCHRONOUS_KERNEL and attributes.change(path, attributes.SYNCHRONOUS, on=True):
+    if _is_kernel_suitable() and attributes.change(path, attributes.SYNCHRONOUS, on=True):
         with loop_device(path, os.O_SYNC) as device:  # the flag covers requests to write zeroes
             if int(Path("/sys/block", device.name, "loop/dio").read_text()):
                 yield device, True

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from swarmpy.adapters.docker.client import DockerClient
-from swarmpy.features.replication.adapter import module, space
+from swarmpy.features.replication.adapter import backing, module, space
 from swarmpy.features.replication.adapter.programs import errors
 
 if TYPE_CHECKING:
@@ -28,12 +28,23 @@ class DrbdHost:
         with errors("check for DRBD"):
             return await module.check(module.NAME)
 
+    async def check_storage(self) -> str:
+        """Return why a copy on the Engine's disk could hang when it loses its peer, or ""."""
+        with errors("check the Engine's disk"):
+            if await asyncio.to_thread(backing.would_be_synchronous, await self._root()):
+                return ""
+        self._engine_root = None  # the advice may lead to another directory
+        return backing.advice()
+
     async def room(self) -> int:
         """Return the bytes that a new copy could reserve on the Engine's disk."""
         with errors("measure the free space"):
-            if self._engine_root is None:
-                self._engine_root = Path((await self._client.request("GET", "/info"))["DockerRootDir"])
-            return await asyncio.to_thread(space.room, self._engine_root)
+            return await asyncio.to_thread(space.room, await self._root())
+
+    async def _root(self) -> Path:
+        if self._engine_root is None:
+            self._engine_root = Path((await self._client.request("GET", "/info"))["DockerRootDir"])
+        return self._engine_root
 
     def has_copies(self) -> bool:
         """Return whether any copy has a record."""

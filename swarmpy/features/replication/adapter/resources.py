@@ -140,6 +140,9 @@ class Resources:
         await asyncio.to_thread(backing.reserve, storage, size)
         if not record.reserved:
             await module.load(self.name)
+            with backing.data_device(storage / backing.DATA) as (_, synchronous):
+                if not synchronous:
+                    raise ReplicaError(backing.advice())
             with backing.loop_device(storage / backing.METADATA) as metadata:
                 await drbd.create_metadata(self._free_minor(), metadata)
         record.reserved = size
@@ -182,11 +185,11 @@ class Resources:
                 self.runtimes.save(copy_id)
                 await write_cache.mark(runtime.minor, write_through=synchronous)
                 await drbd.attach(runtime.minor, data, metadata, synchronous=synchronous)
-            if not synchronous:
+            if not synchronous:  # the node has changed since `create`, and may have the only current copy
                 logger.warning(
-                    "a replicated volume can hang when it loses its peer, use Linux 6.1 or later "
-                    "and ext4, XFS or Btrfs on 512-byte sectors: volume=%s",
+                    "a replicated volume can hang on this node when it loses its peer: volume=%s reason=%s",
                     record.volume,
+                    backing.advice(),
                 )
             await settled(lambda: not drbd.read()[runtime.minor].attaching)
         runtime.attached = True

@@ -34,6 +34,9 @@ class ReplicationPart(AgentPart):
         self._host = host
         self._is_needed = asyncio.Event()
         self._support: ReplicaSupport | None = None
+        self._package_problem: str | None = None
+        self._storage_problem: str | None = None
+        """Each is None before its first check, and is checked until it is ""."""
 
     @cached_property
     def _reconciler(self) -> Reconciler:
@@ -46,7 +49,7 @@ class ReplicationPart(AgentPart):
         return [handle(SYNC, self._serve)]
 
     async def restore(self) -> None:
-        """Find out what to say in the first description. The room follows, because it needs the Engine."""
+        """Find out what to say in the first description. What needs the Engine follows."""
         await self._check()
 
     def loops(self) -> Mapping[str, Callable[[], Awaitable[None]]]:
@@ -58,25 +61,27 @@ class ReplicationPart(AgentPart):
         return replace(description, replication=self._support)
 
     async def _check(self) -> None:
-        support = self._support or ReplicaSupport()
-        problem = ""
-        if self._support is None or support.problem:
+        if self._package_problem != "":
             try:
-                problem = await self._host.check()
+                self._package_problem = await self._host.check()
             except ReplicaError as error:
-                problem = str(error)
+                self._package_problem = str(error)
+        support = self._support or ReplicaSupport()
+        problem = self._package_problem or self._storage_problem or ""
         self._support = replace(support, problem=problem, has_copies=self._host.has_copies())
         if self._support.has_copies:
             self._is_needed.set()
 
     async def _measure(self) -> None:
         support = self._support
-        if support is None or support.problem:
+        if support is None or self._package_problem:
             return
         room = None
         with suppress(ReplicaError):  # the Engine is down
             room = _described_room(await self._host.room(), support.room)
-        self._support = replace(support, room=room)
+            if self._storage_problem != "":
+                self._storage_problem = await self._host.check_storage()
+        self._support = replace(support, problem=self._storage_problem or "", room=room)
 
     async def _keep_examining(self) -> None:
         described = self._support
