@@ -181,3 +181,18 @@ async def test_replace_is_all_or_nothing(pair):
     assert b.read() == b"restored"
     with pytest.raises(VolumeError, match="not the primary"):
         await a.replicas.replace(VOLUME, source, overwrite=True)
+
+
+async def test_a_copy_counts_as_mounted_throughout_a_replace(pair):
+    """Otherwise the leader takes it for out of service, and refuses to record the import."""
+    a, b = pair
+    await serving(a, b)
+    source = a.root / "staged"
+    source.mkdir()
+    replacing = asyncio.create_task(a.replicas.replace(VOLUME, source, overwrite=True))
+    mounted = set()
+    while not replacing.done():
+        mounted.add((await state(a)).mounted)
+        await asyncio.sleep(0.005)
+    assert await replacing
+    assert mounted == {True}

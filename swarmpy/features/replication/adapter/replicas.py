@@ -55,6 +55,8 @@ class DrbdReplicas:
         self._resources = Resources(state_dir, name, protect)
         self._next_firewall_check = 0.0
         self._replacing = asyncio.Lock()
+        self._replaced_id = ""
+        """The copy whose files are being replaced. It counts as mounted, though that briefly unbinds it."""
         self._flushers = Flushers()
         self._marks = write_cache.Marks()
 
@@ -92,6 +94,8 @@ class DrbdReplicas:
         if directory is None:
             return device
         device = structs.replace(device, has_plain=bool(engine.set_aside(directory)))
+        if device.primary and device.id == self._replaced_id:
+            directory = self._files(device.id).root
         if not device.primary or not self._files(device.id).is_at(directory):
             return device
         usage = os.statvfs(directory)
@@ -292,7 +296,11 @@ class DrbdReplicas:
                     await self._require_idle(copy_id)
                     if not overwrite and await programs.run("ls", "--almost-all", directory):
                         raise ReplicaError("it is not empty")
-                    await self._files(copy_id).replace(source, directory)
+                    self._replaced_id = copy_id
+                    try:
+                        await self._files(copy_id).replace(source, directory)
+                    finally:
+                        self._replaced_id = ""
         except ReplicaError as error:
             raise VolumeError(str(error)) from error
         return True
