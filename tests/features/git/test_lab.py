@@ -307,7 +307,7 @@ def test_limits_guards_images_and_the_webhook(site: Site, subtests: pytest.Subte
         )
     with subtests.test("limits"):
         limits = "cd /sys/fs/cgroup; cat memory.max cpu.max memory/memory.limit_in_bytes cpu/cpu.cfs_quota_us"
-        log = fails({"Dockerfile": f"FROM {WEB_1}\nRUN {limits}; sleep 600\n"})
+        log = fails({"Dockerfile": f"FROM {WEB_1}\nRUN {limits} 2>/dev/null; sleep 600\n"})
         assert f"\n{64 << 20}\n50000" in log
         assert "more than 15 s" in log
         wait_until(
