@@ -137,13 +137,14 @@ STEPS: Sequence[Callable[[Machine, Machine], None]] = (
 
 
 def check(manager: Machine, worker: Machine, tell: Callable[[str], None]) -> None:
-    """Run the steps, and show the daemons' logs if one fails."""
+    """Run the steps, and show the consoles and the daemons' logs if one fails."""
     for step in STEPS:
         tell(step.__name__)
         try:
             step(manager, worker)
         except (AssertionError, MachineError) as error:
             for vm in (manager, worker):
+                tell(vm.console_tail())
                 with suppress(MachineError):
                     tell(vm.run("journalctl -u swarmpy -n 40 --no-pager"))
             raise AssertionError(f"{step.__name__}: {error}") from None

@@ -103,13 +103,13 @@ class Machine:
         started = time.monotonic()
         while True:
             if self._process.poll() is not None:
-                raise MachineError(f"the VM exited during boot: {self._console_tail()}")
+                raise MachineError(f"the VM exited during boot: {self.console_tail()}")
             try:
                 self.run("true", deadline=60)
             except MachineError:
                 if time.monotonic() - started > _BOOT_SECONDS:
                     raise MachineError(
-                        f"the VM did not boot within {_BOOT_SECONDS:g} s: {self._console_tail()}"
+                        f"the VM did not boot within {_BOOT_SECONDS:g} s: {self.console_tail()}"
                     ) from None
                 time.sleep(0.5)
             else:
@@ -126,9 +126,10 @@ class Machine:
                 if self.run(ask, deadline=60) != before:
                     return
             time.sleep(2)
-        raise MachineError(f"the VM did not reboot: {self._console_tail()}")
+        raise MachineError(f"the VM did not reboot: {self.console_tail()}")
 
-    def _console_tail(self) -> str:
+    def console_tail(self) -> str:
+        """Return the end of the serial console's output, which is readable even if the VM hangs."""
         return self._console.read_text(errors="replace").strip()[-2000:] or "(no console output)"
 
 
@@ -160,7 +161,11 @@ def running(
 
 @contextmanager
 def running_pair(image: Image) -> Iterator[tuple[Machine, Machine]]:
-    """Boot two VMs whose eth1 are connected to each other. Raises MachineError."""
+    """Boot two VMs whose eth1 are connected to each other. Raises MachineError.
+
+    Each has one CPU. With two, Debian 13's kernel can panic under QEMU 7.2 (`Oops: int3`) when it patches code that
+    the other CPU is running.
+    """
     with tempfile.TemporaryDirectory(prefix="swarmpy-link-") as place:
 
         def link(own: int, other: int) -> list[str]:
@@ -168,7 +173,10 @@ def running_pair(image: Image) -> Iterator[tuple[Machine, Machine]]:
             card = f"virtio-net-pci,netdev=link,mac=52:54:00:00:03:0{own}"
             return ["-netdev", f"dgram,id=link,{ends}", "-device", card]
 
-        with running(image, devices=link(1, 2)) as first, running(image, devices=link(2, 1)) as second:
+        with (
+            running(image, processors=1, devices=link(1, 2)) as first,
+            running(image, processors=1, devices=link(2, 1)) as second,
+        ):
             yield first, second
 
 
