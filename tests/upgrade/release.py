@@ -20,9 +20,9 @@ from tests.e2e.cluster import WEB_1, WEB_2, Cluster, wait_until
 from tests.e2e.test_notifications import webhook
 from tests.webhook import Webhook, serving
 
-COMMITS = {"0.1.0": "29c705f", "0.2.0": "b7f796c", "0.3.0": "cf81b21"}
+COMMITS = {"0.1.0": "29c705f", "0.2.0": "b7f796c", "0.3.0": "cf81b21", "0.4.0": "ddb69e9c"}
 HERE = Path(__file__).parent
-STATES = {version: HERE / f"state-{version}.tar.gz" for version in COMMITS}
+STATES = {version: HERE / f"state-{version}.tar.gz" for version in ("0.1.0", "0.2.0", "0.3.0")}
 BACKUPS = {version: HERE / f"cluster-{version}.backup" for version in ("0.2.0", "0.3.0")}
 OTHER_FILES = HERE / "files-0.3.0.tar.gz"
 """A snapshot repository, volume marks, a user's contexts and a manager's file of notifications."""
