@@ -107,6 +107,7 @@ class NetworkDnsServers:
         async with self._lock:
             served = self._served.pop(network_id, None)
             if served is not None:
+                served.zone.stop_reading()  # the event loop may poll before it starts the task
                 task = asyncio.create_task(served.zone.drain(), name="dns zone drain")
                 self._draining.add(task)
                 task.add_done_callback(self._draining.discard)

@@ -172,6 +172,26 @@ async def test_tcp_connection_is_served_at_any_point_of_handover(turns: int) -> 
             await server.stop()
 
 
+async def test_released_server_leaves_the_next_query_to_its_successor() -> None:
+    """uvloop polls its sockets before it runs a new task, so the server must stop reading at once."""
+    where = address()
+    (pair,) = await bind_sockets(OWN_NETNS, [where], PORT)
+    server = NetworkDnsServers(fixed_resolver(STANDIN), port=PORT)
+    query = dns.message.make_query("web", "A").to_wire()
+    try:
+        await server.adopt("net1", ((0, 0), (where,)), [ListenSockets(where, pair.udp.dup(), pair.tcp.dup())])
+        await asyncio.sleep(0)
+        await server.release("net1")
+        with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as client:
+            client.sendto(query, (where, PORT))
+        await server.stop()
+        pair.udp.settimeout(5)
+        assert pair.udp.recv(4096) == query
+    finally:
+        pair.close()
+        await server.stop()
+
+
 async def test_node_that_rejoins_gets_new_standby(
     world: StandbyHarness, caplog: pytest.LogCaptureFixture
 ) -> None:
