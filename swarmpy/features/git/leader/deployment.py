@@ -10,13 +10,12 @@ from typing import Literal
 
 import msgspec
 
-from swarmpy.features.git.leader import images as built_images
+from swarmpy.features.git.leader.building import ImageBuilds
 from swarmpy.features.git.leader.log import BuildLog
-from swarmpy.features.git.plan import builds, deployment, previews, status
+from swarmpy.features.git.plan import deployment, previews, status
 from swarmpy.features.git.plan.deployment import Request, image_of
 from swarmpy.features.git.port import PRIVATE_IMAGE, Checkout, GitPorts, LoadOptions, Project
 from swarmpy.features.images.port import BlobStore
-from swarmpy.features.images.streams import replicate
 from swarmpy.features.stacks.plan import deploy as stacks
 from swarmpy.features.stacks.plan.deploy.model import optional_key_ids
 from swarmpy.features.stacks.plan.releases import steps as stored
@@ -29,7 +28,6 @@ from swarmpy.model.errors import ClusterError, FailedPrecondition, InvalidArgume
 from swarmpy.model.grants import Grant
 from swarmpy.model.ids import random_id
 from swarmpy.model.images import canonical_name
-from swarmpy.model.lifecycle import Role
 from swarmpy.model.objects import Build, Image, Release, User
 from swarmpy.model.specs import SECOND
 from swarmpy.plan import images
@@ -191,32 +189,18 @@ class Deployment:
 
     async def _build_images(self, user: User, checkout: Checkout, holds: AsyncExitStack) -> dict[str, Image]:
         """Return the images by name. The managers keep their blobs for as long as `holds` stays open."""
-        leader = self._leader
-        stack = self._follow.id
-        limits = self._settings.limits
-        sections = checkout.project.sections
-        if (store := self._site.store) is None:
+        if self._site.store is None:
             raise FailedPrecondition("this manager keeps no images")
-        holds.enter_context(store.hold())
-        node = builds.choose_node(leader.state, stack, sections)
-        built: dict[str, Image] = {}
-        try:
-            async with asyncio.timeout(limits.timeout / SECOND):
-                for index in builds.order(leader.state, user, sections, node):
-                    section = sections[index]
-                    self._log.say(f"Building {section.names[0]} on node {node.hostname}")
-                    recipe = builds.recipe(leader.state, stack, section, node, built, self._logins, limits)
-                    context = checkout.context(index)
-                    image = await built_images.build(leader, store, node, recipe, context, self._log.write)
-                    built |= dict.fromkeys(map(canonical_name, section.names), image)
-        except TimeoutError:
-            message = f"the build took more than {limits.timeout // SECOND} s: raise --build-timeout"
-            raise FailedPrecondition(message) from None
-        managers = (one for one in leader.state.nodes if one.role is Role.MANAGER)
-        others = [one for one in managers if one.id != self._site.node_id]
-        for image in {image.id: image for image in built.values()}.values():
-            await replicate(leader.open_stream, others, store, image, holds)
-        return built
+        return await ImageBuilds(
+            leader=self._leader,
+            node_id=self._site.node_id,
+            store=self._site.store,
+            registries=self._site.ports.registries,
+            user=user,
+            logins=self._logins,
+            limits=self._settings.limits,
+            log=self._log,
+        ).run(checkout, holds)
 
     async def _pin(self, request: Request, built: dict[str, Image]) -> None:
         """Pin each image. Admission pins those that were pushed to the cluster."""
