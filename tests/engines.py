@@ -19,6 +19,7 @@ import tempfile
 import time
 from pathlib import Path
 
+from swarmpy.lab.nodes import IMAGE_STORE_VARIABLE
 from tests import debian, docker_cli, haproxies, pythons
 
 DEBIAN_13 = "trixie"
@@ -104,6 +105,9 @@ def main(arguments: list[str]) -> int:
         # With CI set, a skipped test fails the run, since it would prove nothing about this Engine.
         environment = os.environ | {"PATH": search_path(directory), "CI": "true"}
         version = version_of(directory)
+        if name == SUITES[-1]:
+            environment[IMAGE_STORE_VARIABLE] = "containerd"
+            version += " with the containerd image store"
         print(f"\n{version}", flush=True)
         started = time.monotonic()
         markers = "lab and (engines or not full)"

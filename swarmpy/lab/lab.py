@@ -109,6 +109,8 @@ def _bring_up(lab: Lab, report: ProgressCallback, *, host_link: bool) -> None:
     if lab.engine_dir is not None:
         engines.link_plugins(lab.engine_dir, engines.config_dir(lab))
     driver = nodes.detect_storage_driver(lab.folder)
+    if nodes.uses_containerd_store():
+        driver = nodes.SNAPSHOTTERS[driver]
     switch_node = lab.node(SWITCH)
     nodes.prepare(lab, switch_node, driver=driver)
     switch = nodes.boot(lab, switch_node)

@@ -21,6 +21,9 @@ PROGRAMS = ("engine", "daemon")
 MOUNT_POINTS = ("/var/lib/docker", "/var/lib/swarmpy", "/var/log/swarmpy")
 PRIVATE_DIRS = (*MOUNT_POINTS, "/run", "/proc", "/sys")
 """Directories in which a node does not see the host's files."""
+IMAGE_STORE_VARIABLE = "SWARMPY_LAB_IMAGE_STORE"
+SNAPSHOTTERS = {"overlay2": "overlayfs", "vfs": "native"}
+"""What the containerd image store calls each storage driver."""
 _BCRYPT = "$2y$05$CCCCCCCCCCCCCCCCCCCCC..gW2XyDCKbuE5UXrgvB9KCQKDwf/Sui"
 """bcrypt hash of `layout.AUTH_REGISTRY_PASSWORD`. The registry supports no other hash."""
 
@@ -252,12 +255,21 @@ def _engine_config(lab: Lab, driver: str) -> Mapping[str, object]:
         "exec-root": "/run/docker",
         "exec-opts": ["native.cgroupdriver=cgroupfs"],
         "storage-driver": driver,
+        "features": {"containerd-snapshotter": driver in SNAPSHOTTERS.values()},
         "live-restore": True,
         "userland-proxy": False,
         # Unqualified names (web:1) resolve to the lab's registry instead of Docker Hub.
         "registry-mirrors": [f"http://{lab.registry}"],
         "insecure-registries": [f"{host}:{port}" for host in (registry, "registry") for port in ports],
     }
+
+
+def uses_containerd_store() -> bool:
+    """Return whether new Engines get the containerd image store, as Engine 29 does. Raises LabError."""
+    store = os.environ.get(IMAGE_STORE_VARIABLE) or "classic"
+    if store not in ("classic", "containerd"):
+        raise LabError(f"invalid {IMAGE_STORE_VARIABLE} {store!r}: use classic or containerd")
+    return store == "containerd"
 
 
 def detect_storage_driver(directory: Path) -> str:

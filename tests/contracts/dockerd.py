@@ -6,6 +6,7 @@ It provides an image built from the system's static busybox, and can be killed, 
 from __future__ import annotations
 
 import io
+import json
 import os
 import re
 import shutil
@@ -20,6 +21,8 @@ from pathlib import Path
 import docker
 import docker.errors
 import requests.exceptions
+
+from swarmpy.lab.nodes import uses_containerd_store
 
 IMAGE = "127.0.0.1:1/probe:1"
 """An image whose registry refuses connections, so that a pull fails quickly and locally."""
@@ -37,6 +40,8 @@ class PrivateEngine:
     """A private dockerd and containerd, listening at `url`."""
 
     network = UNREACHABLE_IMAGE
+
+    has_containerd_store = uses_containerd_store()
 
     def __init__(self) -> None:
         # The path is short because socket paths are limited to 108 bytes.
@@ -65,15 +70,16 @@ class PrivateEngine:
         """Start dockerd alone (after `kill_dockerd`)."""
         command = ["dockerd", "-H", self.url, "--containerd", str(self.root / "c.sock")]
         command += ["--data-root", str(self.root / "data"), "--exec-root", str(self.root / "x")]
-        command += ["--pidfile", str(self.root / "pid"), "--config-file", self._empty_config()]
-        command += ["--live-restore", "--cgroup-parent", f"/{self.root.name}", "--storage-driver", "vfs"]
+        command += ["--pidfile", str(self.root / "pid"), "--config-file", self._write_config()]
+        command += ["--live-restore", "--cgroup-parent", f"/{self.root.name}"]
+        command += ["--storage-driver", "native" if self.has_containerd_store else "vfs"]
         command += ["--log-level", "warn", *self.network]
         self._dockerd = self._spawn(command)
         self._until(self._answers, self._dockerd)
 
-    def _empty_config(self) -> str:
-        path = self.root / "empty.json"
-        path.write_text("{}")
+    def _write_config(self) -> str:
+        path = self.root / "daemon.json"
+        path.write_text(json.dumps({"features": {"containerd-snapshotter": self.has_containerd_store}}))
         return str(path)
 
     def _spawn(self, command: list[str]) -> subprocess.Popen[bytes]:

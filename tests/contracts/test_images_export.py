@@ -32,16 +32,13 @@ OCI = "application/vnd.oci.image"
 
 
 class ContainerdEngine(PrivateEngine):
-    def _empty_config(self) -> str:
-        path = self.root / "daemon.json"
-        path.write_text('{"features": {"containerd-snapshotter": true}}')
-        return str(path)
+    has_containerd_store = True
 
     def _spawn(self, command: list[str]) -> subprocess.Popen[bytes]:
         path = (
             f"PATH={search_path(Path(os.environ.get('SWARMPY_ENGINE_DIR', ENGINE_DIR)))}:{os.environ['PATH']}"
         )
-        return super()._spawn(["env", path, *("native" if word == "vfs" else word for word in command)])
+        return super()._spawn(["env", path, *command])
 
 
 @pytest.fixture(scope="module")

@@ -342,8 +342,8 @@ def test_prune_removes_own_buildkit_cache(pair: Cluster, tmp_path: Path) -> None
 @pytest.mark.debian13
 @pytest.mark.parametrize("pair", [ENGINE_DIR], ids=["debian13"], indirect=True)
 def test_prune_with_the_containerd_image_store(pair: Cluster) -> None:
-    setting = '"features": {"containerd-snapshotter": true},'
-    restart_engine(pair, "w1", f"sed -i 's/.storage-driver.*/{setting}/' /etc/docker/daemon.json")
+    edit = "/storage-driver/d; /containerd-snapshotter/s/false/true/"
+    restart_engine(pair, "w1", f"sed -i '{edit}' /etc/docker/daemon.json")
     pair.engine("pull", make_image(pair, "registry:5000/app:mine", "mine"), node="w1")
     pair.swarmpy("image", "push", make_image(pair, "app:1", "1"))
     pair.create("app", "--constraint", "node.hostname==w1", *QUICK, image="app:1")
