@@ -91,6 +91,9 @@ MISSING_VOLUMES = FeatureGate("records of volumes that have disappeared", 3)
 VERIFY_WEEKS = FeatureGate("settings for the weekly verification", 3)
 FOLLOWS = FeatureGate("stacks that follow a git repository", 3)
 REPLICATION = FeatureGate("replicated volumes", 3)
+FORWARDED_HOSTS = FeatureGate("routes that pass on X-Forwarded-Host", 4)
+REGISTRY_ERRORS = FeatureGate("records of a followed tag that cannot be looked up", 4)
+PREVIEW_GRANTS = FeatureGate("grants for all previews", 4)
 
 LABEL_FEATURES = {
     ROUTES_LABEL: ROUTES,

@@ -72,6 +72,22 @@ async def test_the_client_is_as_many_hops_away_as_are_trusted(site, claim, clien
 
 
 @root
+async def test_only_a_trusted_proxy_names_the_visitors_host_and_only_if_asked(site):
+    async def seen(claim, **options):
+        reply = await site.curl("http://a.test", "-H", f"X-Forwarded-Host:{claim}", **options)
+        assert reply.seen["host"].startswith("a.test")
+        return reply.seen["x-forwarded-host"].replace(reply.seen["host"], "the Host")
+
+    await site.apply({A: "t1"}, trusted_proxies=("127.0.0.1/32",))
+    assert await seen("www.test") == "the Host"
+    await site.apply({A: "t1"}, trusted_proxies=("127.0.0.1/32",), forwarded_host=True)
+    assert await seen("www.test:8443") == "www.test:8443"
+    assert await seen("forged.test, www.test") == "www.test"
+    assert await seen("www.test/path") == await seen("") == "the Host"
+    assert await seen("www.test", to="[::1]") == "the Host"
+
+
+@root
 async def test_a_browser_is_sent_from_a_stripped_prefix_to_its_directory(site):
     await site.apply({"a.test/app,tls=off,strip-path=true;a.test/kept,tls=off": "t1"})
     html = ("-H", "Accept: text/html,application/xhtml+xml,*/*;q=0.8")

@@ -108,6 +108,8 @@ class Settings(NamedTuple):
     """Which address in a trusted X-Forwarded-For is the client's, counted from the end."""
     max_header_size: int = 64 * 1024
     """Bytes of a request's or a response's headers."""
+    forwarded_host: bool = False
+    """Whether tasks get a trusted proxy's X-Forwarded-Host, instead of one with the request's Host."""
 
     def origin(self, host: str, *, secure: bool) -> str:
         """Return SCHEME://HOST, with the port unless it is the usual one."""
@@ -394,6 +396,7 @@ SETTINGS: dict[str, Callable[[str], Any]] = {
     "route-proxy-protocol": parse_networks,
     "route-trusted-hops": _hops,
     "route-max-header-size": _header_size,
+    "route-forwarded-host": _switch,
 }
 """Parsers of the cluster's labels `io.swarmpy.NAME`, in the order of the fields of `Settings`."""
 

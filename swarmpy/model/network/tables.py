@@ -82,6 +82,7 @@ class RouteSettings(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
     proxy_protocol: tuple[str, ...] = ()
     trusted_hops: int = 1
     max_header_size: int = 64 * 1024
+    forwarded_host: bool = False
     draining: tuple[str, ...] = ()
     """The IDs of the nodes that are drained or shutting down."""
 

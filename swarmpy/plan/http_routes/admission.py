@@ -76,6 +76,14 @@ def check_settings(state: ClusterState, spec: SwarmSpec) -> None:
         if getattr(settings, name) not in (getattr(current, name), getattr(Settings(), name)):
             _require_newer_proxies(state, f"--route-{name.replace('_', '-')} needs")
             features.require(state, [features.ROUTE_OPTIONS])
+    if settings.forwarded_host and not settings.trusted_proxies:
+        raise InvalidArgument(
+            "--route-forwarded-host applies only to trusted proxies: name their networks with "
+            "--route-trusted-proxies, or set it to false"
+        )
+    if settings.forwarded_host and not current.forwarded_host:
+        _require_newer_proxies(state, "--route-forwarded-host needs", features.FORWARDED_HOSTS)
+        features.require(state, [features.FORWARDED_HOSTS])
     if ports.has_routes(state):
         _check_free(state, _numbers(settings) - _numbers(current), state.services)
 
@@ -113,9 +121,11 @@ def _check_older_proxies(state: ClusterState, spec: ServiceSpec) -> None:
         _require_newer_proxies(state, f"routes with {added[0]} need")
 
 
-def _require_newer_proxies(state: ClusterState, subject: str) -> None:
-    if older := _older_proxies(state):
-        version = features.VERSIONS[features.ROUTE_OPTIONS.level]
+def _require_newer_proxies(
+    state: ClusterState, subject: str, feature: features.FeatureGate = features.ROUTE_OPTIONS
+) -> None:
+    if older := _older_proxies(state, feature):
+        version = features.VERSIONS[feature.level]
         raise FailedPrecondition(f"{subject} swarmpy {version} or later on every node: upgrade {older}")
 
 
@@ -181,9 +191,9 @@ def _how_to_overlap(state: ClusterState, service: Service) -> str:
     return f"{condition}use --update-order start-first, or more replicas"
 
 
-def _older_proxies(state: ClusterState) -> str:
-    """Return the names of the nodes that serve routes, but without the options of 0.4.0."""
-    levels = range(features.ROUTES.level, features.ROUTE_OPTIONS.level)
+def _older_proxies(state: ClusterState, feature: features.FeatureGate = features.ROUTE_OPTIONS) -> str:
+    """Return the names of the nodes that serve routes, but without the feature."""
+    levels = range(features.ROUTES.level, feature.level)
     older = (one for one in state.nodes if features.node_level(one.description) in levels)
     return ", ".join(sorted(one.hostname for one in older))
 

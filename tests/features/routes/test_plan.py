@@ -217,6 +217,18 @@ def test_new_settings_need_upgraded_nodes_and_reach_the_proxies():
     assert proxy_config(cluster.table(), None).settings == Settings(trusted_hops=2, max_header_size=2**17)
 
 
+def test_passing_on_the_forwarded_host_needs_trusted_proxies_and_upgraded_nodes():
+    settings = {"forwarded_host": "true", "trusted_proxies": "192.0.2.0/24"}
+    with pytest.raises(ClusterError, match=r"0\.5\.0 or later on every node: upgrade a"):
+        Cluster(make_node("a", feature_level=3)).configure(**settings)
+    cluster = Cluster(make_node("a", feature_level=4))
+    with pytest.raises(ClusterError, match="--route-trusted-proxies"):
+        cluster.configure(forwarded_host="true")
+    cluster.configure(**settings)
+    cluster.deploy("web", "a.test")
+    assert proxy_config(cluster.table(), None).settings.forwarded_host
+
+
 def test_a_proxy_knows_of_its_nodes_drain_and_of_lost_tasks():
     cluster = Cluster(make_node("a", feature_level=3), make_node("b", feature_level=3))
     cluster.deploy("web", "a.test,port=80")

@@ -49,6 +49,7 @@ MAX_HEADERS = 256
 _SEPARATORS = 4 * MAX_HEADERS + 2
 """Bytes of the headers' colons, spaces and line ends, at most. `req.len` does not count them."""
 _SCRIPT = resources.files(__package__).joinpath(SCRIPT_FILE).read_text()
+_IS_HOST = "-m reg '^[][A-Za-z0-9._:-]+$'"
 _RESUME_STATE = " unique-id-format %b/%[var(txn.start)]/{hops}/%[var(txn.last,0)]"
 """What RESUME gets in the PROXY protocol header."""
 _NO_RETRY = " http-request disable-l7-retry if { var(txn.last) -m found }"
@@ -196,17 +197,23 @@ def _forwarded_headers(settings: Settings) -> Iterator[str]:
     yield " http-request set-var(txn.start) date(0,ms)"
     yield " http-request set-var(txn.client) src,lower"  # as text, which its three uses need
     yield " http-request set-var(txn.scheme) so_name"
+    host = "req.fhdr(host)"
     if settings.trusted_proxies:
         yield from (f" acl trusted src {word(network)}" for network in settings.trusted_proxies)
         for hop in range(1, settings.trusted_hops + 1):  # a shorter list leaves its first address
             yield f" http-request set-var(txn.client) req.hdr_ip(x-forwarded-for,-{hop}) if trusted"
         yield " acl forwarded_https req.hdr(x-forwarded-proto,-1) -i https"
         yield " http-request set-var(txn.scheme) str(https) if trusted forwarded_https"
+        if settings.forwarded_host:
+            claimed = "req.hdr(x-forwarded-host,-1)"  # earlier values may be the client's own
+            yield f" http-request set-var(txn.visited) {host}"
+            yield f" http-request set-var(txn.visited) {claimed} if trusted {{ {claimed} {_IS_HOST} }}"
+            host = "var(txn.visited)"
     yield " http-request del-header x-forwarded- -m beg"
     yield " http-request del-header forwarded"
     yield " http-request add-header X-Forwarded-For %[var(txn.client)]"
     yield " http-request add-header X-Forwarded-Proto %[var(txn.scheme)]"
-    yield " http-request add-header X-Forwarded-Host %[req.fhdr(host)]"
+    yield f" http-request add-header X-Forwarded-Host %[{host}]"
     yield " http-request set-header X-Real-IP %[var(txn.client)]"
 
 
@@ -214,7 +221,7 @@ def _read_request(settings: Settings) -> Iterator[str]:
     """Set `txn.host` if the host is valid, and `txn.last` if the request gets no second attempt."""
     yield (
         " http-request set-var(txn.host) req.fhdr(host),field(1,:),rtrim(.),lower"
-        " if { req.fhdr(host) -m reg '^[][A-Za-z0-9._:-]+$' }"
+        f" if {{ req.fhdr(host) {_IS_HOST} }}"
     )
     limit = settings.max_header_size + _OWN_HEADERS
     too_large = page(431, "Request headers too large", "Deleting the cookies of this site may help.")
