@@ -29,3 +29,6 @@ a few times while their database starts.
 """
 PENDING_TIMEOUT = 60
 """Seconds that a task of a deployment may remain unschedulable."""
+LAST_LOG_LINES = 10
+"""The lines of a failed task's log that are shown beside its error."""
+LAST_LOG_LINE_LENGTH = 1000

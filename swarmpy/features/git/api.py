@@ -161,7 +161,7 @@ class FollowsApi:
         """Return the stack's status and its builds, oldest first."""
         state = await self._context.control().read_state()
         follow = _find(state, request)
-        builds = list(map(_build, status.builds_of(state, follow.id)))
+        builds = [_build(state, item) for item in status.builds_of(state, follow.id)]
         return render.json_response(_follow(state, follow) | {"builds": builds})
 
     async def inspect_build(self, request: web.Request) -> web.Response:
@@ -170,7 +170,7 @@ class FollowsApi:
         stack = _find(state, request).id
         for build in status.builds_of(state, stack):
             if str(build.number) == request.match_info["number"]:
-                return render.json_response(_build(build) | {"log": status.log_of(build)})
+                return render.json_response(_build(state, build) | {"log": status.log_of(build)})
         raise HttpError(404, f"stack {stack} has no such build: see 'swarmpy stack builds {stack}'")
 
     async def webhook(self, request: web.Request) -> web.Response:
@@ -214,13 +214,14 @@ def _follow(state: ClusterState, follow: Follow) -> render.Json:
         "summary": status.summary(state, follow),
         "polled_at": render.timestamp(origin.polled_at) if origin.polled_at else None,
         "error": origin.error,
-        "build": _build(last) if last else None,
+        "build": _build(state, last) if last else None,
     }
 
 
-def _build(build: Build) -> render.Json:
-    fields = ("number", "commit", "author", "subject", "state", "reason")
+def _build(state: ClusterState, build: Build) -> render.Json:
+    fields = ("number", "commit", "author", "subject", "state")
     return {name: getattr(build, name) for name in fields} | {
+        "reason": status.reason_of(state, build),
         "release": build.release or None,
         "created_at": render.timestamp(build.created_at),
         "ended_at": render.timestamp(build.ended_at) if build.ended_at else None,

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from swarmpy.node.feature import Feature
 
 if TYPE_CHECKING:
+    from swarmpy.agent.parts import AgentContext, AgentPart
     from swarmpy.api.context import ApiContext
     from swarmpy.api.router import Handlers
     from swarmpy.manager.parts import ManagerContext, ManagerPart
@@ -35,7 +36,15 @@ class Stacks(Feature):
         from swarmpy.manager.leader_loop import LeaderLoop
         from swarmpy.manager.parts import ManagerPart
 
-        return ManagerPart(LeaderLoop("releases", lambda leader: ReleaseDriver(leader).run()))
+        return ManagerPart(
+            LeaderLoop("releases", lambda leader: ReleaseDriver(leader, manager.control.logs).run())
+        )
+
+    def agent_part(self, agent: AgentContext) -> AgentPart:
+        """Return the store for the logs of failed releases, which only a manager is asked to use."""
+        from swarmpy.features.stacks.agent import FailureLogStore
+
+        return FailureLogStore(agent.disk)
 
     def api_handlers(self, api: ApiContext) -> Sequence[Handlers]:
         """Return the handlers for deployments and releases."""

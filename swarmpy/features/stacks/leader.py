@@ -4,12 +4,19 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections import deque
+from collections.abc import AsyncIterator, Callable
 
+from swarmpy.features.stacks.plan.releases import progress
+from swarmpy.features.stacks.streams import keep_logs
 from swarmpy.manager.leader_loop import LeaderContext
 from swarmpy.model.commands import AdvanceRelease
 from swarmpy.model.errors import ClusterError
-from swarmpy.model.objects import Release
+from swarmpy.model.limits import LAST_LOG_LINE_LENGTH, LAST_LOG_LINES
+from swarmpy.model.objects import Release, Task
+from swarmpy.model.streams.failure_logs import FailureLogs, TaskLog
 from swarmpy.plan.releases import history, outcome
+from swarmpy.ports import LogQuery, TaskLogFrame
 
 logger = logging.getLogger(__name__)
 
@@ -17,12 +24,18 @@ STEP_INTERVAL = 0.1
 """Seconds between attempts to apply a step that waits."""
 JUDGE_INTERVAL = 0.5
 """Seconds between checks of a release's services."""
+LOG_TIMEOUT = 3.0
+"""Seconds by which the node of a failed task may delay the rollback."""
+MAX_LOGGED_SERVICES = 5
+ReadLogs = Callable[[tuple[str, ...], LogQuery], AsyncIterator[list[TaskLogFrame]]]
+"""`ControlPlane.logs`."""
 
 
 class ReleaseDriver:
     """Runs during one term."""
 
-    def __init__(self, leader: LeaderContext) -> None:
+    def __init__(self, leader: LeaderContext, logs: ReadLogs) -> None:
+        self._logs = logs
         self._leader = leader
 
     async def run(self) -> None:
@@ -38,8 +51,50 @@ class ReleaseDriver:
         state = self._leader.state
         if state.releases.get(release.id) is not release:
             return
-        if release.steps or outcome.judge(self._leader.now(), state, release).state != "running":
-            try:
-                await self._leader.submit(AdvanceRelease(id=release.id))
-            except ClusterError as error:
-                logger.warning("release not advanced: stack=%r error=%r", release.stack, error.message)
+        if not release.steps:
+            verdict = outcome.judge(self._leader.now(), state, release)
+            if verdict.state == "running":
+                return
+            if verdict.state == "failed":
+                await self._keep_logs(release, verdict.failed)
+        try:
+            await self._leader.submit(AdvanceRelease(id=release.id))
+        except ClusterError as error:
+            logger.warning("release not advanced: stack=%r error=%r", release.stack, error.message)
+
+    async def _keep_logs(self, release: Release, failed: tuple[str, ...]) -> None:
+        """Save the failed tasks' last lines, before a rollback or the next release removes the containers."""
+        state = self._leader.state
+        services = dict.fromkeys((*failed, *release.changed))  # one may have failed for its dependency
+        tasks = list(progress.failed_tasks(state, services))[:MAX_LOGGED_SERVICES]
+        if not tasks:
+            return
+        logs = FailureLogs(release=release.id, tasks=tuple(await asyncio.gather(*map(self._tail, tasks))))
+        for problem in (await keep_logs(self._leader.open_stream, state, logs)).values():
+            logger.warning("logs of failed release not stored: stack=%r error=%r", release.stack, problem)
+
+    async def _tail(self, task: Task) -> TaskLog:
+        lines = deque[str](maxlen=LAST_LOG_LINES)
+        problem = ""
+        try:
+            async with asyncio.timeout(LOG_TIMEOUT):
+                async for frames in self._logs((task.id,), LogQuery(tail=LAST_LOG_LINES)):
+                    for frame in frames:
+                        problem = frame.problem or problem
+                        lines.extend(
+                            line.decode(errors="backslashreplace") for line in frame.data.splitlines()
+                        )
+        except TimeoutError:
+            problem = f"its node did not answer within {LOG_TIMEOUT:g} s"
+        except ClusterError as error:
+            problem = error.message
+        return TaskLog(
+            service=task.service_name,
+            task=task.id,
+            lines=tuple(map(_shorten, lines)),
+            problem=_shorten(problem),
+        )
+
+
+def _shorten(line: str) -> str:
+    return line if len(line) <= LAST_LOG_LINE_LENGTH else f"{line[: LAST_LOG_LINE_LENGTH - 1]}…"

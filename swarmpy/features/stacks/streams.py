@@ -1,11 +1,13 @@
-"""A deployment's requests to nodes about bind sources."""
+"""A deployment's requests to nodes: about bind sources, and about the logs of its failed tasks."""
 
 from __future__ import annotations
 
 from swarmpy.features.stacks.plan.deploy import Stack, Survey
 from swarmpy.features.stacks.plan.deploy.binds import paths_to_inspect
-from swarmpy.model.errors import FailedPrecondition
+from swarmpy.model.errors import FailedPrecondition, Unavailable
+from swarmpy.model.lifecycle import NodeState, Role
 from swarmpy.model.objects import Node
+from swarmpy.model.streams import failure_logs
 from swarmpy.model.streams.bind_sources import CREATE, INSPECT, Request, Source
 from swarmpy.plan import levels
 from swarmpy.state.cluster_state import ClusterState
@@ -38,3 +40,41 @@ async def create_directory(open_stream: OpenStream, state: ClusterState, node_id
 
     if problems := await ask_each([node], create):
         raise FailedPrecondition(problems[node_id])
+
+
+def _log_keepers(state: ClusterState) -> list[Node]:
+    managers = (node for node in state.nodes if node.role is Role.MANAGER)
+    return [
+        one for one in managers if one.status.state is NodeState.READY and supports(one, failure_logs.KEEP)
+    ]
+
+
+async def keep_logs(
+    open_stream: OpenStream, state: ClusterState, logs: failure_logs.FailureLogs
+) -> dict[str, str]:
+    """Store a failed release's logs on every manager, and return the problems by node ID."""
+
+    async def keep(node: Node) -> str:
+        await call_node(open_stream, node, failure_logs.KEEP, logs)
+        return ""
+
+    return await ask_each(_log_keepers(state), keep)
+
+
+async def read_logs(
+    open_stream: OpenStream, state: ClusterState, release_id: str
+) -> list[failure_logs.TaskLog]:
+    """Return a failed release's logs from any manager. Raises Unavailable if that is in doubt."""
+    found: dict[str, failure_logs.TaskLog] = {}
+
+    async def read(node: Node) -> str:
+        reply = await call_node(
+            open_stream, node, failure_logs.READ, failure_logs.Request(release=release_id)
+        )
+        found.update((log.service, log) for log in reply.tasks)
+        return ""
+
+    problems = await ask_each(_log_keepers(state), read)
+    if problems and not found:
+        raise Unavailable(min(problems.values()))
+    return list(found.values())

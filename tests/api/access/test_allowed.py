@@ -62,6 +62,7 @@ ROUTES = {
     },
     ("logs", Target.STACK): {
         "GET /swarmpy/v1/stacks/{name}/logs",
+        "GET /swarmpy/v1/stacks/{name}/releases/{number}/logs",
     },
     ("read-values", None): {
         "GET /containers/{id}/json",

@@ -225,8 +225,8 @@ def test_limits_guards_images_and_the_webhook(site: Site, subtests: pytest.Subte
     with subtests.test("a tag moves"):
         _publish(cluster, WEB_2, moving)
         log = site.ended("shop", first, "succeeded", after=1)
-        assert "Update service shop_other" in log
-        assert "Update service shop_web" not in log
+        assert "Updating service shop_other" in log
+        assert "Updating service shop_web" not in log
 
     with subtests.test("a rollback holds"):
         site.run("stack", "rollback", "shop")

@@ -9,7 +9,7 @@ from swarmpy.cli.commands.service.waiting import stall
 from swarmpy.cli.commands.service.waiting.rollout import RolloutProgress
 from swarmpy.cli.parser.definitions import CommandError
 from swarmpy.cli.parser.structured_values import parse_file_reference
-from swarmpy.features.stacks.cli import report
+from swarmpy.model import step_report
 
 STARTING = {
     "job": False, "total": 1, "running": 0, "completed": 0, "finished": 0, "converged": False, "gave_up": False,
@@ -154,4 +154,4 @@ def test_a_service_that_keeps_exiting_with_0_is_told_how_to_run_once(monkeypatch
     ],
 )
 def test_a_warning_names_its_service_once(warning, text):
-    assert report._with_subject({"kind": "service", "name": "a"}, warning) == text
+    assert step_report.with_subject({"kind": "service", "name": "a"}, warning) == text

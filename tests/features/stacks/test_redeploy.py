@@ -7,9 +7,9 @@ import re
 import msgspec
 import pytest
 
-from swarmpy.features.stacks.api.handlers import render_step
 from swarmpy.features.stacks.cli import report
 from swarmpy.features.stacks.plan.deploy import StackError
+from swarmpy.features.stacks.plan.deploy.model import render_step
 from swarmpy.model.commands import CreateFile, CreateService, RemoveService
 from swarmpy.model.kinds import REGISTRY, SECRET
 from swarmpy.model.labels import NAMESPACE_LABEL

@@ -6,17 +6,23 @@ import time
 from functools import partial
 from typing import Any
 
+from swarmpy.cli.commands.service.waiting.outcome import outages_first
 from swarmpy.cli.format.human import escape_control, time_ago, truncate
 from swarmpy.cli.format.output import echo, print_list, warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.client.api import ApiError, Client
 from swarmpy.client.outage import outlast_outage
+from swarmpy.features.routes.cli import urls
 from swarmpy.features.stacks.cli import releases
-from swarmpy.features.stacks.cli.handlers import validate_stack_name
+from swarmpy.features.stacks.cli.handlers import list_stack_objects, validate_stack_name
+from swarmpy.features.stacks.cli.warning_log import WarningLog
+from swarmpy.model.labels import ROUTES_LABEL
 
 Json = dict[str, Any]
 REQUEST_TIMEOUT = 90.0
 POLL_INTERVAL = 0.5
+QUIET_WAIT = 10.0
+"""Seconds that the poll of a repository may take without a message."""
 _DOCKER_HUB = ("docker.io", "index.docker.io", "registry-1.docker.io")
 _SETTINGS = ("branch", "images", "interval", "previews", "preview-domain", "preview-limit")
 _LIMITS = {
@@ -145,7 +151,8 @@ def _wait(client: Client, parsed: ParsedArgs, first: int) -> None:
     """Show the log of the newest build from the number `first` on, and then its release."""
     name = parsed.args[0]
     shown = ""
-    reason = ""
+    cause = reported = ""
+    started = time.monotonic()
     while True:
         stack = outlast_outage(lambda: client.get(_path(parsed, "builds")), warn)
         build = stack["build"]
@@ -155,16 +162,37 @@ def _wait(client: Client, parsed: ParsedArgs, first: int) -> None:
             build = outlast_outage(partial(client.get, _path(parsed, f"builds/{build['number']}")), warn)
             _print_log(_unseen(shown, build["log"]))
             shown = build["log"]
-            if build["release"]:
-                releases.wait_atomic(client, name, build["release"], quiet=False)
-                return
-            if build["state"] == "succeeded":
+            if build["release"] or build["state"] == "succeeded":
+                _finish(client, name, build["release"])
                 return
             if build["state"] == "failed":
-                raise CommandError(f"commit {build['commit'][:7]} failed: {escape_control(build['reason'])}")
-            if reason != (reason := build["reason"]) and reason:
-                warn(escape_control(f"Waiting: {reason}"))
+                raise CommandError(f"commit {build['commit'][:7]} failed: {_indented(build['reason'])}")
+            cause = build["reason"]
+        elif time.monotonic() - started > QUIET_WAIT:
+            cause = "the leader is asking the repository for its newest commit"
+        if cause and cause != reported:
+            warn(escape_control(f"Waiting: {cause}"))
+        reported = cause
         time.sleep(POLL_INTERVAL)
+
+
+def _finish(client: Client, name: str, release: int | None) -> None:
+    """End as `stack deploy --atomic` does: with the outcome of the release, if there is one, and the URLs."""
+
+    def read_services() -> list[Json]:
+        return outlast_outage(lambda: list_stack_objects(client, name, "/services"), warn)
+
+    if release:
+        with outages_first(client, [service["ID"] for service in read_services()]):
+            releases.wait_atomic(client, name, release, WarningLog(), quiet=False)
+    specs = (service["Spec"] for service in read_services())
+    if routed := {spec["Name"] for spec in specs if spec["Labels"].get(ROUTES_LABEL)}:
+        urls.print_urls(client, routed, wait=True)
+
+
+def _indented(reason: str) -> str:
+    """Indent a reason's further lines, so that none can pose as a message of its own."""
+    return reason.replace("\n", "\n  ")
 
 
 def _unseen(shown: str, log: str) -> str:
@@ -189,8 +217,12 @@ def unfollow(parsed: ParsedArgs) -> int:
 
 def builds(parsed: ParsedArgs) -> int:
     """List a stack's builds, oldest first."""
-    rows = [_row(build) for build in Client(parsed.host).get(_path(parsed, "builds"))["builds"]]
-    print_list(rows, _HEADERS, tuple(_HEADERS)[:-1], format_=parsed.get_str("format"), quiet=False)
+    listed = Client(parsed.host).get(_path(parsed, "builds"))["builds"]
+    format_ = parsed.get_str("format")
+    print_list(list(map(_row, listed)), _HEADERS, tuple(_HEADERS)[:-1], format_=format_, quiet=False)
+    for build in listed:
+        if build["reason"] and not build["ended_at"] and not format_:
+            warn(escape_control(f"Build {build['number']} is waiting: {build['reason']}"))
     return 0
 
 
@@ -218,5 +250,7 @@ def build_log(parsed: ParsedArgs) -> int:
         raise CommandError(f"invalid build {number!r}: use a number from 'swarmpy stack builds'")
     build = client.get(_path(parsed, f"builds/{number}"))
     _print_log(build["log"])
-    echo(escape_control(f"Build {number}: {build['state']}" + f": {build['reason']}" * bool(build["reason"])))
+    if build["state"] == "failed" and build["release"]:
+        releases.report_failure_logs(client, parsed.args[0], build["release"])
+    echo(": ".join(filter(None, (f"Build {number}", build["state"], _indented(build["reason"])))))
     return 0

@@ -12,7 +12,7 @@ import msgspec
 
 from swarmpy.features.git.leader.building import ImageBuilds
 from swarmpy.features.git.leader.log import BuildLog
-from swarmpy.features.git.plan import deployment, previews, status
+from swarmpy.features.git.plan import deployment, previews, status, waits
 from swarmpy.features.git.plan.deployment import Request, image_of
 from swarmpy.features.git.port import PRIVATE_IMAGE, Checkout, GitPorts, LoadOptions, Project
 from swarmpy.features.images.port import BlobStore
@@ -40,8 +40,8 @@ logger = logging.getLogger(__name__)
 
 LOG_INTERVAL = 3.0
 """Seconds between writes of a build's log to the cluster state."""
-RELEASE_WAIT = 600 * SECOND
-"""How long a running release may delay the next, which would keep it from being rolled back."""
+WAIT_INTERVAL = 1.0
+"""Seconds between checks of the release before this one."""
 MAX_RECORDED = 1000
 """The number of variables, and of optional keys, that a release records."""
 
@@ -76,13 +76,17 @@ class Deployment:
         self._log = BuildLog([*self._variables.values(), origin.repository.token], public=origin.id)
         self._project = Project(author=build.author, subject=build.subject)
         self._digests: dict[str, str] = {}
+        self._waits_for = ""
 
-    async def run(self) -> None:
-        """Deploy the commit, or record why it failed. Raises Unavailable if it should be tried again."""
+    async def run(self, slots: AsyncExitStack | None = None) -> None:
+        """Deploy the commit, or record why it failed. Raises Unavailable if it should be tried again.
+
+        `slots` is closed once the images are built, so that a wait after that delays no other stack.
+        """
         reporter = asyncio.create_task(self._report_progress(), name="build-log")
         try:
             async with AsyncExitStack() as holds:
-                await self._deploy(holds)
+                await self._deploy(holds, slots or AsyncExitStack())
         except Unavailable as error:
             await self._report("", self._log.reason(error))
             raise
@@ -113,14 +117,17 @@ class Deployment:
         await self._leader.submit(command)
 
     async def _report_progress(self) -> None:
-        reported = b""
+        reported = (b"", "")
         while True:
             await asyncio.sleep(LOG_INTERVAL)
-            if reported != (reported := self._log.encode()):
+            log = self._log.encode()
+            reason = self._waits_for or status.earlier_wait(self._build, log)
+            if (log, reason) != reported:
                 with suppress(ClusterError):
-                    await self._report("", self._build.reason)
+                    await self._report("", reason)
+                    reported = (log, reason)
 
-    async def _deploy(self, holds: AsyncExitStack) -> None:
+    async def _deploy(self, holds: AsyncExitStack, slots: AsyncExitStack) -> None:
         user = deployment.deployer(self._leader.state, self._follow)
         self._log.say(f"Fetching commit {self._build.commit} of {self._follow.branch}")
         repositories = self._site.ports.repositories
@@ -133,6 +140,7 @@ class Deployment:
             await self._plan(user, request)  # a stack that would be refused is not built
             built = await self._build_images(user, checkout, holds) if self._project.sections else {}
         await self._pin(request, built)
+        await slots.aclose()
         await self._wait_for_release()
         for name, image in built.items():
             await self._leader.submit_for(_caller(user), RecordImage(image=image, name=name))
@@ -231,27 +239,28 @@ class Deployment:
 
     async def _wait_for_release(self) -> None:
         leader = self._leader
-        while (last := history.latest(leader.state, self._follow.id)) and last.state == "running":
-            if not last.steps and leader.now() - last.created_at > RELEASE_WAIT:
-                return
-            await leader.wait_changed(leader.state.version, timeout=10.0)
+        stack = self._follow.id
+        while cause := waits.for_release(leader.now(), leader.state, stack):
+            self._waits_for = cause
+            await asyncio.sleep(WAIT_INTERVAL)
+        self._waits_for = ""
+        last = history.latest(leader.state, stack)
+        if last is not None and last.state == "running":
+            self._log.say(f"Replacing release {last.number}, which has not ended")
 
     async def _release(self, user: User, request: Request, steps: list[stacks.Step]) -> None:
         """Store the secrets and configs, which change nothing that runs, and start the release."""
-        for step in steps:
-            lines = [f"{step.action} {step.kind} {step.name}"] * (step.command is not None)
-            for line in (
-                *lines,
-                *(f"Warning: {step.name}: {text}" for text in step.warnings + step.remaining),
-            ):
-                self._log.say(line[0].upper() + line[1:])
+        for line in deployment.report(self._follow.id, request, steps):
+            self._log.say(line)
         first = [
             step for step in steps if step.kind not in ("service", "network") and step.action != "remove"
         ]
         rest = [step for step in steps if step.command is not None and step not in first]
         encoded = stored.encode(stored.from_plan(rest))
         if len(encoded) > stored.MAX_BYTES:
-            raise InvalidArgument("the stack is too large for a release: split it")
+            raise InvalidArgument(
+                f"its changes exceed the {stored.MAX_BYTES >> 10} KiB that a release holds: split the stack"
+            )
         removed = tuple(step.id for step in rest if (step.kind, step.action) == ("service", "remove"))
         for step in first:
             await self._prepare(user, step, removed)
@@ -262,7 +271,6 @@ class Deployment:
             and not rest
             and (self._build.for_images or (last and last.commit == self._build.commit))
         ):
-            self._log.say("Nothing has changed")
             await self._report("deployed")
             return
         keys = optional_key_ids(request.optional)

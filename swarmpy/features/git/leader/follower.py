@@ -8,13 +8,13 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable
-from contextlib import nullcontext
+from contextlib import AsyncExitStack
 from functools import partial
 
 from swarmpy.features.git.leader.deployment import Deployment, Site
 from swarmpy.features.git.leader.removal import remove_preview
 from swarmpy.features.git.plan import admission, deployment, previews, status
-from swarmpy.model.commands import RecordPoll, SettleBuilds
+from swarmpy.model.commands import RecordPoll, SettleBuilds, UpdateBuild
 from swarmpy.model.errors import ClusterError
 from swarmpy.model.images import canonical_name
 from swarmpy.model.objects import Follow
@@ -110,9 +110,19 @@ class Follower:
 
     async def _deploy(self, key: str, stack: str) -> None:
         follow = self._leader.state.follows.get(stack)
-        async with self._previews if follow and follow.parent else nullcontext(), self._builds:
+        async with AsyncExitStack() as slots:
+            if follow and follow.parent:
+                await self._queue(key, slots, self._previews, "another preview is being built, one at a time")
+            await self._queue(key, slots, self._builds, f"the cluster builds {MAX_BUILDS} commits at a time")
             if (build := self._leader.state.builds.get(key)) is not None and build.state == "building":
-                await Deployment(self._site, build).run()
+                await Deployment(self._site, build).run(slots)
+
+    async def _queue(self, key: str, slots: AsyncExitStack, limit: asyncio.Semaphore, cause: str) -> None:
+        """Add a slot of `limit` to `slots`. A build that has to wait for it gets `cause` as its reason."""
+        build = self._leader.state.builds.get(key)
+        if limit.locked() and build is not None and not build.reason:
+            await self._leader.submit(UpdateBuild(id=key, reason=f"it is queued: {cause}"))
+        await slots.enter_async_context(limit)
 
 
 async def _persist(name: str, job: Job) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any
 
@@ -10,7 +11,8 @@ import msgspec
 
 from swarmpy.features.stacks.plan import access
 from swarmpy.features.stacks.plan import deploy as stacks
-from swarmpy.features.stacks.plan.deploy.model import File, FileKind
+from swarmpy.features.stacks.plan.deploy.model import File, FileKind, render_step
+from swarmpy.model import step_report
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.images import LABEL, PUSHED, canonical_name, pinned_id, registry_of
 from swarmpy.model.objects import Follow, Image, User
@@ -138,3 +140,14 @@ def plan(
     steps = stacks.plan(state.at, state, stack, seed, survey, admit=admit)
     access.check_directories(state, stack.name, steps)
     return steps
+
+
+def report(stack: str, request: Request, steps: list[stacks.Step]) -> Iterator[str]:
+    """Yield the lines that `stack deploy` prints about these steps."""
+    rendered = list(map(render_step, steps))
+    for step in rendered:
+        where = step_report.location_prefix(request.locations, step)
+        for warning in step["warnings"]:
+            yield f"Warning: {where}{step_report.with_subject(step, warning)}"
+    yield from step_report.actions(rendered)
+    yield from step_report.outcome(stack, rendered)

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from datetime import UTC, datetime
 from urllib.parse import quote
 
+from swarmpy.features.git.plan import waits
 from swarmpy.model.kinds import SERVICE
 from swarmpy.model.objects import Build, Follow, Service
 from swarmpy.model.specs import SECOND
@@ -72,6 +73,21 @@ def log_of(build: Build) -> str:
     return zlib.decompress(build.log).decode() if build.log else ""
 
 
+def earlier_wait(build: Build, log: bytes) -> str:
+    """Return what stopped the build's last try, until this try's `log` shows that it has come further."""
+    if not build.reason or zlib.decompress(log).count(b"\n") > log_of(build).count("\n"):
+        return ""
+    return build.reason
+
+
+def reason_of(state: ClusterState, build: Build) -> str:
+    """Return why the build has failed, or what it or its release waits for."""
+    release = state.releases.get(build.release_id)
+    if release is not None and release.state == "running":
+        return waits.unfinished(state.at, state, release)
+    return build.reason
+
+
 def outcome(state: ClusterState, follow: Follow) -> str:
     """Return the state of a followed stack in a word or two."""
     last = last_build(state, follow.id)
@@ -79,7 +95,7 @@ def outcome(state: ClusterState, follow: Follow) -> str:
         return "removing"
     if origin_of(state, follow).error:
         return "unreachable"
-    if last is None or follow.redeploy:
+    if last is None or follow.redeploy or (last.state == "building" and last.reason):
         return "waiting"
     return "rolled back" if last.state == "succeeded" and is_held(state, last) else last.state
 
@@ -97,8 +113,8 @@ def summary(state: ClusterState, follow: Follow) -> str:
     parts = [f"Follows {follow.branch} of {origin.repository.url}."]
     if last := last_build(state, follow.id):
         held = ", and a rollback holds until the next commit" if is_held(state, last) else ""
-        reason = f": {last.reason}" if last.reason else ""
-        parts.append(f"Build {last.number} of {describe(last)}: {last.state}{reason}{held}.")
+        result = ": ".join(filter(None, (last.state, reason_of(state, last).partition("\n")[0])))
+        parts.append(f"Build {last.number} of {describe(last)}: {result}{held}.")
     if origin.polled_at:
         when = datetime.fromtimestamp(origin.polled_at // SECOND, UTC)
         parts.append(f"Last poll: {when:%Y-%m-%d %H:%M:%S} UTC{origin.error and ', failed: '}{origin.error}.")
@@ -152,5 +168,5 @@ def _log_end(build: Build) -> str:
     lines = log_of(build)[-MAX_DETAIL:].splitlines()
     if not lines:
         return build.reason
-    reason = build.reason[: MAX_DETAIL // 2]
+    reason = build.reason.partition("\n")[0][: MAX_DETAIL // 2]
     return f"{reason}; the log ends: {' | '.join(map(str.strip, lines))[len(reason) - MAX_DETAIL :]}"

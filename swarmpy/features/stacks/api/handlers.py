@@ -22,7 +22,7 @@ from swarmpy.api.volumes.external import external_volume_warnings
 from swarmpy.features.stacks.api import nodes
 from swarmpy.features.stacks.api.apply import MAX_MESSAGE_LENGTH, apply, apply_as_release
 from swarmpy.features.stacks.plan import deploy as stacks
-from swarmpy.features.stacks.plan.deploy.model import optional_key_ids
+from swarmpy.features.stacks.plan.deploy.model import optional_key_ids, render_step
 from swarmpy.model.commands import CreateNetwork, CreateService, UpdateService
 from swarmpy.model.objects import Release
 from swarmpy.model.specs import (
@@ -248,18 +248,3 @@ def error_response(error: stacks.StackError, applied: list[stacks.Step]) -> web.
     return render.json_response(
         {**result, "steps": list(map(render_step, applied))}, http_status(error.error)
     )
-
-
-def render_step(step: stacks.Step) -> render.Json:
-    """Return a step as the API reports it."""
-    return {
-        "kind": step.kind,
-        "name": step.name,
-        "id": step.id,
-        "action": step.action,
-        "changes": step.differences,
-        "restarts": step.restarts,
-        "warnings": list(dict.fromkeys(step.warnings + step.remaining)),
-        "notes": step.notes,
-        "differs": bool(step.remaining),
-    }

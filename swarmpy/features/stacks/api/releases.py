@@ -20,13 +20,14 @@ from swarmpy.features.stacks.api.apply import MAX_MESSAGE_LENGTH, apply_as_relea
 from swarmpy.features.stacks.api.handlers import error_response, steps_response
 from swarmpy.features.stacks.plan.deploy import Difference, StackError, Step
 from swarmpy.features.stacks.plan.deploy.diff import differences
-from swarmpy.features.stacks.plan.releases import rollback
+from swarmpy.features.stacks.plan.releases import progress, rollback
+from swarmpy.features.stacks.streams import read_logs
 from swarmpy.model.kinds import REGISTRY
 from swarmpy.model.objects import Release, ReleaseSpec
 from swarmpy.model.specs import FileReference, network_view, parse_spec, service_view
 from swarmpy.plan import levels
 from swarmpy.plan.access.admission import admit_step
-from swarmpy.plan.access.roles import DEPLOY, READ
+from swarmpy.plan.access.roles import DEPLOY, LOGS, READ
 from swarmpy.plan.dependencies.conditions import awaits_promotion
 from swarmpy.plan.releases import history, outcome, specs
 from swarmpy.state.cluster_state import ClusterState
@@ -56,6 +57,7 @@ class ReleasesApi:
         return [
             Route("GET", "/swarmpy/v1/stacks/{name}/releases", self.list_releases, READ, Target.STACK),
             Route("GET", "/swarmpy/v1/stacks/{name}/releases/{number}", self.inspect, READ, Target.STACK),
+            Route("GET", "/swarmpy/v1/stacks/{name}/releases/{number}/logs", self.logs, LOGS, Target.STACK),
             Route("GET", "/swarmpy/v1/stacks/{name}/diff", self.diff, READ, Target.STACK),
             Route(
                 "POST",
@@ -76,7 +78,9 @@ class ReleasesApi:
         listed = [_summary(state, item) for item in releases]
         if releases and releases[-1].state == "running":
             verdicts = outcome.judge_services(now, state, releases[-1])
-            listed[-1]["progress"] = {name: verdict.text for name, verdict in verdicts.items()}
+            listed[-1]["progress"] = {
+                name: progress.describe(state, name, verdict) for name, verdict in verdicts.items()
+            }
             running = [
                 state.service_named(name) for name, one in verdicts.items() if one.state != "succeeded"
             ]
@@ -102,6 +106,15 @@ class ReleasesApi:
             )
         services = [_service(state, spec) for _, spec in sorted(history.specs_of(state, release).items())]
         return render.json_response(_summary(state, release) | {"services": services})
+
+    async def logs(self, request: web.Request) -> web.Response:
+        """Return the last log lines of the tasks that made a release fail."""
+        control = self._context.control()
+        state = await control.read_state()
+        number = _number(request.match_info["number"])
+        with plain_errors():
+            release = history.numbered(state, request.match_info["name"], number)
+            return render.json_response({"tasks": await read_logs(control.open_stream, state, release.id)})
 
     async def diff(self, request: web.Request) -> web.Response:
         """Compare the releases ?from= and ?to=. `to` defaults to the latest, `from` to the one before it."""

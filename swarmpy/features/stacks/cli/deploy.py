@@ -91,7 +91,7 @@ def deploy(parsed: ParsedArgs) -> int:
         ids = [step["id"] for step in steps if step["kind"] == "service" and step["action"] in _DEPLOYED]
         with outages_first(client, ids):
             if release and parsed.get_bool("atomic") and not parsed.get_bool("detach"):
-                releases.wait_atomic(client, name, release, quiet=parsed.get_bool("quiet"))
+                releases.wait_atomic(client, name, release, log, quiet=parsed.get_bool("quiet"))
             elif not parsed.get_bool("detach"):
                 _wait(client, steps, known, log, quiet=parsed.get_bool("quiet"))
                 releases.check_outcome(client, name, release)

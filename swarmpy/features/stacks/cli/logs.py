@@ -3,13 +3,18 @@
 from __future__ import annotations
 
 from swarmpy.cli.commands.service.logs import build_query, print_frames, slot_width
+from swarmpy.cli.commands.service.table import LOGS_FLAGS
+from swarmpy.cli.format.output import echo_lines
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.client.api import ApiError, Client
-from swarmpy.features.stacks.cli.handlers import list_stack_objects
+from swarmpy.features.stacks.cli.handlers import list_stack_objects, validate_stack_name
+from swarmpy.features.stacks.cli.releases import failure_logs
 
 
 def logs(parsed: ParsedArgs) -> int:
     """Print the logs of all services, or of those named by their key in the file or by their full name."""
+    if parsed.has("release"):
+        return _failure_logs(parsed)
     client, query, (stack, *keys) = Client(parsed.host), build_query(parsed), parsed.args
     services = {item["Spec"]["Name"]: item for item in list_stack_objects(client, stack, "/services")}
     if not services:
@@ -24,4 +29,18 @@ def logs(parsed: ParsedArgs) -> int:
         if error.status == 404 and stack not in error.message.split():
             raise CommandError("the daemon is too old for 'stack logs': upgrade it to 0.3.0") from None
         raise
+    return 0
+
+
+def _failure_logs(parsed: ParsedArgs) -> int:
+    stack = validate_stack_name(parsed.args[0])
+    number = parsed.values["release"]
+    if parsed.args[1:] or any(parsed.has(flag.name) for flag in LOGS_FLAGS):
+        raise CommandError("--release shows saved lines, and takes no service and no other option")
+    lines = failure_logs(Client(parsed.host), stack, number)
+    if not lines:
+        raise CommandError(
+            f"no logs of failed tasks are kept for release {number}: see 'swarmpy stack history {stack}'"
+        )
+    echo_lines(lines)
     return 0

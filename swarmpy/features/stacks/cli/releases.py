@@ -7,11 +7,12 @@ import time
 from typing import Any
 
 from swarmpy.cli.commands.propagation import wait_for_nodes
-from swarmpy.cli.commands.service.waiting.outcome import outages_first
+from swarmpy.cli.commands.service.waiting.outcome import OutcomeReporter, outages_first
 from swarmpy.cli.commands.service.waiting.rollout import MAX_REDRAWN_LINES
 from swarmpy.cli.format.human import escape_control, time_ago, truncate
 from swarmpy.cli.format.output import echo, print_list, warn
 from swarmpy.cli.format.progress import POLL_INTERVAL, ProgressWriter, QuietProgressWriter
+from swarmpy.cli.format.task_logs import format_lines
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.client.api import ApiError, Client
 from swarmpy.client.outage import outlast_outage
@@ -152,7 +153,7 @@ def _warn_of_target(target: Release, releases: list[Release]) -> None:
         warn(f"Warning: release {target['number']} was left by an earlier rollback")
 
 
-def wait_atomic(client: Client, name: str, number: int, *, quiet: bool) -> None:
+def wait_atomic(client: Client, name: str, number: int, log: WarningLog, *, quiet: bool) -> None:
     """Wait for an atomic release and, if it fails, for its rollback. Raises CommandError if it fails."""
     release, following = wait(client, name, number, quiet=quiet)
     if release["state"] == "running":
@@ -160,6 +161,7 @@ def wait_atomic(client: Client, name: str, number: int, *, quiet: bool) -> None:
         return
     if release["state"] != "failed" or following is None or not following["restores"]:
         _check(name, release)
+        _report_warnings(client, name, log)
         echo(f"Release {number} succeeded")
         return
     warn(escape_control(f"Release {number} failed: {release['reason']}"))
@@ -202,6 +204,8 @@ def wait(client: Client, name: str, number: int, *, quiet: bool) -> tuple[Releas
                 raise CommandError(f"release {number} is no longer in the history of stack {name}")
             if release["state"] == "succeeded" or release.get("awaits_promotion"):
                 _wait_for_nodes(client, name)
+            if release["state"] == "failed":
+                report_failure_logs(client, name, number)
             if release["state"] != "running":
                 return release, releases.get(number + 1)
             lines = release["progress"]
@@ -215,6 +219,37 @@ def wait(client: Client, name: str, number: int, *, quiet: bool) -> tuple[Releas
     except KeyboardInterrupt:
         echo("Operation continuing in background.")
         raise
+
+
+def failure_logs(client: Client, name: str, number: int) -> list[str]:
+    """Return the last log lines of a release's failed tasks, escaped and with headings."""
+    lines: list[str] = []
+    for log in client.get(f"/swarmpy/v1/stacks/{name}/releases/{number}/logs")["tasks"]:
+        shown = format_lines(log["task"], log["lines"], log["problem"])
+        ending = "" if shown else " without any output"
+        lines += (escape_control(f"service {log['service']}: a task failed{ending}"), *shown)
+    return lines
+
+
+def report_failure_logs(client: Client, name: str, number: int) -> None:
+    """Print those lines on stderr, or why they cannot be read. A daemon before 0.5.0 has none."""
+    try:
+        for line in failure_logs(client, name, number):
+            warn(line)
+    except CommandError as error:
+        if not isinstance(error, ApiError) or error.status != 404:
+            warn(escape_control(f"Cannot read the logs of release {number}: {error.message}"))
+
+
+def _report_warnings(client: Client, name: str, log: WarningLog) -> None:
+    """Print what only running tasks reveal about the stack's services."""
+
+    def read() -> Any:
+        ids = [service["ID"] for service in list_stack_objects(client, name, "/services")]
+        return client.call("POST", "/swarmpy/v1/progress", {"Services": ids})["services"]
+
+    for status in outlast_outage(read, warn):
+        OutcomeReporter(warn, log.is_new).warnings(status)
 
 
 def _read_patiently(client: Client, name: str) -> list[Release]:

@@ -108,7 +108,10 @@ GROUP = CommandGroup(
             "swarmpy.features.stacks.cli.logs:logs",
             args="STACK [SERVICE...]",
             count=(1, -1),
-            flags=LOGS_FLAGS,
+            flags=(
+                *LOGS_FLAGS,
+                Flag("release", UINT, "Show the last lines of the tasks that made this release fail"),
+            ),
             completes="stack",
             examples={
                 "Follow two services of the stack shop": "swarmpy stack logs -f shop web db",

@@ -162,3 +162,18 @@ def optional_key_ids(optional: Mapping[str, OptionalKeys]) -> tuple[str, ...]:
         for value in ("", keys.platform, *(alias.name for alias in keys.aliases))
     }
     return tuple(sorted(found))
+
+
+def render_step(step: Step) -> dict[str, Any]:
+    """Return a step as the API reports it."""
+    return {
+        "kind": step.kind,
+        "name": step.name,
+        "id": step.id,
+        "action": step.action,
+        "changes": msgspec.to_builtins(step.differences),
+        "restarts": step.restarts,
+        "warnings": list(dict.fromkeys(step.warnings + step.remaining)),
+        "notes": step.notes,
+        "differs": bool(step.remaining),
+    }

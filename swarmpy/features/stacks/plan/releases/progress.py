@@ -1,0 +1,54 @@
+"""What a running release waits for, and which tasks have made one fail."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+
+from swarmpy.model.lifecycle import TaskState
+from swarmpy.model.objects import Release, Service, Task
+from swarmpy.plan.diagnostics import failures
+from swarmpy.plan.diagnostics.explain import task_report
+from swarmpy.plan.orchestrator.slots import service_slots
+from swarmpy.plan.releases.outcome import Verdict
+from swarmpy.state.cluster_state import ClusterState
+
+
+def describe(state: ClusterState, name: str, verdict: Verdict) -> str:
+    """Return a service's progress and, while it is not done, what one of its tasks waits for."""
+    service = state.service_named(name)
+    if verdict.state != "running" or service is None or service.held:
+        return verdict.text
+    cause = next(_task_waits(state, service), "")
+    return f"{verdict.text}; {cause}" if cause else verdict.text
+
+
+def _task_waits(state: ClusterState, service: Service) -> Iterator[str]:
+    for slot in service_slots(state, service):
+        for task in slot.live:
+            report = task_report(state, slot, task)
+            yield from report.waits
+            if task.job and task.status.state == TaskState.RUNNING:
+                yield f"it is running on node {report.node}"
+
+
+def running_jobs(state: ClusterState, release: Release) -> list[str]:
+    """Return the names of the jobs that the release has started, and that have a running task."""
+    return [
+        service.name
+        for service in filter(None, map(state.service_named, release.changed))
+        if service.view.is_job
+        and service.runs is None
+        and any(task.status.state == TaskState.RUNNING for task in state.tasks_of(service.id))
+    ]
+
+
+def failed_tasks(state: ClusterState, services: Iterable[str]) -> Iterator[Task]:
+    """Yield for each of these services the last failed task of its latest change that may have logs."""
+    for service in filter(None, map(state.service_named, services)):
+        failed = failures.update_failures(state, service)
+        canary = service.canary
+        if not failed and canary is not None and canary.state == "aborted":
+            tried = (task for task in state.tasks_of(service.id) if task.spec_version == canary.spec_version)
+            failed = list(filter(failures.is_failure, tried))
+        if with_logs := list(filter(failures.log_task, failed)):
+            yield max(with_logs, key=lambda task: task.state_since)
