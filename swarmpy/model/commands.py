@@ -693,6 +693,7 @@ class RecordPoll(Command, frozen=True, kw_only=True, tag="record-poll"):
     heads: dict[str, str] = {}
     digests: dict[str, str] = {}
     error: str = ""
+    registry_error: str = ""
 
 
 class UpdateBuild(Command, frozen=True, kw_only=True, tag="update-build"):

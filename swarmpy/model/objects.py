@@ -1508,6 +1508,8 @@ class Follow(Object, frozen=True, kw_only=True, tag="follow"):
     """When the last poll began."""
     error: str = ""
     """Why the last poll failed."""
+    registry_error: str = ""
+    """The tags that the last poll could not look up, and why."""
     expired: dict[str, str] = {}
     """By branch, the commit at which its preview expired."""
     skipped: dict[str, str] = {}

@@ -77,8 +77,21 @@ class Repositories(Protocol):
         """Fetch and load a commit. Its files exist for the duration of the block."""
 
 
+@dataclass(frozen=True, slots=True)
+class TagLookup:
+    """The digest of a tag, or why its registry gave none."""
+
+    digest: str = ""
+    error: str = ""
+    is_down: bool = False
+    """Whether the registry is unreachable or overloaded, as opposed to refusing the request."""
+
+
 class Registries(Protocol):
     """Image registries. `auth` is an X-Registry-Auth value or ""."""
+
+    async def look_up(self, name: str, auth: str) -> TagLookup:
+        """Ask about NAME:TAG with a HEAD request."""
 
     async def digest(self, name: str, auth: str) -> str:
         """Return the digest of NAME:TAG from a HEAD request, or "" if there is no answer."""

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
-from swarmpy.features.git.port import Checkout, Listing, LoadOptions, Project
+from swarmpy.features.git.port import Checkout, Listing, LoadOptions, Project, TagLookup
 from swarmpy.model.errors import Unavailable
 from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.objects import GitRepository
@@ -45,6 +45,10 @@ class SimGit:
         }
         error = "compose.yaml:1: it is broken" if commit in self.broken else ""
         yield Checkout(Project(request={"Services": [service]}, error=error), _no_context)
+
+    async def look_up(self, name: str, auth: str) -> TagLookup:
+        """Give no digest, because the simulator's images have none."""
+        return TagLookup(error="no such tag")
 
     async def digest(self, name: str, auth: str) -> str:
         """Give no answer: the simulator's images have no digests."""

@@ -182,6 +182,21 @@ def test_a_new_digest_deploys_unless_a_rollback_holds(images, rolled_back, count
     assert h.builds()[-1] == ("b", "building")
 
 
+def test_a_tag_without_an_answer_is_a_problem_once_every_manager_can_store_that():
+    h = Harness(images=True)
+
+    def poll(error):
+        h.submit(c.RecordPoll(stack="shop", at=h.now + 1, heads={"main": "a"}, registry_error=error))
+        return [(problem.kind, problem.detail) for problem in h.problems()]
+
+    h.put(Put(node("m1", Role.MANAGER, level=3)))
+    assert poll("app:1: refused") == []
+    h.put(Put(node("m1", Role.MANAGER, level=4)))
+    assert poll("app:1: refused") == [("registry", "cannot look up app:1: refused")]
+    assert h.state.cluster.feature_level == 4
+    assert poll("") == []
+
+
 def test_a_new_digest_does_not_bring_a_removed_stack_back():
     h = Harness(images=True)
     h.poll("a")
@@ -431,7 +446,8 @@ def test_refused_urls(url):
 
 @pytest.mark.parametrize("secret", ["right", "wrong", ""])
 @pytest.mark.parametrize(
-    "header", ["X-Hub-Signature-256", "X-Gitea-Signature", "X-Forgejo-Signature", "X-Gitlab-Token"]
+    "header",
+    ["X-Hub-Signature-256", "X-Hub-Signature", "X-Gitea-Signature", "X-Forgejo-Signature", "X-Gitlab-Token"],
 )
 def test_webhook_signatures(header, secret):
     signature = hmac.new(secret.encode(), b"body", "sha256").hexdigest()

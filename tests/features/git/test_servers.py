@@ -14,7 +14,12 @@ import pytest
 from aiohttp import web
 
 from swarmpy.features.git.adapter.registries import EngineRegistries
+from swarmpy.features.git.leader.pinning import Pinning
+from swarmpy.model.errors import Unavailable
+from swarmpy.model.objects import Build
+from swarmpy.ports import EngineError
 from tests.features.git.server import Project
+from tests.plan.harness import PlanHarness
 
 DIGEST = f"sha256:{'a' * 64}"
 LIST_BRANCHES = """
@@ -80,12 +85,24 @@ async def test_git_logs_in_with_the_token(tmp_path):
         accepted, refused = (await process.communicate())[0].decode().splitlines()
     assert commit in accepted
     assert "Authentication failed" in refused
+    assert "https://USER@HOST/PATH" in refused
     assert "wrong-token" not in refused
 
 
 class Engine:
     async def request(self, _method, _path):
         return {"RegistryConfig": {}}
+
+    def stream(self, *_args, **_options):
+        raise EngineError("the Engine got no manifest either")
+
+
+def login(password):
+    return base64.urlsafe_b64encode(json.dumps({"username": "user", "password": password}).encode()).decode()
+
+
+async def look_up(address, auth=""):
+    return await EngineRegistries(Engine()).look_up(f"{address}/a/b:1", auth)
 
 
 async def test_a_registry_is_asked_only_with_head():
@@ -104,10 +121,52 @@ async def test_a_registry_is_asked_only_with_head():
         challenge = f'Bearer realm="http://{request.host}/token",service="test",scope="repository:a/b:pull"'
         return web.Response(status=401, headers={"WWW-Authenticate": challenge})
 
-    auth = base64.urlsafe_b64encode(
-        json.dumps({"username": "user", "password": "password"}).encode()
-    ).decode()
     async with serving(handler) as address:
-        assert await EngineRegistries(Engine()).digest(f"{address}/a/b:1", auth) == DIGEST
-        assert await EngineRegistries(Engine()).digest(f"{address}/a/b:1", "") == ""
+        assert (await look_up(address, login("password"))).digest == DIGEST
+        assert "a private image needs" in (await look_up(address)).error
+        assert "may have expired" in (await look_up(address, login("old"))).error
     assert methods == {("HEAD", "/v2/a/b/manifests/1")}
+
+
+@pytest.mark.parametrize("asks_for_login", ["registry", "target"])
+async def test_a_redirect_is_followed_without_the_login(asks_for_login):
+    challenge = {"WWW-Authenticate": 'Basic realm="test"'}
+    logins = []
+
+    async def target(request):
+        logins.append(request.headers.get("Authorization"))
+        if asks_for_login == "target":
+            return web.Response(status=401, headers=challenge)
+        return web.Response(headers={"Docker-Content-Digest": DIGEST})
+
+    async def registry(request):
+        if asks_for_login == "registry" and request.headers.get("Authorization") != basic("user:password"):
+            return web.Response(status=401, headers=challenge)
+        return web.Response(status=307, headers={"Location": f"http://{elsewhere}{request.path}"})
+
+    async with serving(target) as elsewhere, serving(registry) as address:
+        answer = await look_up(address, login("password"))
+    assert answer.digest == {"registry": DIGEST, "target": ""}[asks_for_login]
+    assert set(logins) == {None}
+
+
+async def test_a_commit_waits_only_for_a_registry_that_is_down():
+    log = []
+    build = Build(id="b", stack="shop", number=1, commit="a")
+    pinning = Pinning(PlanHarness().state, build, EngineRegistries(Engine()), {}, log.append)
+
+    async def handler(request):
+        return web.Response(status=int(request.path[-3:]))
+
+    async def pin(status):
+        container = {"Image": f"{address}/app:{status}"}
+        await pinning.pin_all([{"Name": "shop_web", "TaskTemplate": {"ContainerSpec": container}}])
+
+    async with serving(handler) as address:
+        await pin(404)
+        assert "no such repository or tag" in log.pop()
+        for status in (429, 503):
+            with pytest.raises(Unavailable, match=f"is down: HTTP status {status}"):
+                await pin(status)
+    with pytest.raises(Unavailable, match=f"is down: no answer from {address}"):
+        await pin(404)

@@ -12,9 +12,10 @@ import msgspec
 
 from swarmpy.features.git.leader.building import ImageBuilds
 from swarmpy.features.git.leader.log import BuildLog
+from swarmpy.features.git.leader.pinning import Pinning
 from swarmpy.features.git.plan import deployment, previews, status, waits
 from swarmpy.features.git.plan.deployment import Request, image_of
-from swarmpy.features.git.port import PRIVATE_IMAGE, Checkout, GitPorts, LoadOptions, Project
+from swarmpy.features.git.port import Checkout, GitPorts, LoadOptions, Project
 from swarmpy.features.images.port import BlobStore
 from swarmpy.features.stacks.plan import deploy as stacks
 from swarmpy.features.stacks.plan.deploy.model import optional_key_ids
@@ -30,10 +31,8 @@ from swarmpy.model.ids import random_id
 from swarmpy.model.images import canonical_name
 from swarmpy.model.objects import Build, Image, Release, User
 from swarmpy.model.specs import SECOND
-from swarmpy.plan import images
 from swarmpy.plan.access.ownership import Owner
 from swarmpy.plan.admission.declaration import AdmitStep
-from swarmpy.plan.admission.validate import check_image
 from swarmpy.plan.releases import history
 
 logger = logging.getLogger(__name__)
@@ -138,8 +137,11 @@ class Deployment:
                 return
             request = self._request()
             await self._plan(user, request)  # a stack that would be refused is not built
+            await self._pin_pulled(request)
             built = await self._build_images(user, checkout, holds) if self._project.sections else {}
-        await self._pin(request, built)
+        for spec in request.services:
+            if deployment.is_built(spec, built):
+                deployment.pin_built(spec, built[canonical_name(image_of(spec))])
         await slots.aclose()
         await self._wait_for_release()
         for name, image in built.items():
@@ -210,32 +212,13 @@ class Deployment:
             log=self._log,
         ).run(checkout, holds)
 
-    async def _pin(self, request: Request, built: dict[str, Image]) -> None:
-        """Pin each image. Admission pins those that were pushed to the cluster."""
-        state = self._leader.state
-        deployed = deployment.deployed_specs(state, self._follow.id)
-        for spec in request.services:
-            reference = image_of(spec)
-            name = canonical_name(reference)
-            if "@" not in reference and name in built:
-                deployment.pin_built(spec, built[name])
-                continue
-            if (pushed := images.find(state, reference)) is not None:
-                deployment.pin(spec, pushed.digest, None)
-                continue
-            check_image(reference)
-            known = self._digests.get(name) or self._build.digests.get(name, "")
-            wanted = reference if "@" in reference else f"{name}@{known}".removesuffix("@")
-            auth = deployment.auth_for(state, self._logins, spec, self._follow.id)
-            if found := await self._site.ports.registries.describe(wanted, auth):
-                deployment.pin(spec, found[0], deployment.placement_of(found[1]))
-            elif known:
-                deployment.pin(spec, known, None)
-            else:
-                self._log.say(f"Warning: cannot look up {name} in its registry; {PRIVATE_IMAGE}")
-                deployment.keep_deployed(spec, deployed.get(spec["Name"]))
-            if "@" not in reference:
-                self._digests[name] = image_of(spec).partition("@")[2]
+    async def _pin_pulled(self, request: Request) -> None:
+        """This precedes the builds, which would otherwise be repeated for as long as a registry is down."""
+        names = {canonical_name(name) for section in self._project.sections for name in section.names}
+        pulled = [spec for spec in request.services if not deployment.is_built(spec, names)]
+        registries = self._site.ports.registries
+        pinning = Pinning(self._leader.state, self._build, registries, self._logins, self._log.say)
+        self._digests = await pinning.pin_all(pulled)
 
     async def _wait_for_release(self) -> None:
         leader = self._leader

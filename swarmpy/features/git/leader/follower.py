@@ -14,6 +14,7 @@ from functools import partial
 from swarmpy.features.git.leader.deployment import Deployment, Site
 from swarmpy.features.git.leader.removal import remove_preview
 from swarmpy.features.git.plan import admission, deployment, previews, status
+from swarmpy.features.git.port import TagLookup
 from swarmpy.model.commands import RecordPoll, SettleBuilds, UpdateBuild
 from swarmpy.model.errors import ClusterError
 from swarmpy.model.images import canonical_name
@@ -85,13 +86,22 @@ class Follower:
                 return
             listing = await self._site.ports.repositories.list_branches(follow.repository)
             heads = previews.relevant(self._leader.state, follow, listing.heads)
-            digests = {} if listing.error else await self._digests(follow)
+            answers = {} if listing.error else await self._look_up_tags(follow)
+        digests = {name: answer.digest for name, answer in answers.items() if answer.digest}
+        errors = [f"{name}: {answer.error}" for name, answer in answers.items() if answer.error]
         await self._leader.submit(
-            RecordPoll(stack=stack, at=at, heads=heads, digests=digests, error=listing.error)
+            RecordPoll(
+                stack=stack,
+                at=at,
+                heads=heads,
+                digests=digests,
+                error=listing.error,
+                registry_error="; ".join(errors),
+            )
         )
 
-    async def _digests(self, follow: Follow) -> dict[str, str]:
-        """Ask once about each tag. One without an answer is left out."""
+    async def _look_up_tags(self, follow: Follow) -> dict[str, TagLookup]:
+        """Ask once about each tag whose new digest would be deployed."""
         state = self._leader.state
         if not (names := status.watched_images(state, follow)):
             return {}
@@ -104,9 +114,9 @@ class Follower:
             for spec in specs
         }
         found = await asyncio.gather(
-            *(self._site.ports.registries.digest(name, logins.get(name, "")) for name in names)
+            *(self._site.ports.registries.look_up(name, logins.get(name, "")) for name in names)
         )
-        return {name: digest for name, digest in zip(names, found, strict=True) if digest}
+        return dict(zip(names, found, strict=True))
 
     async def _deploy(self, key: str, stack: str) -> None:
         follow = self._leader.state.follows.get(stack)

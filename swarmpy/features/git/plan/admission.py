@@ -14,6 +14,7 @@ from swarmpy.model.errors import AlreadyExists, FailedPrecondition, NotFound
 from swarmpy.model.ids import derive_id
 from swarmpy.model.kinds import USER
 from swarmpy.model.objects import Build, BuildState, Follow, StackGrants, User
+from swarmpy.plan import levels
 from swarmpy.plan.admission.declaration import ROUTINE, AdmitStep, Admitted, Compound, Declaration
 from swarmpy.plan.levels import FOLLOWS
 from swarmpy.plan.releases import history
@@ -113,6 +114,10 @@ def _record_poll(now: int, state: ClusterState, command: c.RecordPoll) -> Admitt
     missing = "" if follow.branch in command.heads else f"it has no branch {follow.branch}"
     follow = replace(follow, polled_at=command.at, error=(command.error or missing)[:MAX_REASON_LENGTH])
     ledger = Ledger(now, state)
+    follow = replace(follow, registry_error="")
+    if command.registry_error and levels.is_available(state, levels.REGISTRY_ERRORS):
+        ledger.apply(levels.require(state, [levels.REGISTRY_ERRORS]))
+        follow = replace(follow, registry_error=command.registry_error[:MAX_REASON_LENGTH])
     ledger.apply([Put(follow, "polled")])
     if not follow.error:
         _build_if_new(ledger, follow, command.heads[follow.branch], command.digests)

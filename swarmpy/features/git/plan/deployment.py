@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import base64
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from dataclasses import replace
 from typing import Any
 
@@ -85,6 +85,11 @@ def placement_of(platforms: list[dict[str, str]]) -> list[dict[str, str]]:
     return [
         {"OS": system} if name == "arm" else {"Architecture": name, "OS": system} for name, system in known
     ]
+
+
+def is_built(spec: Json, names: Container[str]) -> bool:
+    """Return whether a spec runs one of the images that its commit builds, given their canonical names."""
+    return "@" not in image_of(spec) and canonical_name(image_of(spec)) in names
 
 
 def pin_built(spec: Json, image: Image) -> None:

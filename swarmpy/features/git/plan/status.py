@@ -118,6 +118,8 @@ def summary(state: ClusterState, follow: Follow) -> str:
     if origin.polled_at:
         when = datetime.fromtimestamp(origin.polled_at // SECOND, UTC)
         parts.append(f"Last poll: {when:%Y-%m-%d %H:%M:%S} UTC{origin.error and ', failed: '}{origin.error}.")
+    if follow.registry_error:
+        parts.append(f"Cannot check for a new image of {follow.registry_error}.")
     parts += (f"No preview of {branch}: {why}." for branch, why in follow.skipped.items())
     return " ".join(parts)
 
@@ -143,6 +145,19 @@ def follow_problems(facts: Facts) -> Iterator[Problem]:
                 label="Repository unreachable" if follow.error else "Build waiting",
                 detail=follow.error or waiting,
                 fix="the stack keeps running, and is updated once the cause is gone",
+                link=link,
+                stack=follow.id,
+                delay=10 * MINUTE,
+            )
+        if follow.registry_error:
+            yield Problem(
+                kind="registry",
+                subject=follow.id,
+                name=f"stack {follow.id}",
+                severity="warning",
+                label="New images are not deployed",
+                detail=f"cannot look up {follow.registry_error}",
+                fix=f"remove the cause, or run 'swarmpy stack follow --images=false {follow.id}'",
                 link=link,
                 stack=follow.id,
                 delay=10 * MINUTE,

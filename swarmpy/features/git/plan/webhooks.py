@@ -1,4 +1,4 @@
-"""The signatures of webhooks from GitHub, Gitea, Forgejo and GitLab."""
+"""The signatures of webhooks from GitHub, Gitea, Forgejo, GitLab and Bitbucket."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ def is_signed(secret: str, headers: Mapping[str, str], body: bytes) -> bool:
     signature = hmac.new(secret.encode(), body, "sha256").hexdigest()
     expected = {
         "X-Hub-Signature-256": f"sha256={signature}",
+        "X-Hub-Signature": f"sha256={signature}",
         "X-Gitea-Signature": signature,
         "X-Forgejo-Signature": signature,
         "X-Gitlab-Token": secret,

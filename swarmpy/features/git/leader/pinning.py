@@ -1,0 +1,71 @@
+"""Pins the images that a commit does not build to their digests, so that every node runs the same."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from swarmpy.features.git.plan import deployment
+from swarmpy.features.git.plan.deployment import Json, image_of
+from swarmpy.features.git.port import Registries
+from swarmpy.model.errors import Unavailable
+from swarmpy.model.images import canonical_name, repository_of
+from swarmpy.model.objects import Build
+from swarmpy.plan import images
+from swarmpy.plan.admission.validate import check_image
+from swarmpy.state.cluster_state import ClusterState
+
+
+@dataclass(frozen=True, slots=True)
+class Pinning:
+    """The lookups of one try of a build. `say` adds a line to its log."""
+
+    state: ClusterState
+    build: Build
+    registries: Registries
+    logins: dict[str, str]
+    say: Callable[[str], None]
+
+    async def pin_all(self, specs: list[Json]) -> dict[str, str]:
+        """Pin the specs in place, and return each tag's digest. Raises Unavailable if a registry is down."""
+        deployed = deployment.deployed_specs(self.state, self.build.stack)
+        digests: dict[str, str] = {}
+        for spec in specs:
+            reference = image_of(spec)
+            if (pushed := images.find(self.state, reference)) is not None:
+                deployment.pin(spec, pushed.digest, None)
+                continue
+            check_image(reference)
+            name = canonical_name(reference)
+            known = digests.get(name) or self.build.digests.get(name, "")
+            await self._pin(spec, known, deployed.get(spec["Name"]))
+            if "@" not in reference:
+                digests[name] = image_of(spec).partition("@")[2]
+        return digests
+
+    async def _pin(self, spec: Json, known: str, old: Json | None) -> None:
+        reference = image_of(spec)
+        name = canonical_name(reference)
+        wanted = reference if "@" in reference else f"{name}@{known}".removesuffix("@")
+        auth = deployment.auth_for(self.state, self.logins, spec, self.build.stack)
+        if found := await self.registries.describe(wanted, auth):
+            deployment.pin(spec, found[0], deployment.placement_of(found[1]))
+            return
+        answer = await self.registries.look_up(name, auth)
+        if answer.is_down and not _runs_unpinned(old, name):
+            raise Unavailable(
+                f"the registry of {name} is down: {answer.error}. If the managers cannot reach it, give "
+                "the cluster the image with 'swarmpy image push'"
+            )
+        if known:
+            deployment.pin(spec, known, None)
+        else:
+            self.say(f"Warning: cannot look up {name} in its registry: {answer.error or 'no manifest'}")
+            deployment.keep_deployed(spec, old)
+
+
+def _runs_unpinned(old: Json | None, name: str) -> bool:
+    """Return whether the service has been getting this image without the leader's reaching its registry."""
+    if old is None or "@" in image_of(old):
+        return False
+    return repository_of(image_of(old)) == repository_of(name)
