@@ -142,6 +142,10 @@ def _run_group(group: CommandGroup, argv: list[str], host: str) -> int:
             f"Usage:  {path} COMMAND\n\nRun '{path} --help' for more information",
             EXIT_BAD_FLAG,
         )
+    if subgroup := group.subgroup(argv[0]):
+        if len(argv) == 1 or argv[1].startswith("-"):
+            return _run_group(subgroup, argv[1:], host)
+        argv = [f"{argv[0]} {argv[1]}", *argv[2:]]
     command = group.find(argv[0])
     if command is None:
         hint = suggest(argv[0], [name for item in group.commands for name in (item.name, *item.aliases)])

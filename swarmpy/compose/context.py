@@ -6,6 +6,7 @@ import os
 import sys
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from typing import Any, Protocol
 
 from swarmpy.compose.errors import ComposeError, message
 
@@ -68,6 +69,33 @@ class VariableUse:
     has_default: bool = False
     text: str | None = field(default=None, repr=False)
     """The interpolated value that it is part of, or None if it is passed to the container as it is."""
+    default: str = field(default="", repr=False)
+
+
+@dataclass(frozen=True, slots=True)
+class EnvFile:
+    """An entry of a service's `env_file`."""
+
+    path: str
+    where: str
+    is_required: bool
+    service_key: str
+    service: Mapping[str, Any] = field(repr=False)
+    in_effect: dict[str, str] = field(default_factory=dict, repr=False)
+    """The values that the container gets from this file, and not from a later one or from `environment`."""
+
+
+class EnvOverlay(Protocol):
+    """Variables that are kept outside the project, and lie over its env files or stand in for them."""
+
+    def stored(self, path: str) -> Mapping[str, str] | None:
+        """Return what is kept for a file, whichever service reads it."""
+
+    def apply(self, file: EnvFile, committed: Mapping[str, str] | None) -> Mapping[str, str] | None:
+        """Return what a service gets in place of the file's own values. None stands for a missing file."""
+
+    def note_missing(self, path: str, where: str) -> None:
+        """Take note of a required file that is missing. Loading goes on without it."""
 
 
 @dataclass
@@ -84,6 +112,8 @@ class Context:
     budget: Budget = field(default_factory=Budget)
     project_name: ProjectName = field(default_factory=ProjectName)
     uses: list[VariableUse] = field(default_factory=list)
+    env_files: list[EnvFile] = field(default_factory=list)
+    overlay: EnvOverlay | None = None
 
     def note_passed(self, name: str, value: str | None, where: str, path: str = "") -> None:
         """Record that a variable is passed to a container."""

@@ -45,6 +45,7 @@ class _Expansion:
             is_set=value is not None,
             has_effect=bool(value) and value != default,
             has_default=default is not None,
+            default=default or "",
         )
         self.uses.append(use)
 

@@ -10,9 +10,9 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
-from swarmpy.compose import dependencies, document, schema
+from swarmpy.compose import dependencies, document, precedence, schema
 from swarmpy.compose.build import set_default_context
-from swarmpy.compose.context import PROJECT_NAME, Context, VariableUse, display_name
+from swarmpy.compose.context import PROJECT_NAME, Context, EnvFile, EnvOverlay, VariableUse, display_name
 from swarmpy.compose.envfile import read_dotenv, read_env_file
 from swarmpy.compose.errors import ComposeError, quote, suggest
 from swarmpy.compose.merge import KINDS, merge_files, merge_included, merge_service
@@ -20,6 +20,7 @@ from swarmpy.compose.project import Project
 from swarmpy.compose.readers import Section, string
 
 DEFAULT_FILES = ("compose.yaml", "compose.yml", "docker-compose.yaml", "docker-compose.yml")
+COMMIT_VARIABLE = "SWARMPY_COMMIT"
 MAX_CHAIN = 16
 """Maximum depth of `include`, and of `extends`."""
 _OVERRIDE_FILES = tuple(name.replace(".", ".override.") for name in DEFAULT_FILES)
@@ -35,16 +36,19 @@ def load(
     profiles: Sequence[str] = (),
     interpolate: bool = True,
     name: str = "",
+    commit: str = "",
+    overlay: EnvOverlay | None = None,
 ) -> Project:
     """Load and merge Compose files. "-" is standard input; with no files, look for a default name.
 
     Variables come from `environ`, then from `env_files` or else the `.env` beside the first file. `name` is
-    the stack's name, if it is known.
+    the stack's name and `commit` the project's git commit, if they are known.
     """
-    context = Context(environ, interpolate=interpolate)
+    provided = {COMMIT_VARIABLE: commit, **environ} if commit else environ
+    context = Context(provided, interpolate=interpolate, overlay=overlay)
     by_default = not files
     files = files or [_default_file(context)]
-    context = _project_context(context, os.path.dirname(os.path.abspath(files[0])), env_files, "")
+    context, from_files = _project_context(context, os.path.dirname(os.path.abspath(files[0])), env_files, "")
     for variable, flag, given in (
         ("COMPOSE_FILE", "-c", not by_default),
         ("COMPOSE_ENV_FILES", "--env-file", env_files),
@@ -61,6 +65,9 @@ def load(
     model["services"] = _select_services(model, active, environ, context)
     inactive = [service for key, service in defined.items() if key not in model["services"]]
     _warn_of_relative_devices(model, context)
+    if env_files and interpolate:
+        precedence.warn_of_overruled(context, from_files)
+        precedence.warn_of_unread(context)
     return Project(
         model,
         list(context.warnings),
@@ -71,6 +78,7 @@ def load(
         inactive,
         [key for key in defined if key not in model["services"]],
         context.uses,
+        context.env_files,
     )
 
 
@@ -130,15 +138,26 @@ def _default_file(context: Context) -> str:
     return found[0]
 
 
-def _project_context(parent: Context, directory: str, env_files: Sequence[str], where: str) -> Context:
-    """The context of a project or included project. The parent's variables win over its env files."""
-    default = os.path.join(directory, ".env")
+def _project_context(
+    parent: Context, directory: str, env_files: Sequence[str], where: str
+) -> tuple[Context, dict[str, str]]:
+    """The context of a project or included project, and the values of its env files.
+
+    The parent's variables win over those.
+    """
     context = replace(parent, directory=directory)
+    overlay = context.overlay
     values: dict[str, str] = {}
-    for path in env_files or ([default] if os.path.isfile(default) else []):
-        values |= read_dotenv(context.read(path, where), display_name(path), context)
+    for path in env_files or [os.path.join(directory, ".env")]:
+        stored = overlay.stored(path) if overlay else None
+        if os.path.isfile(path) or (env_files and overlay is None):
+            scope = replace(context, variables={**values, **(stored or {}), **parent.variables})
+            values |= read_dotenv(context.read(path, where), display_name(path), scope)
+        elif env_files and overlay and stored is None:
+            overlay.note_missing(path, where)
+        values.update(stored or {})
         context = replace(context, variables={**values, **parent.variables})
-    return context
+    return context, values
 
 
 def _parse(path: str, where: str, context: Context) -> document.Node:
@@ -189,7 +208,7 @@ def _add_included(model: Section, included: Section, context: Context) -> None:
 def _include(model: Section, entry: Section, parent: Context, chain: tuple[str, ...]) -> None:
     """Add the definitions of an included project to those of the other included projects, in `model`."""
     directory = entry.get("project_directory") or os.path.dirname(next(iter(entry["path"]), ""))
-    context = _project_context(parent, directory, entry.get("env_file", ()), entry.where)
+    context, _ = _project_context(parent, directory, entry.get("env_file", ()), entry.where)
     files = [(path, _parse(path, entry.where, context)) for path in entry["path"]]
     included = _load_files(files, context, entry.where, chain)
     for service in included.get("services", {}).values():
@@ -261,14 +280,27 @@ class _Extender:
         return real
 
 
-def _read_layer(
+def _read_layer(entry: Section, file: EnvFile, earlier: Section, context: Context) -> Mapping[str, str]:
+    """The variables of one `env_file` entry, with those of the overlay."""
+    written = file.service.get("environment", {})
+    exists = os.path.exists(file.path)
+    overlay = context.overlay
+    if overlay is None:
+        return _read_entry(entry, earlier, written, context) if exists or file.is_required else {}
+    own = None
+    if exists:
+        own = _read_entry(entry, earlier, {**(overlay.stored(file.path) or {}), **written}, context)
+    values = overlay.apply(file, own)
+    if values is None and file.is_required:
+        overlay.note_missing(file.path, file.where)
+    context.budget.spend(file.where, *_weight(values))
+    return values or {}
+
+
+def _read_entry(
     entry: Section, earlier: Section, written: Mapping[str, str | None], context: Context
-) -> Mapping[str, str | None]:
-    """The variables of one `env_file` entry. It can refer to the `written` and `earlier` ones."""
-    if "values" in entry:
-        return dict(entry["values"])
-    if not entry.get("required", True) and not os.path.exists(entry["path"]):
-        return {}
+) -> Mapping[str, str]:
+    """The variables in the file of an `env_file` entry. It can refer to the `written` and `earlier` ones."""
     text = context.read(entry["path"], entry.where)
     syntax = entry.get("format") or "compose"
     project = entry.get("context", context)
@@ -283,10 +315,17 @@ def _resolve_environment(name: str, service: Section, environ: Mapping[str, str]
     result = Section(service.at("environment"))
     written = service.get("environment", {})
     inherited = Section()
+    sources: dict[str, EnvFile | None] = {}
     for entry in service.pop("env_file", ()):
-        layer = _read_layer(entry, result, written, context)
+        file = None
         if "values" in entry:
-            inherited = Section(entry.where, **(inherited | entry["values"]))
+            layer = entry["values"]
+            inherited = Section(entry.where, **(inherited | layer))
+        else:
+            file = EnvFile(entry["path"], entry.where, entry.get("required", True), name, service)
+            context.env_files.append(file)
+            layer = _read_layer(entry, file, result, context)
+        sources |= dict.fromkeys(layer, file)
         result.update(layer)
     result.update(written)
     for key in (key for key in inherited if key not in written and result[key] != inherited[key]):
@@ -314,5 +353,8 @@ def _resolve_environment(name: str, service: Section, environ: Mapping[str, str]
                 "deploy`; unset it there to keep it empty",
             )
         context.budget.spend(result.where, 0, 0 if value else len(result[key] or ""))
+    for key, source in sources.items():
+        if source is not None and key not in written:
+            source.in_effect[key] = result[key]
     if result:
         service["environment"] = result

@@ -7,7 +7,7 @@ from typing import Any
 
 import yaml
 
-from swarmpy.compose.context import VariableUse
+from swarmpy.compose.context import EnvFile, VariableUse
 from swarmpy.compose.merge import KINDS
 from swarmpy.compose.readers import Section
 from swarmpy.compose.schema import Variable
@@ -42,6 +42,7 @@ class Project:
     """The services whose profiles are not selected."""
     inactive_names: list[str] = field(default_factory=list)
     variables: list[VariableUse] = field(default_factory=list, repr=False)
+    env_files: list[EnvFile] = field(default_factory=list, repr=False)
 
     @property
     def name(self) -> str:

@@ -44,6 +44,17 @@ def names_in_effect(project: Project) -> list[str]:
     return sorted({use.name for use in project.variables if use.has_effect})
 
 
+def names_referred_to(project: Project) -> set[str]:
+    """Return the names of the variables that the files or the loader ask for."""
+    names = {"COMPOSE_PROFILES", "HOME", *(use.name for use in project.variables)}
+    for kind in ("secrets", "configs"):
+        definitions = project.model.get(kind, {}).values()
+        names.update(one["environment"].name for one in definitions if "environment" in one)
+    for service in project.model["services"].values():
+        names.update(service.get("build", {}).get("args", ()))
+    return names
+
+
 def lost_variables(
     project: Project,
     stack: Stack,
@@ -85,8 +96,8 @@ def _owner(path: str, services: list[str]) -> tuple[str, str]:
 
 def _loses(use: VariableUse, key: str, old: Json, new: Json) -> bool:
     """Return whether the deployed spec has something in the place of the unset variable."""
-    before = _environment(old)
-    after = _environment(new)
+    before = environment_of(old)
+    after = environment_of(new)
     if use.text is None:
         return bool(before.get(use.name)) and not after.get(use.name)
     if key in _FIELDS:
@@ -101,7 +112,8 @@ def _holders(use: VariableUse, key: str, environment: Mapping[str, str]) -> list
     return [name for name in names if use.path.endswith(f".environment.{name}")] or names
 
 
-def _environment(spec: Json) -> dict[str, str]:
+def environment_of(spec: Json) -> dict[str, str]:
+    """Return the variables of a service's spec."""
     return dict(entry.partition("=")[::2] for entry in dig(spec, f"{_CONTAINER}.Env") or ())
 
 

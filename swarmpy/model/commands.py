@@ -672,6 +672,23 @@ class FollowStack(Command, frozen=True, kw_only=True, tag="follow-stack"):
     """Whether the newest commit is deployed even if it has been tried."""
 
 
+class ChangeVariables(Command, frozen=True, kw_only=True, tag="change-variables"):
+    """Change some stored variables of a followed stack or its `previews`, or those of the env file `path`."""
+
+    stack: str
+    previews: bool = False
+    path: str = ""
+    values: dict[str, str] = {}
+    remove: tuple[str, ...] = ()
+    remove_file: bool = False
+    confirm: tuple[str, ...] = ()
+    """Names whose stored values are to replace those that the services have kept."""
+    deploy: bool = True
+
+    def __repr__(self) -> str:
+        return f"ChangeVariables(stack={self.stack!r})"
+
+
 class UnfollowStack(Command, frozen=True, kw_only=True, tag="unfollow-stack"):
     """Stop following, and have the stack's previews removed."""
 
@@ -865,6 +882,7 @@ AnyCommand = (
     | StartRelease
     | AdvanceRelease
     | FollowStack
+    | ChangeVariables
     | UnfollowStack
     | RequestPoll
     | RecordPoll

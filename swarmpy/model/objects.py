@@ -1467,6 +1467,22 @@ class BuildLimits(StrictStruct, frozen=True, kw_only=True):
     size: int = 10 << 30
 
 
+class EnvSettings(StrictStruct, frozen=True, kw_only=True):
+    """How the stored variables of a stack, or of its previews, meet the env files of a commit."""
+
+    files: dict[str, dict[str, str]] = {}
+    """By path in the repository, the variables that lie over an env file or stand in for it."""
+    reads_dotenv: bool | None = None
+    """Whether the committed `.env` is interpolated. None means only while no variables are stored."""
+    confirmed: tuple[str, ...] = ()
+    """The variables that lie over `env_file: .env` even if that changes a service that runs."""
+    removed: tuple[str, ...] = ()
+    """The variables that an admin has removed by name, so that a deployment may do without them."""
+
+    def __repr__(self) -> str:
+        return f"EnvSettings(files={list(self.files)!r})"
+
+
 class FollowSettings(StrictStruct, frozen=True, kw_only=True):
     """The options of `stack follow`. `previews` is a pattern for branches, and `interval` is in ns."""
 
@@ -1483,6 +1499,8 @@ class FollowSettings(StrictStruct, frozen=True, kw_only=True):
     preview_domain: str = ""
     preview_variables: dict[str, str] = {}
     preview_limit: int = 5
+    env: EnvSettings | None = None
+    preview_env: EnvSettings | None = None
 
     def __repr__(self) -> str:
         return f"FollowSettings(branch={self.branch!r})"
@@ -1538,6 +1556,8 @@ class Build(Object, frozen=True, kw_only=True, tag="build"):
     """Why it failed or, while it is building, what it waits for."""
     for_images: bool = False
     """Whether the commit had been deployed before, and only a tag has moved."""
+    head: str = ""
+    """Set if it repeats the commit that runs with changed variables: the branch's newest commit by then."""
     digests: dict[str, str] = {}
     """By NAME:TAG, the digests of the images that come from a registry."""
     release_id: str = ""

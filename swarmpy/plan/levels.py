@@ -94,6 +94,7 @@ REPLICATION = FeatureGate("replicated volumes", 3)
 FORWARDED_HOSTS = FeatureGate("routes that pass on X-Forwarded-Host", 4)
 REGISTRY_ERRORS = FeatureGate("records of a followed tag that cannot be looked up", 4)
 PREVIEW_GRANTS = FeatureGate("grants for all previews", 4)
+STORED_ENV = FeatureGate("stored env files and changes of single variables", 4)
 
 LABEL_FEATURES = {
     ROUTES_LABEL: ROUTES,

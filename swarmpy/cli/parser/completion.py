@@ -76,8 +76,13 @@ def candidates(before: list[str], last: str, host: str) -> list[str]:
         return []
     group = commands.load_group(word)
     if not words:
-        return sorted(subcommand.name for subcommand in group.commands)
-    command = group.find(words.pop(0))
+        return sorted({subcommand.name.split()[0] for subcommand in group.commands})
+    name = words.pop(0)
+    if subgroup := group.subgroup(name):
+        if not words:
+            return sorted(subcommand.name.split()[1] for subcommand in subgroup.commands)
+        name += f" {words.pop(0)}"
+    command = group.find(name)
     return _command_candidates(command, words, last, host) if command else []
 
 

@@ -131,6 +131,11 @@ class CommandGroup:
         self.help = help
         self.commands = commands
 
+    def subgroup(self, word: str) -> CommandGroup | None:
+        """Return the commands that are named `WORD NAME`, as in `stack env ls`, as a group, or None."""
+        commands = tuple(command for command in self.commands if command.name.startswith(f"{word} "))
+        return CommandGroup(self.name, self.help, commands) if commands else None
+
     def find(self, name: str) -> Command | None:
         """Return the command with this name or alias, or None."""
         for command in self.commands:

@@ -35,11 +35,16 @@ class Git(Feature):
     @staticmethod
     def rules() -> Rules:
         """Return the commands of followed stacks, their problems, and their lines in `explain`."""
-        from swarmpy.features.git.plan import admission, status
+        from swarmpy.features.git.plan import admission, status, variables
         from swarmpy.plan.rules import Rules
 
         return Rules(
-            commands=admission.COMMANDS, problems=(status.follow_problems,), notes=(status.follow_notes,)
+            commands=admission.COMMANDS,
+            problems=(
+                status.follow_problems,
+                variables.conflict_problems,
+            ),
+            notes=(status.follow_notes,),
         )
 
     def manager_part(self, manager: ManagerContext) -> ManagerPart:
@@ -74,9 +79,10 @@ class Git(Feature):
 
     def api_handlers(self, api: ApiContext) -> Sequence[Handlers]:
         """Return the handlers for followed stacks."""
-        from swarmpy.features.git.api import FollowsApi
+        from swarmpy.features.git.api.env import EnvApi
+        from swarmpy.features.git.api.follows import FollowsApi
 
-        return [FollowsApi(api, self._ports)]
+        return [FollowsApi(api, self._ports), EnvApi(api, self._ports)]
 
 
 class _Builds(AgentPart):

@@ -12,9 +12,14 @@ from typing import Any, Protocol
 
 import msgspec
 
+from swarmpy.features.git.plan import deployment, previews, variables
 from swarmpy.features.git.plan.builds import Section
-from swarmpy.model.objects import GitRepository
+from swarmpy.model.grants import Grant
+from swarmpy.model.objects import EnvSettings, Follow, FollowSettings, GitRepository
 from swarmpy.model.streams.builds import Recipe
+from swarmpy.plan.access.ownership import Owner
+from swarmpy.plan.releases import history
+from swarmpy.state.cluster_state import ClusterState
 
 Output = Callable[[str], Awaitable[None]]
 PRIVATE_IMAGE = "a private image needs 'swarmpy stack follow --registry-auth', and previews cannot use one"
@@ -35,6 +40,13 @@ class LoadOptions(msgspec.Struct, frozen=True, kw_only=True):
     stack: str
     files: tuple[str, ...] = ()
     variables: dict[str, str] = {}
+    env: EnvSettings = EnvSettings()
+    provided: dict[str, str] = {}
+    """swarmpy's own variables. They are interpolated, and are no part of `.env`."""
+    erased: dict[str, str] = {}
+    """While new variables are tried, the stored ones that they leave out."""
+    commit: str = ""
+    parent: str = ""
     is_preview: bool = False
     deployed: dict[str, Any] = {}
     """The specs of the stack's services, by name."""
@@ -42,6 +54,29 @@ class LoadOptions(msgspec.Struct, frozen=True, kw_only=True):
     """The names of the last deployment's variables."""
     networks: tuple[dict[str, Any], ...] = ()
     """The name, `Internal` and `Options` of the networks that the stack is granted."""
+
+    @classmethod
+    def of(cls, state: ClusterState, follow: Follow, settings: FollowSettings, commit: str) -> LoadOptions:
+        """Return the options for a commit of a stack or preview."""
+        owner = Owner(state, follow.id)
+        granted = (item for item in state.networks if owner.has_grant(Grant("network", item.name)))
+        values, env = variables.stored(settings, previews=bool(follow.parent))
+        return cls(
+            stack=follow.id,
+            files=settings.files,
+            variables=values,
+            env=env,
+            provided={previews.HOST_VARIABLE: follow.host} if follow.parent else {},
+            commit=commit,
+            parent=follow.parent,
+            is_preview=bool(follow.parent),
+            deployed=deployment.deployed_specs(state, follow.id),
+            recorded=history.variables_in_use(state, follow.id),
+            networks=tuple(
+                {"Name": item.name, "Internal": item.view.internal, "Options": item.view.options}
+                for item in granted
+            ),
+        )
 
 
 class Project(msgspec.Struct, frozen=True, kw_only=True):
@@ -54,6 +89,8 @@ class Project(msgspec.Struct, frozen=True, kw_only=True):
     request: dict[str, Any] = {}
     sections: list[Section] = []
     warnings: tuple[str, ...] = ()
+    names: tuple[str, ...] = ()
+    """The names of its objects and env files, which a log does not mask."""
     error: str = ""
 
 

@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from swarmpy.features.git.leader.log import BuildLog
 from swarmpy.features.git.plan import builds, deployment, dockerfile, previews, settings, status, webhooks
+from swarmpy.features.git.plan.masking import Mask
 from swarmpy.features.stacks.plan import deploy as stacks
 from swarmpy.features.stacks.plan.releases.problems import release_problems
 from swarmpy.model import commands as c
@@ -457,7 +458,7 @@ def test_webhook_signatures(header, secret):
 
 
 def test_a_log_masks_a_secret_that_arrives_in_parts():
-    log = BuildLog(["hunter2", "1"])
+    log = BuildLog(Mask(["hunter2", "1"]))
     log.write("step 1\npassword hun")
     assert zlib.decompress(log.encode()) == b"step 1\n"
     log.write("ter2\n")
@@ -465,12 +466,12 @@ def test_a_log_masks_a_secret_that_arrives_in_parts():
 
 
 def test_a_log_does_not_mask_the_stacks_name():
-    log = BuildLog(["shop", "hunter2"], public="shop")
+    log = BuildLog(Mask(["shop", "hunter2"], public=["shop"]))
     assert log.mask("Building shop-web with hunter2") == "Building shop-web with ***"
 
 
 def test_a_refusal_names_its_grant_although_that_is_the_value_of_a_variable():
-    log = BuildLog(["shop.example.com"])
+    log = BuildLog(Mask(["shop.example.com"]))
     assert log.reason(PermissionDenied("needs host=shop.example.com")) == "needs host=shop.example.com"
     assert log.reason(InvalidArgument("invalid shop.example.com")) == "invalid ***"
 

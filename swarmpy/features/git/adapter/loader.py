@@ -6,6 +6,7 @@ import errno
 import io
 import os
 import tarfile
+from collections.abc import Iterator
 from importlib import import_module
 from pathlib import Path
 from typing import Any
@@ -13,9 +14,12 @@ from typing import Any
 from swarmpy import compose
 from swarmpy.cli.parser.definitions import CommandError
 from swarmpy.compose import build as sections
-from swarmpy.compose.scope import NAME_KEY, is_external
+from swarmpy.compose.context import display_name
+from swarmpy.compose.scope import NAME_KEY, Scope, is_external
 from swarmpy.compose.variables import lost_variables
 from swarmpy.features.git.adapter import placeholders
+from swarmpy.features.git.adapter.env_files import StoredEnvFiles
+from swarmpy.features.git.plan import variables
 from swarmpy.features.git.plan.builds import Section
 from swarmpy.features.git.plan.dockerfile import BUILD_ELSEWHERE, MAX_LENGTH
 from swarmpy.features.git.port import LoadOptions, Project
@@ -51,29 +55,59 @@ def import_everything() -> None:
 def load(options: LoadOptions) -> tuple[Project, Contexts]:
     """Load the project in `DIRECTORY`."""
     os.chdir(DIRECTORY)
+    env_files = StoredEnvFiles(options)
+    names: list[str] = []
     try:
-        project = compose.load(
-            options.files,
-            environ=options.variables,
-            env_files=[EMPTY_FILE] if options.variables or options.is_preview else [],
-            name=options.stack,
-        )
+        project = _load_files(options, env_files)
+        names += _names(project, options.stack)
         if options.is_preview:
             _prepare_preview(project)
         stack = compose.convert(project, options.stack)
-        _check_variables(project, stack, options)
+        _check_variables(project, stack, options, env_files)
         external.check_networks(lambda: options.networks, project, options.stack)
-        warnings = [*stack.warnings, *compose.explain_updates(stack, options.stack, options.deployed)]
+        warnings = [
+            *env_files.warnings(project),
+            *stack.warnings,
+            *compose.explain_updates(stack, options.stack, options.deployed),
+        ]
         placeholders.check_files(project)
         builds = sections.builds(project.model, options.stack)
+        names += (build.image for build in builds)
         if len(builds) > MAX_SECTIONS:
             raise compose.ComposeError("", f"it builds more than {MAX_SECTIONS} images: split the stack")
         checked = [_section(build, warnings) for build in builds]
         contexts = [(build.context, _ignored(build)) for build in builds]
         request = _request(project, stack, options.stack)
     except (compose.ComposeError, CommandError, OSError, ValueError, RecursionError, MemoryError) as error:
-        return Project(error=_explain(error)), []
-    return Project(request=request, sections=checked, warnings=tuple(warnings[:100])), contexts
+        return Project(error=_explain(error), names=(*names, *env_files.missing)), []
+    return Project(
+        request=request, sections=checked, warnings=tuple(warnings[:100]), names=tuple(names)
+    ), contexts
+
+
+def _load_files(options: LoadOptions, env_files: StoredEnvFiles) -> compose.Project:
+    reads_dotenv = variables.reads_dotenv(options.variables, options.env, previews=options.is_preview)
+    try:
+        return compose.load(
+            options.files,
+            environ=options.variables | options.provided,
+            env_files=[] if reads_dotenv else [EMPTY_FILE],
+            name=options.stack,
+            commit=options.commit,
+            overlay=env_files,
+        )
+    finally:
+        env_files.check_missing()  # a missing file may be the cause of another error
+
+
+def _names(project: compose.Project, stack: str) -> Iterator[str]:
+    scope = Scope(project.model, stack)
+    for key in project.model["services"]:
+        yield from (f"services.{key}", f'service "{key}"', scope.service_name(key))
+    yield f"{stack}_default"
+    for kind in ("networks", "volumes", "secrets", "configs"):
+        yield from (scope.name(key, definition) for key, definition in project.model.get(kind, {}).items())
+    yield from (display_name(file.path) for file in project.env_files)
 
 
 def _explain(error: Exception) -> str:
@@ -102,16 +136,22 @@ def _prepare_preview(project: compose.Project) -> None:
         service.get("build", {}).pop("tags", None)
 
 
-def _check_variables(project: compose.Project, stack: compose.Stack, options: LoadOptions) -> None:
-    for lost in lost_variables(
-        project, stack, options.stack, options.deployed, options.recorded, builds=True
-    ):
-        flag = "--preview-env-file" if options.is_preview else "--env-file"
-        raise compose.ComposeError(
-            lost.where,
-            f"variable {lost.name} is not set, but the stack was deployed with a value for it: set it, if "
-            f"only to nothing, with 'swarmpy stack follow {flag}'",
-        )
+def _check_variables(
+    project: compose.Project, stack: compose.Stack, options: LoadOptions, env_files: StoredEnvFiles
+) -> None:
+    """Refuse to take a value away from the stack, unless an admin has removed it by name."""
+    found = lost_variables(project, stack, options.stack, options.deployed, options.recorded, builds=True)
+    lost = {item.name: item.where for item in found if item.name not in options.env.removed}
+    names = sorted(lost.keys() | env_files.dropped(project))
+    if not names:
+        return
+    advice = f"set each, if only to nothing, with `{env_files.command('set')} NAME=VALUE`"
+    if options.erased:
+        advice = f"add each to the file, or remove it with `{env_files.command('unset')} NAME`"
+    raise compose.ComposeError(
+        next(iter(lost.values()), ""),
+        f"the stack was deployed with variables that are not set ({', '.join(names)}): {advice}",
+    )
 
 
 def _section(build: sections.Build, warnings: list[str]) -> Section:

@@ -19,7 +19,8 @@ from swarmpy.features.stacks.cli.warning_log import WarningLog
 from swarmpy.model.labels import ROUTES_LABEL
 
 Json = dict[str, Any]
-REQUEST_TIMEOUT = 90.0
+REQUEST_TIMEOUT = 900.0
+"""A change of variables lasts until a commit has been fetched and loaded with them."""
 POLL_INTERVAL = 0.5
 QUIET_WAIT = 10.0
 """Seconds that the poll of a repository may take without a message."""
@@ -48,21 +49,11 @@ def _path(parsed: ParsedArgs, rest: str) -> str:
 
 
 def _variables(paths: list[str]) -> dict[str, str]:
-    from swarmpy.compose.context import Context
-    from swarmpy.compose.envfile import read_dotenv
-    from swarmpy.compose.errors import ComposeError
+    from swarmpy.features.git.cli.env_input import read_variables
 
-    context = Context()
-    values: dict[str, str] = {}
-    try:
-        for path in filter(None, paths):
-            values |= read_dotenv(context.read(path, ""), path, context, values)
-    except ComposeError as error:
-        raise CommandError(str(error)) from None
+    values = read_variables(filter(None, paths))
     if any(paths) and not values:
         raise CommandError(f'{paths[-1]} has no variables: to remove those that are stored, give "" instead')
-    for warning in context.warnings:
-        warn(f"Warning: {warning}")
     return values
 
 
@@ -138,7 +129,7 @@ def follow(parsed: ParsedArgs) -> int:
         if not reply["webhook_port"]:
             warn("Warning: webhooks need the TLS listener: run 'swarmpy swarm update --api-port PORT'")
     if reply["deploys"] and not parsed.get_bool("detach"):
-        _wait(client, parsed, reply["last_build"] + 1)
+        wait_for_build(client, name, reply["last_build"] + 1)
     return 0
 
 
@@ -147,19 +138,19 @@ def _print_host_key(reply: Json) -> None:
         echo(escape_control(f"Pinned host key: {key}"))
 
 
-def _wait(client: Client, parsed: ParsedArgs, first: int) -> None:
+def wait_for_build(client: Client, name: str, first: int) -> None:
     """Show the log of the newest build from the number `first` on, and then its release."""
-    name = parsed.args[0]
+    path = f"/swarmpy/v1/stacks/{name}/builds"
     shown = ""
     cause = reported = ""
     started = time.monotonic()
     while True:
-        stack = outlast_outage(lambda: client.get(_path(parsed, "builds")), warn)
+        stack = outlast_outage(lambda: client.get(path), warn)
         build = stack["build"]
         if stack["error"]:
             raise CommandError(f"cannot read the repository: {escape_control(stack['error'])}")
         if build and build["number"] >= first:
-            build = outlast_outage(partial(client.get, _path(parsed, f"builds/{build['number']}")), warn)
+            build = outlast_outage(partial(client.get, f"{path}/{build['number']}"), warn)
             _print_log(_unseen(shown, build["log"]))
             shown = build["log"]
             if build["release"] or build["state"] == "succeeded":

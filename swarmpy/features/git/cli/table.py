@@ -17,7 +17,7 @@ _FOLLOW_FLAGS = (
         "compose-file", STRINGS, "Path of a Compose file in the repository (default: compose.yaml)", short="c"
     ),
     Flag("detach", BOOL, "Exit without waiting for the deployment", short="d"),
-    Flag("env-file", LIST, "Store the variables of this local file, and use them instead of .env"),
+    Flag("env-file", LIST, "Replace all stored variables with this file's; they serve as .env"),
     Flag("host-key", STRING, "Pin this key of the SSH server (default: the first that it presents)"),
     Flag("images", BOOL, "Also deploy when a tag in the file has a new digest"),
     Flag("interval", DURATION, "Time between polls (default 1m)"),
@@ -30,6 +30,14 @@ _FOLLOW_FLAGS = (
     Flag("registry-auth", LIST, "Store this machine's login for a registry, such as ghcr.io or docker.io"),
     Flag("token-file", STRING, "Read the token for an HTTPS URL from a file"),
     Flag("webhook", BOOL, "Accept a webhook that starts a poll early, and print its URL and secret"),
+)
+_ENV = "swarmpy.features.git.cli.env"
+_PREVIEWS = Flag("previews", BOOL, "Act on the variables that the stack's previews share")
+_CHANGE_FLAGS = (
+    Flag("detach", BOOL, "Exit without waiting for the deployment", short="d"),
+    Flag("no-deploy", BOOL, "Only store the change, unchecked, for the next deployment"),
+    Flag("path", STRING, "Act on the env file with this path from the repository's root"),
+    _PREVIEWS,
 )
 
 COMMANDS = (
@@ -48,6 +56,45 @@ COMMANDS = (
         args="STACK",
         count=(1, 1),
         flags=(FORMAT,),
+        completes="stack",
+    ),
+    Command(
+        "env ls",
+        "List the stored variables of a followed stack",
+        f"{_ENV}:ls",
+        args="STACK",
+        count=(1, 1),
+        flags=(FORMAT, _PREVIEWS, Flag("reveal", BOOL, "Show the values")),
+        aliases=("env list",),
+        completes="stack",
+    ),
+    Command(
+        "env set",
+        "Store variables of a followed stack, and deploy the commit that runs with them",
+        f"{_ENV}:set_variables",
+        args="STACK [NAME=VALUE...]",
+        count=(1, -1),
+        flags=(
+            *_CHANGE_FLAGS,
+            Flag("env-file", LIST, 'Read variables from a local file, or "-" for standard input'),
+            Flag("use-stored", BOOL, "Switch from the committed to the stored values: of each NAME, or all"),
+            Flag("value-file", STRING, 'Read the value of one NAME from a file, or "-" for standard input'),
+        ),
+        completes="stack",
+        examples={
+            "Change one variable": "swarmpy stack env set shop SIGNUP=closed",
+            "Store an env file that is not committed": (
+                "swarmpy stack env set --path api/.env --env-file api.env shop"
+            ),
+        },
+    ),
+    Command(
+        "env unset",
+        "Remove stored variables or a stored file, and deploy the commit that runs without them",
+        f"{_ENV}:unset",
+        args="STACK [NAME...]",
+        count=(1, -1),
+        flags=_CHANGE_FLAGS,
         completes="stack",
     ),
     Command(

@@ -15,6 +15,7 @@ from swarmpy.features.git.leader.log import BuildLog
 from swarmpy.features.git.leader.pinning import Pinning
 from swarmpy.features.git.plan import deployment, previews, status, waits
 from swarmpy.features.git.plan.deployment import Request, image_of
+from swarmpy.features.git.plan.masking import Mask
 from swarmpy.features.git.port import Checkout, GitPorts, LoadOptions, Project
 from swarmpy.features.images.port import BlobStore
 from swarmpy.features.stacks.plan import deploy as stacks
@@ -26,12 +27,10 @@ from swarmpy.model import decoding
 from swarmpy.model.audit import Caller
 from swarmpy.model.commands import RecordImage, ReviseFile, UpdateBuild
 from swarmpy.model.errors import ClusterError, FailedPrecondition, InvalidArgument, Unavailable
-from swarmpy.model.grants import Grant
 from swarmpy.model.ids import random_id
 from swarmpy.model.images import canonical_name
 from swarmpy.model.objects import Build, Image, Release, User
 from swarmpy.model.specs import SECOND
-from swarmpy.plan.access.ownership import Owner
 from swarmpy.plan.admission.declaration import AdmitStep
 from swarmpy.plan.releases import history
 
@@ -70,9 +69,9 @@ class Deployment:
         self._repository = origin.repository
         self._settings = settings = origin.settings
         is_preview = bool(self._follow.parent)
-        self._variables = settings.preview_variables if is_preview else settings.variables
         self._logins = {} if is_preview else settings.logins
-        self._log = BuildLog([*self._variables.values(), origin.repository.token], public=origin.id)
+        self._mask = Mask.of(site.leader.state, self._follow, origin.repository, settings)
+        self._log = BuildLog(self._mask)
         self._project = Project(author=build.author, subject=build.subject)
         self._digests: dict[str, str] = {}
         self._waits_for = ""
@@ -130,8 +129,10 @@ class Deployment:
         user = deployment.deployer(self._leader.state, self._follow)
         self._log.say(f"Fetching commit {self._build.commit} of {self._follow.branch}")
         repositories = self._site.ports.repositories
-        async with repositories.check_out(self._repository, self._build.commit, self._options()) as checkout:
+        options = LoadOptions.of(self._leader.state, self._follow, self._settings, self._build.commit)
+        async with repositories.check_out(self._repository, self._build.commit, options) as checkout:
             self._project = checkout.project
+            self._mask.reveal(self._project.names)
             if self._is_stale_preview():
                 await self._report("expired")
                 return
@@ -147,25 +148,6 @@ class Deployment:
         for name, image in built.items():
             await self._leader.submit_for(_caller(user), RecordImage(image=image, name=name))
         await self._release(user, request, await self._plan(user, request))
-
-    def _options(self) -> LoadOptions:
-        state = self._leader.state
-        stack = self._follow.id
-        owner = Owner(state, stack)
-        granted = (item for item in state.networks if owner.has_grant(Grant("network", item.name)))
-        host = {previews.HOST_VARIABLE: self._follow.host} if self._follow.parent else {}
-        return LoadOptions(
-            stack=stack,
-            files=self._settings.files,
-            variables=self._variables | host,
-            is_preview=bool(self._follow.parent),
-            deployed=deployment.deployed_specs(state, stack),
-            recorded=history.variables_in_use(state, stack),
-            networks=tuple(
-                {"Name": item.name, "Internal": item.view.internal, "Options": item.view.options}
-                for item in granted
-            ),
-        )
 
     def _is_stale_preview(self) -> bool:
         """Return whether a branch had gone without a commit for too long before it was first seen."""
@@ -262,7 +244,7 @@ class Deployment:
             stack=self._follow.id,
             source="deploy",
             author=f"{self._project.author} (git)",
-            message=self._project.subject + " (new images)" * self._build.for_images,
+            message=deployment.release_message(self._build, self._project.subject),
             commit=self._build.commit,
             atomic=True,
             steps=encoded,

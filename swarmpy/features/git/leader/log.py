@@ -4,25 +4,20 @@ from __future__ import annotations
 
 import re
 import zlib
-from collections.abc import Iterable
 
+from swarmpy.features.git.plan.masking import Mask
 from swarmpy.model.errors import ClusterError, PermissionDenied
 
 MAX_LENGTH = 100_000
 """The characters that are kept."""
-MIN_SECRET_LENGTH = 4
 _COLOR = re.compile(r"\x1b\[[0-9;]*m")
 
 
 class BuildLog:
-    """Collects text. Viewers and receivers of notifications read it, so the `secrets` are masked.
+    """Collects text. Viewers and receivers of notifications read it, so secrets are masked."""
 
-    `public` is never a secret: a database or its user often has the name of the stack.
-    """
-
-    def __init__(self, secrets: Iterable[str], public: str = "") -> None:
-        lines = {line for secret in secrets for line in secret.splitlines() if len(line) >= MIN_SECRET_LENGTH}
-        self._secrets = sorted(lines - {public}, key=lambda line: (-len(line), line))
+    def __init__(self, mask: Mask) -> None:
+        self._mask = mask
         self._text = ""
 
     def write(self, text: str) -> None:
@@ -37,10 +32,7 @@ class BuildLog:
 
     def mask(self, text: str) -> str:
         """Return the text without secrets and colours."""
-        text = _COLOR.sub("", text)
-        for secret in self._secrets:
-            text = text.replace(secret, "***")
-        return text
+        return self._mask.apply(_COLOR.sub("", text))
 
     def reason(self, error: ClusterError) -> str:
         """Return an error's message, masked unless it names the hosts, ports or paths to grant."""

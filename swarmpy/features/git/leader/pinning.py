@@ -32,11 +32,15 @@ class Pinning:
         digests: dict[str, str] = {}
         for spec in specs:
             reference = image_of(spec)
+            name = canonical_name(reference)
+            if self.build.head and _keep_running_image(spec, deployed.get(spec["Name"])):
+                if name in self.build.digests:
+                    digests[name] = self.build.digests[name]
+                continue
             if (pushed := images.find(self.state, reference)) is not None:
                 deployment.pin(spec, pushed.digest, None)
                 continue
             check_image(reference)
-            name = canonical_name(reference)
             known = digests.get(name) or self.build.digests.get(name, "")
             await self._pin(spec, known, deployed.get(spec["Name"]))
             if "@" not in reference:
@@ -62,6 +66,14 @@ class Pinning:
         else:
             self.say(f"Warning: cannot look up {name} in its registry: {answer.error or 'no manifest'}")
             deployment.keep_deployed(spec, old)
+
+
+def _keep_running_image(spec: Json, old: Json | None) -> bool:
+    """Pin a tag to the digest that runs, since only variables are to change. Return whether there is one."""
+    if "@" in image_of(spec):
+        return False
+    deployment.keep_deployed(spec, old)
+    return "@" in image_of(spec)
 
 
 def _runs_unpinned(old: Json | None, name: str) -> bool:

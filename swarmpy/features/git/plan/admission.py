@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from swarmpy.features.git.plan import previews, settings, status
+from swarmpy.features.git.plan import previews, settings, status, variables
 from swarmpy.features.stacks.plan.releases import execution
 from swarmpy.features.stacks.plan.releases.ledger import Ledger
 from swarmpy.features.users.plan.admission import check_stack_name
@@ -12,11 +12,12 @@ from swarmpy.model import commands as c
 from swarmpy.model.audit import Caller
 from swarmpy.model.errors import AlreadyExists, FailedPrecondition, NotFound
 from swarmpy.model.ids import derive_id
-from swarmpy.model.kinds import USER
+from swarmpy.model.kinds import SERVICE, USER
 from swarmpy.model.objects import Build, BuildState, Follow, StackGrants, User
 from swarmpy.plan import levels
 from swarmpy.plan.admission.declaration import ROUTINE, AdmitStep, Admitted, Compound, Declaration
-from swarmpy.plan.levels import FOLLOWS
+from swarmpy.plan.levels import FOLLOWS, STORED_ENV, FeatureGate
+from swarmpy.plan.lookup.stacks import owned
 from swarmpy.plan.releases import history
 from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.cluster_state import ClusterState
@@ -67,6 +68,46 @@ def _follow(now: int, state: ClusterState, command: c.FollowStack) -> Admitted:
         elif old.settings and old.settings.preview_variables != command.settings.preview_variables:
             ledger.apply([Put(replace(preview, redeploy=True), "variables changed")])
     return ledger.changes, c.Result(id=old.id)
+
+
+def _features_of_follow(command: c.FollowStack) -> list[FeatureGate]:
+    features = [FOLLOWS]
+    if command.settings and (command.settings.env or command.settings.preview_env):
+        features.append(STORED_ENV)
+    return features
+
+
+def _change_variables(now: int, state: ClusterState, command: c.ChangeVariables) -> Admitted:
+    new = variables.changed(variables.settings_of(state, command.stack), command)
+    settings.check(new)
+    ledger = Ledger(now, state)
+    if command.deploy:
+        for follow in variables.affected(ledger.state, command.stack, previews=command.previews):
+            _deploy_variables(ledger, follow)
+    ledger.apply([Put(replace(ledger.state.follows[command.stack], settings=new), "variables changed")])
+    return ledger.changes, c.Result(id=command.stack)
+
+
+def _deploy_variables(ledger: Ledger, follow: Follow) -> None:
+    """Deploy the commit that runs again. Before any has run, repeat the attempt that lacked the variables."""
+    state = ledger.state
+    last = status.last_build(state, follow.id)
+    if last is None:
+        return
+    head = last.head or last.commit
+    if commit := status.running_commit(state, follow):
+        if last.state == "building" and not last.head:  # it starts over afterwards
+            ledger.apply([Put(replace(follow, redeploy=True), "build postponed")])
+        digests = status.tried_digests(state, last) if commit == head else {}
+        _start(ledger, replace(_next_build(state, follow.id, commit), head=head, digests=digests))
+        return
+    serves = owned(state, SERVICE, follow.id) and not _has_only_failed(state, follow.id)
+    if last.state == "building" or (last.state == "failed" and not serves):
+        _start(ledger, _next_build(state, follow.id, head))
+
+
+def _has_only_failed(state: ClusterState, stack: str) -> bool:
+    return {release.state for release in history.releases_of(state, stack)} - {"superseded"} == {"failed"}
 
 
 def _unfollow(now: int, state: ClusterState, command: c.UnfollowStack) -> Admitted:
@@ -126,21 +167,34 @@ def _record_poll(now: int, state: ClusterState, command: c.RecordPoll) -> Admitt
 
 
 def _build_if_new(ledger: Ledger, follow: Follow, commit: str, digests: dict[str, str]) -> None:
-    builds = status.builds_of(ledger.state, follow.id)
+    last = status.last_build(ledger.state, follow.id)
+    if last is not None and last.head == commit and last.state == "building" and not last.reason:
+        return  # changed variables go first, unless their build is stuck
     watched = status.watched_images(ledger.state, follow)
     has_moved = any(digests.get(name, digest) != digest for name, digest in watched.items())
-    is_new = follow.redeploy or not builds or builds[-1].commit != commit
+    is_new = follow.redeploy or last is None or (last.head or last.commit) != commit
     if not is_new and not has_moved:
         return
-    number = builds[-1].number + 1 if builds else 1
-    key = derive_id("build", follow.id, number, ledger.state.version)
-    build = Build(id=key, stack=follow.id, number=number, commit=commit)
+    build = _next_build(ledger.state, follow.id, commit)
     if not is_new:
         build = replace(build, for_images=True, digests=watched | digests)
-    _supersede(ledger, follow.id)
-    ledger.apply(Delete("build", item.id, "build expired") for item in builds[: 1 - KEPT_BUILDS])
     committed_at = ledger.now if follow.parent else 0
-    ledger.apply([Put(replace(follow, redeploy=False, committed_at=committed_at)), Put(build, "new commit")])
+    ledger.apply([Put(replace(follow, redeploy=False, committed_at=committed_at))])
+    _start(ledger, build)
+
+
+def _next_build(state: ClusterState, stack: str, commit: str) -> Build:
+    last = status.last_build(state, stack)
+    number = last.number + 1 if last else 1
+    return Build(
+        id=derive_id("build", stack, number, state.version), stack=stack, number=number, commit=commit
+    )
+
+
+def _start(ledger: Ledger, build: Build) -> None:
+    _supersede(ledger, build.stack)
+    expired = status.builds_of(ledger.state, build.stack)[: 1 - KEPT_BUILDS]
+    ledger.apply([*(Delete("build", item.id, "build expired") for item in expired), Put(build, "new build")])
 
 
 def _supersede(ledger: Ledger, stack: str) -> None:
@@ -197,8 +251,19 @@ def _expire(ledger: Ledger, preview: Follow) -> None:
     """Remove a preview until its branch has a new commit."""
     parent = ledger.state.follows.get(preview.parent)
     if parent is not None and (last := status.last_build(ledger.state, preview.id)) is not None:
-        ledger.apply([Put(replace(parent, expired=parent.expired | {preview.branch: last.commit}))])
+        ledger.apply(
+            [Put(replace(parent, expired=parent.expired | {preview.branch: last.head or last.commit}))]
+        )
     _remove_preview(ledger, preview)
+
+
+def _digests(build: Build, found: dict[str, str]) -> dict[str, str]:
+    """A change of variables neither ends a rollback's hold on the images, nor retries a failed one."""
+    if not found or (build.head and not build.digests):
+        return build.digests
+    if build.head:
+        return {name: build.digests.get(name, digest) for name, digest in found.items()}
+    return found
 
 
 def _update_build(
@@ -210,7 +275,7 @@ def _update_build(
         raise NotFound("the build has been superseded")
     build = replace(build, author=command.author, subject=command.subject, log=command.log)
     build = replace(
-        build, reason=command.reason[:MAX_REASON_LENGTH], digests=command.digests or build.digests
+        build, reason=command.reason[:MAX_REASON_LENGTH], digests=_digests(build, command.digests)
     )
     follow = state.follows[build.stack]
     ledger = Ledger(now, state)
@@ -245,7 +310,8 @@ def _settle(now: int, state: ClusterState, _command: c.SettleBuilds) -> Admitted
 
 
 COMMANDS = (
-    Declaration(c.FollowStack, _follow, feature=FOLLOWS),
+    Declaration(c.FollowStack, _follow, feature=_features_of_follow),
+    Declaration(c.ChangeVariables, _change_variables, feature=STORED_ENV, audit="stack variables changed"),
     Declaration(c.UnfollowStack, _unfollow),
     Declaration(c.RequestPoll, _request_poll, audit=ROUTINE),
     Declaration(c.RecordPoll, _record_poll, audit=ROUTINE),

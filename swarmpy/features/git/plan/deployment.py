@@ -15,7 +15,7 @@ from swarmpy.features.stacks.plan.deploy.model import File, FileKind, render_ste
 from swarmpy.model import step_report
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.images import LABEL, PUSHED, canonical_name, pinned_id, registry_of
-from swarmpy.model.objects import Follow, Image, User
+from swarmpy.model.objects import Build, Follow, Image, User
 from swarmpy.model.specs import NetworkSpec, ServiceSpec, compact_json, normalize_keys, parse_spec
 from swarmpy.plan import images
 from swarmpy.plan.access.ownership import Owner
@@ -105,6 +105,13 @@ def keep_deployed(spec: Json, old: Json | None) -> None:
     if old and canonical_name(image_of(old)) == canonical_name(image_of(spec)) and pinned_id(image_of(old)):
         platforms = old["TaskTemplate"].get("Placement", {}).get("Platforms")
         pin(spec, f"sha256:{pinned_id(image_of(old))}", platforms)
+
+
+def release_message(build: Build, subject: str) -> str:
+    """Return the commit's subject and, if it is deployed again, the reason."""
+    if build.head:
+        return f"{subject} (new variables)"
+    return f"{subject} (new images)" if build.for_images else subject
 
 
 def _file(kind: FileKind, body: Json) -> File:

@@ -58,14 +58,41 @@ def is_held(state: ClusterState, build: Build) -> bool:
     )
 
 
+def running_commit(state: ClusterState, follow: Follow) -> str:
+    """Return the commit that the stack's services go back to, or "" if that is none of the repository's."""
+    if not owned(state, SERVICE, follow.id):
+        return ""
+    origin = None
+    for release in reversed(history.releases_of(state, follow.id)):
+        is_undone = origin is not None and release.number > origin.restores
+        if release.source in ("deploy", "rollback") and not is_undone:
+            origin = release
+    if origin is None or origin.dirty:
+        return ""
+    if origin.source == "rollback":  # to a release that is no longer on record
+        return origin.commit
+    if origin.state == "failed" and history.last_successful(state, follow.id, origin.number) is None:
+        return ""
+    is_built = any(build.commit == origin.commit for build in builds_of(state, follow.id))
+    return origin.commit if is_built or origin.user_id == follow.user_id else ""
+
+
 def watched_images(state: ClusterState, follow: Follow) -> dict[str, str]:
     """Return by NAME:TAG the digests whose change would deploy the stack's commit again."""
     last = last_build(state, follow.id)
-    if follow.settings is None or not follow.settings.images or last is None or is_held(state, last):
+    if follow.settings is None or not follow.settings.images or last is None:
         return {}
     if not owned(state, SERVICE, follow.id):  # after `stack rm`
         return {}
-    return last.digests if last.state == "succeeded" or (last.state == "failed" and last.for_images) else {}
+    return tried_digests(state, last) if last.state in ("succeeded", "failed") else {}
+
+
+def tried_digests(state: ClusterState, build: Build) -> dict[str, str]:
+    """Return the digests of a stack's last build, unless a rollback or a failed commit holds the stack."""
+    is_repeat = build.for_images or bool(build.head)
+    if is_held(state, build) or (build.state == "failed" and not is_repeat):
+        return {}
+    return build.digests
 
 
 def log_of(build: Build) -> str:
@@ -113,6 +140,8 @@ def summary(state: ClusterState, follow: Follow) -> str:
     parts = [f"Follows {follow.branch} of {origin.repository.url}."]
     if last := last_build(state, follow.id):
         held = ", and a rollback holds until the next commit" if is_held(state, last) else ""
+        if last.head not in ("", last.commit):
+            held = f", and the newer commit {last.head[:7]} is not deployed"
         result = ": ".join(filter(None, (last.state, reason_of(state, last).partition("\n")[0])))
         parts.append(f"Build {last.number} of {describe(last)}: {result}{held}.")
     if origin.polled_at:

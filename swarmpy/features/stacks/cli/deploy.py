@@ -41,14 +41,17 @@ RECREATE_TIMEOUT = 3600.0
 
 
 def _load_project(parsed: ParsedArgs, name: str = "") -> compose.Project:
+    files = parsed.get_list("compose-file")
+    directory = os.path.dirname(os.path.abspath(files[0])) if files else "."
     try:
         return compose.load(
-            parsed.get_list("compose-file"),
+            files,
             environ=os.environ,
             env_files=parsed.get_list("env-file"),
             profiles=parsed.get_list("profile"),
             interpolate=not parsed.get_bool("skip-interpolation"),
             name=name,
+            commit=git.head(directory),
         )
     except compose.ComposeError as error:
         raise CommandError(str(error)) from None

@@ -8,17 +8,26 @@ import subprocess
 TIMEOUT = 10.0
 
 
+def _git(directory: str, *arguments: str) -> bytes:
+    """Return git's output, or nothing if it fails."""
+    command = ["git", "--no-optional-locks", "-c", "core.fsmonitor=false", "-C", directory, *arguments]
+    try:
+        return subprocess.run(
+            command, stdin=subprocess.DEVNULL, capture_output=True, timeout=TIMEOUT, check=True
+        ).stdout
+    except (OSError, subprocess.SubprocessError):
+        return b""
+
+
+def head(directory: str) -> str:
+    """Return the commit that is checked out in the folder, or ""."""
+    return _git(directory, "rev-parse", "--verify", "HEAD").decode().strip()
+
+
 def describe(directory: str) -> dict[str, str | bool]:
     """Return the request's fields `Commit` and `Dirty`, or none if git knows no commit for the folder."""
-    options = ["--no-optional-locks", "-c", "core.fsmonitor=false", "-C", directory]
-    command = ["git", *options, "status", "--porcelain=v2", "--branch", "--no-ahead-behind", "--", "."]
-    try:
-        result = subprocess.run(
-            command, stdin=subprocess.DEVNULL, capture_output=True, timeout=TIMEOUT, check=True
-        )
-    except (OSError, subprocess.SubprocessError):
+    status = _git(directory, "status", "--porcelain=v2", "--branch", "--no-ahead-behind", "--", ".")
+    if (found := re.search(rb"^# branch\.oid ([0-9a-f]{40,64})$", status, re.MULTILINE)) is None:
         return {}
-    if (found := re.search(rb"^# branch\.oid ([0-9a-f]{40,64})$", result.stdout, re.MULTILINE)) is None:
-        return {}
-    dirty = any(not line.startswith(b"#") for line in result.stdout.splitlines())
+    dirty = any(not line.startswith(b"#") for line in status.splitlines())
     return {"Commit": found[1].decode(), "Dirty": dirty}

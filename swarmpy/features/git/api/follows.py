@@ -19,8 +19,9 @@ from swarmpy.api.audit import UNAUDITED
 from swarmpy.api.context import ApiContext
 from swarmpy.api.errors import HttpError, plain_errors
 from swarmpy.api.router import Route
+from swarmpy.features.git.api.trial import Trial
 from swarmpy.features.git.plan import settings as rules
-from swarmpy.features.git.plan import status, webhooks
+from swarmpy.features.git.plan import status, variables, webhooks
 from swarmpy.features.git.port import GitPorts
 from swarmpy.model.commands import FollowStack, RequestPoll, UnfollowStack
 from swarmpy.model.objects import Build, BuildLimits, Follow, FollowSettings, GitRepository
@@ -96,6 +97,11 @@ class FollowsApi:
             repository = replace(repository, host_key=repository.host_key or listing.host_key)
             settings = replace(settings, branch=settings.branch or listing.default_branch or "main")
             accepted = settings if settings.branch in listing.heads else None
+            if accepted:
+                for field, previews in (("variables", False), ("preview_variables", True)):
+                    if field in changes.settings:
+                        accepted = variables.replaced(state, name, accepted, previews=previews)
+                await self._try_variables(state, old, repository, accepted, listing.heads[accepted.branch])
             if accepted or repository.private_key:
                 await self._context.submit(
                     FollowStack(stack=name, repository=repository, settings=accepted, redeploy=deploys)
@@ -110,6 +116,22 @@ class FollowsApi:
         port = state.cluster.api.port if state.cluster and state.cluster.api else 0
         webhook = {"webhook_secret": settings.webhook_secret, "webhook_port": port} if changes.webhook else {}
         return render.json_response(reply | webhook)
+
+    async def _try_variables(
+        self, state: ClusterState, old: Follow, repository: GitRepository, new: FollowSettings, commit: str
+    ) -> None:
+        """Raise ClusterError if the new variables are refused. A first attempt has nothing to lose."""
+        if old.settings is None:
+            return
+        advice = "The file replaces all stored variables; 'swarmpy stack env set' changes only some."
+        trial = Trial(self._ports().repositories, repository, state, old.settings, new, advice=advice)
+        if (new.variables, new.env) != (old.settings.variables, old.settings.env):
+            await trial.check(old, commit)
+        if new.previews and new.preview_variables != old.settings.preview_variables:
+            await trial.check_running(old.id, previews=True)
+        current = (await self._context.control().read_state()).follows.get(old.id)
+        if current is None or current.settings != old.settings:
+            raise HttpError(409, f"the settings of stack {old.id} have changed meanwhile: repeat the command")
 
     def _repository(self, old: GitRepository | None, changes: _Changes) -> GitRepository:
         """A token and a host key stay with their host. The deploy key stays for any."""
@@ -134,6 +156,8 @@ class FollowsApi:
         return replace(new, private_key=private.decode(), public_key=public.decode())
 
     def _settings(self, old: FollowSettings, changes: _Changes) -> FollowSettings:
+        if changes.settings.keys() & {"env", "preview_env"}:
+            raise HttpError(400, "env files are no settings: use POST /swarmpy/v1/stacks/{name}/env")
         limits = body.convert(BuildLimits, msgspec.to_builtins(old.limits) | changes.limits)
         new = body.convert(FollowSettings, msgspec.to_builtins(old) | changes.settings)
         secret = old.webhook_secret

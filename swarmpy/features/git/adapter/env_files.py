@@ -1,0 +1,147 @@
+"""Lays a stack's stored variables over the env files of its commit. It runs in the sandbox.
+
+Messages name variables and files, never values.
+"""
+
+from __future__ import annotations
+
+import os
+import shlex
+from collections.abc import Iterator, Mapping
+
+from swarmpy import compose
+from swarmpy.compose.context import EnvFile, display_name
+from swarmpy.compose.errors import message
+from swarmpy.compose.precedence import overruled
+from swarmpy.compose.scope import NAME_KEY
+from swarmpy.compose.variables import environment_of, names_referred_to
+from swarmpy.features.git.plan import variables
+from swarmpy.features.git.port import LoadOptions
+
+
+class StoredEnvFiles:
+    """Implements `EnvOverlay` for one load. The working directory is the repository's root."""
+
+    def __init__(self, options: LoadOptions) -> None:
+        self._options = options
+        self._dotenv = variables.dotenv_path(options.files)
+        self._running = {name: environment_of(spec) for name, spec in options.deployed.items()}
+        self._kept: set[str] = set()
+        self._used: set[str] = set()
+        self.missing: dict[str, str] = {}
+        """By path, where the project requires a file that is neither committed nor stored."""
+
+    def stored(self, path: str) -> Mapping[str, str] | None:
+        """Return the variables that are stored under a file's path."""
+        self._used.add(_relative(path))
+        return self._options.env.files.get(_relative(path))
+
+    def note_missing(self, path: str, where: str) -> None:
+        """Remember a required file, so that one error can name them all."""
+        if os.path.isabs(_relative(path)):
+            raise compose.ComposeError(where, f"cannot read {path}: No such file in the repository")
+        self.missing.setdefault(_relative(path), where)
+
+    def apply(self, file: EnvFile, committed: Mapping[str, str] | None) -> Mapping[str, str] | None:
+        """Return the variables that a service gets from a file, or None if there is no such file."""
+        stored = self.stored(file.path)
+        if _relative(file.path) == self._dotenv and self._options.variables:
+            stored = {**self._as_dotenv(file, committed), **(stored or {})}
+        if stored is None:
+            return committed
+        return {**(committed or {}), **stored}
+
+    def _service_name(self, file: EnvFile) -> str:
+        return str(file.service.get(NAME_KEY) or f"{self._options.stack}_{file.service_key}")
+
+    def _as_dotenv(self, file: EnvFile, committed: Mapping[str, str] | None) -> dict[str, str]:
+        """Return the stored variables, except where one that is not confirmed would change what runs."""
+        values = dict(self._options.variables)
+        running = self._running.get(self._service_name(file))
+        settled = {*self._options.env.confirmed, *file.service.get("environment", ())}
+        for name, value in self._options.variables.items():
+            if name in settled or (running and running.get(name) == value):
+                continue
+            if committed and name in committed:
+                if self._may_depend_on_other_value(name, value):
+                    values[name] = committed[name]
+            elif running and name in running:
+                values[name] = running[name]
+            elif running is not None and (committed is not None or not file.is_required):
+                del values[name]
+            if values.get(name) != value:
+                self._kept.add(name)
+        return values
+
+    def _may_depend_on_other_value(self, name: str, value: str) -> bool:
+        if not self._running:
+            return not self._options.is_preview  # the volumes outlast `stack rm`, but not a preview
+        return any(environment.get(name, value) != value for environment in self._running.values())
+
+    def command(self, verb: str, *flags: str) -> str:
+        """Return the command line that changes these variables, up to the stack's name."""
+        if self._options.is_preview:
+            flags = ("--previews", *flags)
+        stack = self._options.parent or self._options.stack
+        return shlex.join(["swarmpy", "stack", "env", verb, *flags, stack])
+
+    def check_missing(self) -> None:
+        """Raise ComposeError with the commands that store the missing files, if there are any."""
+        problems = []
+        for path, where in self.missing.items():
+            target = () if path == self._dotenv else ("--path", path)
+            command = self.command("set", *target, "--env-file", "FILE")
+            problems.append(f"{where}: env_file {path} is not committed: store it with `{command}`")
+        if problems:
+            raise compose.ComposeError("", "; ".join(problems))
+
+    def dropped(self, project: compose.Project) -> set[str]:
+        """Return the names that running services got through `.env`, and that are about to be erased."""
+        names = set()
+        for file in project.env_files:
+            if _relative(file.path) != self._dotenv:
+                continue
+            running = self._running.get(self._service_name(file), {})
+            planned = file.service.get("environment", {})
+            for name, value in self._options.erased.items():
+                if running.get(name) == value and planned.get(name) != value:
+                    names.add(name)
+        return names
+
+    def warnings(self, project: compose.Project) -> Iterator[str]:
+        """Yield a line for each reason why a stored value does not reach the containers."""
+        options = self._options
+        if self._kept:
+            yield message(
+                self._dotenv,
+                f"the stored values of {', '.join(sorted(self._kept))} are not applied to this file: the "
+                "stack ran without them, and its data may depend on that, as on a database's password. "
+                f"To switch, run `{self.command('set', '--use-stored')}`",
+            )
+        named = set(self._kept)
+        for file, names in overruled(project.env_files, options.variables):
+            path = _relative(file.path)
+            committed = [name for name in names if name not in options.env.files.get(path, ())]
+            if committed and path != self._dotenv:
+                named.update(committed)
+                yield message(
+                    file.where,
+                    f"env_file {path} overrules the stored {', '.join(committed)}. To replace a value of "
+                    f"that file, run `{self.command('set', '--path', path)} NAME=VALUE`",
+                )
+        passed = {
+            pair
+            for service in project.model["services"].values()
+            for pair in service.get("environment", {}).items()
+        }
+        idle = {name for name, _ in options.variables.items() - passed} - named - names_referred_to(project)
+        if idle:
+            text = f"stored variables without effect: {', '.join(sorted(idle))}"
+            yield message("", f"{text}. To pass one on, list its name under `environment`, without a value")
+        for path in sorted(options.env.files.keys() - self._used):
+            yield message("", f"the stored file {path} has no effect: no `env_file` leads to that path")
+
+
+def _relative(path: str) -> str:
+    """Return a path from the repository's root. One that leads outside stays absolute."""
+    return display_name(os.path.normpath(path))

@@ -1,0 +1,192 @@
+"""The stored variables of a followed stack: how they change, and where the services run with other values."""
+
+from __future__ import annotations
+
+import posixpath
+import re
+from collections.abc import Iterable, Iterator, Sequence
+from urllib.parse import quote
+
+from msgspec.structs import replace
+
+from swarmpy.features.git.plan import status
+from swarmpy.model.commands import ChangeVariables
+from swarmpy.model.errors import FailedPrecondition, InvalidArgument, NotFound
+from swarmpy.model.kinds import SERVICE
+from swarmpy.model.objects import EnvSettings, Follow, FollowSettings
+from swarmpy.plan import levels
+from swarmpy.plan.lookup.stacks import owned
+from swarmpy.plan.problems.model import MINUTE, Facts, Problem
+from swarmpy.state.cluster_state import ClusterState
+
+_NAME = re.compile(r"[\w.\[\]-]{1,250}")
+"""What an env file accepts."""
+
+
+def dotenv_path(files: Sequence[str]) -> str:
+    """Return the path in the repository of the project's `.env`, which is beside its first Compose file."""
+    return posixpath.normpath(posixpath.join(posixpath.dirname(files[0]), ".env")) if files else ".env"
+
+
+def stored(settings: FollowSettings, *, previews: bool) -> tuple[dict[str, str], EnvSettings]:
+    """Return the variables of the stack or of its previews, and how they apply."""
+    if previews:
+        return settings.preview_variables, settings.preview_env or EnvSettings()
+    return settings.variables, settings.env or EnvSettings()
+
+
+def _store(
+    settings: FollowSettings, values: dict[str, str], env: EnvSettings, *, previews: bool
+) -> FollowSettings:
+    unless_default = None if env == EnvSettings() else env
+    if previews:
+        return replace(settings, preview_variables=values, preview_env=unless_default)
+    return replace(settings, variables=values, env=unless_default)
+
+
+def entries(settings: FollowSettings, *, previews: bool) -> list[tuple[str, str, str]]:
+    """Return the path, name and value of all that is stored. The variables themselves have the path ""."""
+    values, env = stored(settings, previews=previews)
+    files = {"": values, **env.files}
+    return sorted((path, name, value) for path, file in files.items() for name, value in file.items())
+
+
+def reads_dotenv(values: dict[str, str], env: EnvSettings, *, previews: bool) -> bool:
+    """Return whether the committed `.env` is interpolated. It may name production, so a preview's is not."""
+    if previews:
+        return False
+    return not values if env.reads_dotenv is None else env.reads_dotenv
+
+
+def settings_of(state: ClusterState, stack: str) -> FollowSettings:
+    """Return the settings that hold a stack's variables. Raises ClusterError if it has none of its own."""
+    follow = state.follows.get(stack)
+    if follow is not None and follow.parent:
+        raise FailedPrecondition(
+            f"stack {stack} is a preview, and all previews share their variables: give --previews and the "
+            f"stack {follow.parent}"
+        )
+    if follow is None or follow.settings is None:
+        raise NotFound(f"stack {stack[:100]} follows no repository: see 'swarmpy stack ls'")
+    return follow.settings
+
+
+def affected(state: ClusterState, stack: str, *, previews: bool) -> list[Follow]:
+    """Return the stacks that use the variables: the stack itself, or its previews."""
+    if previews:
+        return [item for item in status.previews_of(state, stack) if not item.removing]
+    return [state.follows.get(stack) or Follow(id=stack)]
+
+
+def running(state: ClusterState, follows: Iterable[Follow]) -> dict[str, dict[str, str]]:
+    """Return the values that the stacks' services have, by variable and service."""
+    found: dict[str, dict[str, str]] = {}
+    for follow in follows:
+        for service in owned(state, SERVICE, follow.id):
+            for entry in service.requested.view.task_template.container.env:
+                name, _, value = entry.partition("=")
+                found.setdefault(name, {})[service.name] = value
+    return found
+
+
+def changed(settings: FollowSettings, change: ChangeVariables) -> FollowSettings:
+    """Return the settings after `stack env set` or `unset`. Raises ClusterError."""
+    values, env = stored(settings, previews=change.previews)
+    path = _checked_path(change.path)
+    if path in env.files or path not in ("", dotenv_path(settings.files)):
+        env = replace(env, files=_changed_files(env.files, path, change))
+        return _store(settings, values, env, previews=change.previews)
+    if change.remove_file:
+        raise InvalidArgument("the stack's variables serve as that file: name those to remove")
+    new = _changed_values(values, change)
+    env = replace(
+        env,
+        reads_dotenv=reads_dotenv(values, env, previews=change.previews),
+        confirmed=tuple(sorted(new.keys() & {*env.confirmed, *change.values, *change.confirm})),
+        removed=tuple(sorted({*env.removed, *change.remove} - new.keys())),
+    )
+    return _store(settings, new, env, previews=change.previews)
+
+
+def _checked_path(given: str) -> str:
+    if not given:
+        return ""
+    path = posixpath.normpath(given)
+    if path.partition("/")[0] in ("", ".", "..") or not path.isprintable():
+        raise InvalidArgument(
+            f"invalid --path {given[:100]!r}: give the file's path from the repository's root"
+        )
+    return path
+
+
+def _changed_files(
+    files: dict[str, dict[str, str]], path: str, change: ChangeVariables
+) -> dict[str, dict[str, str]]:
+    if not change.remove_file:
+        return files | {path: _changed_values(files.get(path, {}), change)}
+    if path not in files:
+        raise NotFound(f"no file is stored as {path[:100]}: see 'swarmpy stack env ls'")
+    return {other: values for other, values in files.items() if other != path}
+
+
+def _changed_values(values: dict[str, str], change: ChangeVariables) -> dict[str, str]:
+    if not all(map(_NAME.fullmatch, (*change.values, *change.remove, *change.confirm))):
+        # The name is not repeated: it may be a value in the wrong place.
+        raise InvalidArgument("invalid variable name: use letters, digits, '_', '.' and '-'")
+    for name, value in change.values.items():
+        if "\0" in value:
+            raise InvalidArgument(f"the value of {name} has a NUL character: encode it, as with base64")
+    if unknown := sorted({*change.remove, *change.confirm} - values.keys()):
+        raise NotFound(f"no variable is stored as {', '.join(unknown)}: see 'swarmpy stack env ls'")
+    return {name: value for name, value in (values | change.values).items() if name not in change.remove}
+
+
+def replaced(state: ClusterState, stack: str, settings: FollowSettings, *, previews: bool) -> FollowSettings:
+    """Complete `settings`, in which `stack follow` has replaced all variables.
+
+    A new value is confirmed unless a service runs with one that was never stored, such as the committed one.
+    """
+    if not levels.is_available(state, levels.STORED_ENV):
+        return settings
+    follow = state.follows.get(stack) or Follow(id=stack)
+    before, _ = stored(follow.settings or FollowSettings(), previews=previews)
+    values, env = stored(settings, previews=previews)
+    follows = affected(state, stack, previews=previews)
+    in_use = running(state, follows)
+    has_run = any(
+        owned(state, SERVICE, one.id) or any(build.release for build in status.builds_of(state, one.id))
+        for one in follows
+    )
+    confirmed = values.keys() & env.confirmed
+    for name, value in values.items():
+        is_new = before.get(name) != value or not has_run
+        if is_new and set(in_use.get(name, {}).values()) <= {value, before.get(name)}:
+            confirmed.add(name)
+    removed = tuple(name for name in env.removed if name not in values)
+    env = EnvSettings(files=env.files, confirmed=tuple(sorted(confirmed)), removed=removed)
+    return _store(settings, values, env, previews=previews)
+
+
+def conflict_problems(facts: Facts) -> Iterator[Problem]:
+    """Yield the stacks that run with other values than the stored ones, until an admin confirms those."""
+    for follow in facts.state.follows.rows.values():
+        values, env = stored(follow.settings or FollowSettings(), previews=False)
+        unconfirmed = sorted(values.keys() - env.confirmed)
+        if not unconfirmed:
+            continue
+        in_use = running(facts.state, [follow])
+        names = [name for name in unconfirmed if set(in_use.get(name, {}).values()) - {values[name]}]
+        if names:
+            yield Problem(
+                kind="variables",
+                subject=follow.id,
+                name=f"stack {follow.id}",
+                severity="warning",
+                label="Stored variables not in use",
+                detail=f"services run with other values of {', '.join(names)}"[: status.MAX_DETAIL],
+                fix="change a database's password in the database first, then run "
+                f"'swarmpy stack env set --use-stored {follow.id}'",
+                link=f"stacks/{quote(follow.id, safe='')}",
+                stack=follow.id,
+                delay=10 * MINUTE,
+            )
