@@ -154,6 +154,25 @@ KINDS: dict[str, GrantKind] = {
     "volume-driver": _NAMED._replace(risk=_ROOT),
     "privileged": GrantKind(risk=_ROOT),
 }
+_PURPOSES = {
+    "host": "answer the requests for that address",
+    "port": "open that port on every node, to anyone who can reach one",
+    "host-port": "open that port on its tasks' nodes, to anyone who can reach them",
+    "volume": "read and write that volume, shared with any other stack that names it",
+    "secret": "read that secret",
+    "config": "read that config",
+    "network": "reach every service on that network",
+    "alias": "get its neighbours' connections to that name",
+    "image": "run and read that image",
+    "push": "replace that image for all who use its name",
+    "subnet": "take those addresses",
+    "replicas": "run that many tasks in a service",
+    "managers": "choose to run on the managers, which hold all secrets",
+    "label": "instruct whatever reads that label, such as another proxy",
+    "sysctl": "set that kernel parameter in its containers",
+    "ulimit": "raise that limit in its containers",
+}
+"""What the kinds without a `risk` let a stack do."""
 _IMPLIED = frozenset({("bind", "bind-ro"), ("push", "image")})
 """Pairs of a kind and another that it includes."""
 
@@ -183,3 +202,8 @@ def risk_of(grant: Grant) -> str:
     if grant.covers(Grant("network", "host")):
         return "reach and listen on every address of the nodes"
     return KINDS[grant.kind].risk
+
+
+def effect_of(grant: Grant) -> str:
+    """Return what the grant lets a stack do, for the admin who is asked to give it."""
+    return risk_of(grant) or _PURPOSES[grant.kind]

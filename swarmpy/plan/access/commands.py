@@ -111,8 +111,13 @@ def pushing_stack(state: ClusterState, user: User, name: str) -> str:
     if found := next((owner for owner in owners(state, user) if owner.may_push(repository)), None):
         return found.stack
     stack = _likely_stack(user, repository)
+    raise specs.refusal(stack, [push_need(stack, repository)])
+
+
+def push_need(stack: str, repository: str) -> Need:
+    """Return what a stack needs to push an image name that is not its own."""
     field = f"the image name {repository}, which is not {stack.lower()}-NAME or is used by another stack,"
-    raise specs.refusal(stack, [Need(field, Grant("push", repository))])
+    return Need(field, Grant("push", repository))
 
 
 def _own_image_name(state: ClusterState, user: User, command: Any) -> None:

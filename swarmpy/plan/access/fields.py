@@ -15,6 +15,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from swarmpy.model import databases
 from swarmpy.model.grants import Grant
 from swarmpy.model.images import ENGINE_REPOSITORY, repository_of
 from swarmpy.model.kinds import REGISTRY
@@ -68,6 +69,8 @@ class Need(NamedTuple):
     """What else must stay as it is for the setting to count as unchanged."""
     exact: bool = False
     """Whether a wildcard does not cover it, because another stack uses it."""
+    objection: str = ""
+    """The harm that the grant would do, and what to do instead. No suggested command has such a grant."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -228,7 +231,7 @@ def _image(subject: Subject, spec: container.ContainerSpec) -> Iterator[Grant]:
         yield Grant("image", name)
 
 
-def _mounts(subject: Subject, spec: container.ContainerSpec) -> Iterator[Grant]:
+def _mounts(subject: Subject, spec: container.ContainerSpec) -> Iterator[Grant | Need]:
     for mount in spec.mounts:
         source = name_pattern(mount.source, subject.spec.name)
         if source is None or mount.type not in ("", "volume", "bind", "tmpfs"):
@@ -251,7 +254,7 @@ def bind_grant(spec: container.ContainerSpec, mount: container.Mount) -> Grant:
     return Grant("bind" if writes else "bind-ro", posixpath.normpath("/" + mount.source.lstrip("/")))
 
 
-def _volume(owner: Owner, name: str, mount: container.Mount) -> Iterator[Grant]:
+def _volume(owner: Owner, name: str, mount: container.Mount) -> Iterator[Grant | Need]:
     wanted = requested_volume(mount)
     known = owner.definitions(name)
     is_defined = any((one.driver, one.options) == (wanted.driver, wanted.options) for one in known)
@@ -259,7 +262,14 @@ def _volume(owner: Owner, name: str, mount: container.Mount) -> Iterator[Grant]:
         yield Grant("volume-driver", wanted.driver)
     inherits = any(not owner.has_grant(Grant("volume-driver", one.driver)) for one in known)
     if inherits or not owner.owns_volume(name):
-        yield Grant("volume", name.partition("*")[0] + "*" * ("*" in name))
+        is_declared = mount.volume_options is not None and NAMESPACE_LABEL in mount.volume_options.labels
+        objection = ""
+        if is_declared and owner.only_others_mount(name):
+            objection = (
+                "would give it another stack's data: let the volume's `name` begin with "
+                f"{owner.stack}_ in this stack, or declare it `external` to share it"
+            )
+        yield Need("", Grant("volume", name.partition("*")[0] + "*" * ("*" in name)), objection=objection)
 
 
 def _propagation(_subject: Subject, options: container.BindOptions) -> Iterable[Grant]:
@@ -354,14 +364,21 @@ def _count(number: int) -> list[Grant]:
     return [Grant("replicas", str(number))] * (number > DEFAULT_REPLICAS)
 
 
-def _ports(_subject: Subject, endpoint: service.EndpointSpec) -> Iterator[Need]:
+def _ports(subject: Subject, endpoint: service.EndpointSpec) -> Iterator[Need]:
     for port in endpoint.ports:
         protocol = port.protocol.lower() or "tcp"
         value = f"{port.published_port}{f'/{protocol}' * (protocol != 'tcp')}"
+        image = repository_of(subject.spec.task_template.container.image)
+        objection = ""
+        if database := databases.listening_on(port.target_port, image):
+            objection = (
+                f"could put {database} on the internet: remove it from `ports`. Services reach each other by "
+                "name, and you can use 'swarmpy port-forward'"
+            )
         if port.publish_mode.lower() == "host":
-            yield Need("", Grant("host-port", value), port.host_ip)
+            yield Need("", Grant("host-port", value), port.host_ip, objection=objection)
         elif port.published_port:  # otherwise the cluster chooses one that is free
-            yield Need("", Grant("port", value), port.host_ip)
+            yield Need("", Grant("port", value), port.host_ip, objection=objection)
 
 
 # ---- networks

@@ -127,6 +127,11 @@ class Owner:
             for user in (*record.users, *record.left_by)
         )
 
+    def only_others_mount(self, name: str) -> bool:
+        """Return whether another stack mounts the volume, and this one does not."""
+        is_own = any(name == own for own, _ in self._own_volumes)
+        return not is_own and any(name == other for other, _ in self._other_volumes)
+
     def _was_own(self, service: str, volume: str) -> bool:
         """If both names share a longer prefix, they may be of a removed stack that had it as its name."""
         if (found := self.state.service_named(service)) is not None:

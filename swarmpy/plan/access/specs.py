@@ -14,7 +14,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from swarmpy.model.errors import PermissionDenied
-from swarmpy.model.grants import Grant
+from swarmpy.model.grants import MAX_LENGTH, Grant, effect_of
 from swarmpy.model.kinds import REGISTRY
 from swarmpy.model.labels import NAMESPACE_LABEL, autoscale
 from swarmpy.model.labels.snapshots import COMMAND_LABEL
@@ -33,7 +33,7 @@ KEPT_KINDS = frozenset(
     | {"ulimit"}
 )
 NET_RAW = "CAP_NET_RAW"
-MAX_LISTED = 10
+MAX_LISTED = 40
 
 
 def check_stack(user: User, stack: str, subject: str) -> None:
@@ -54,17 +54,50 @@ def check_stack(user: User, stack: str, subject: str) -> None:
 
 def refusal(stack: str, needs: Sequence[Need], context: str = "") -> PermissionDenied:
     """Return the error that names each field and its grant, and the command that gives them all."""
+    listed = "; ".join(limited([describe(need) for need in distinct(needs)]))
+    return PermissionDenied(". ".join(filter(None, (listed + context, grant_command(stack, needs)))))
+
+
+def distinct(needs: Iterable[Need]) -> list[Need]:
+    """Return one need for each grant: the first, unless a later one has an objection."""
     by_grant: dict[Grant, Need] = {}
     for need in needs:
-        by_grant.setdefault(need.grant, need)
-    shown = [(need.field[:150], str(need.grant)[:300]) for need in list(by_grant.values())[:MAX_LISTED]]
-    listed = "; ".join(f"{field} needs the grant {grant}" for field, grant in shown)
-    command = shlex.join(["swarmpy", "grant", "add", stack, *(grant for _, grant in shown)])
-    return PermissionDenied(f"{listed}{context}. An admin can allow that with: {command}")
+        if need.objection or need.grant not in by_grant:
+            by_grant[need.grant] = need
+    return list(by_grant.values())
+
+
+def limited(lines: list[str]) -> list[str]:
+    """Return as many of the lines as a message lists, and say how many are left out."""
+    if len(lines) <= MAX_LISTED:
+        return lines
+    return [*lines[:MAX_LISTED], f"and {len(lines) - MAX_LISTED} more: only {MAX_LISTED} are listed at once"]
+
+
+def describe(need: Need) -> str:
+    """Say which grant a field needs, and what that would open."""
+    effect = need.objection or f"lets the stack {effect_of(need.grant)}"
+    return f"{need.field[:400]} needs the grant {str(need.grant)[:MAX_LENGTH]}, which {effect}"
+
+
+def grant_command(stack: str, needs: Sequence[Need]) -> str:
+    """Return the sentence with the command that gives the listed grants without an objection, or ""."""
+    listed = distinct(needs)[:MAX_LISTED]
+    advised = [str(need.grant)[:MAX_LENGTH] for need in listed if not need.objection]
+    if not advised:
+        return ""
+    what = "that" if len(advised) == len(listed) else "the rest"
+    return f"An admin can allow {what} with: {shlex.join(['swarmpy', 'grant', 'add', stack, *advised])}"
 
 
 def check_object(state: ClusterState, user: User, kind: str, spec: NetworkSpec | FileSpec) -> None:
     """Check the spec of a network, secret or config that is new or the user's. Raises PermissionDenied."""
+    if found := object_needs(state, user, kind, spec):
+        raise refusal(spec.labels[NAMESPACE_LABEL], found)
+
+
+def object_needs(state: ClusterState, user: User, kind: str, spec: NetworkSpec | FileSpec) -> list[Need]:
+    """Return the grants that such a spec lacks. Raises PermissionDenied if no grant would help."""
     stack = spec.labels.get(NAMESPACE_LABEL, "")
     check_stack(user, stack, f"{kind} {spec.name}")
     owner = Owner(state, stack)
@@ -74,15 +107,23 @@ def check_object(state: ClusterState, user: User, kind: str, spec: NetworkSpec |
         found.insert(
             0, Need(f"Name, which is not {stack}_NAME or fits another stack,", Grant(kind, spec.name))
         )
-    if found:
-        raise refusal(stack, found)
+    return found
 
 
-def check_additions(
+def check_additions(state: ClusterState, user: User, old: Service | None, spec: ServiceSpec) -> list[Need]:
+    """Check what `spec` adds to `old`, and return what both need. Raises PermissionDenied."""
+    added, kept = service_needs(state, user, old, spec)
+    if added:
+        raise refusal(spec.labels[NAMESPACE_LABEL], added)
+    return kept
+
+
+def service_needs(
     state: ClusterState, user: User, old: Service | None, spec: ServiceSpec, declared: Collection[Grant] = ()
-) -> list[Need]:
-    """Check what `spec` adds to `old`, and return what both need. It may be unresolved, and refer to the
-    `declared` objects that its stack has yet to create. Raises PermissionDenied.
+) -> tuple[list[Need], list[Need]]:
+    """Return the grants that only `spec` lacks, and those that `old` lacks too. It may be unresolved, and
+    refer to the `declared` objects that its stack has yet to create. Raises PermissionDenied if no grant
+    would help.
     """
     stack = spec.labels.get(NAMESPACE_LABEL, "")
     check_stack(user, stack, f"service {spec.name}")
@@ -99,9 +140,8 @@ def check_additions(
     _check_catch_all(old, spec)
     needed = [need for need in fields.needs(owner, spec) if need.grant not in declared]
     present = fields.needs(owner, old.view) if old and needed else []
-    if added := [need for need in needed if not any(_includes(one, need) for one in present)]:
-        raise refusal(stack, added)
-    return needed
+    kept = [need for need in needed if any(_includes(one, need) for one in present)]
+    return [need for need in needed if need not in kept], kept
 
 
 def _check_catch_all(old: Service | None, spec: ServiceSpec) -> None:
@@ -131,7 +171,8 @@ def check_service(state: ClusterState, user: User, old: Service | None, spec: Se
 
 def _includes(present: Need, need: Need) -> bool:
     """The field is ignored, because a spec as it was sent may have its networks in either of two places."""
-    return present[1:] == need[1:] or (need.grant.kind == "replicas" and present.grant.covers(need.grant))
+    is_same = (present.grant, present.detail, present.exact) == (need.grant, need.detail, need.exact)
+    return is_same or (need.grant.kind == "replicas" and present.grant.covers(need.grant))
 
 
 def _is_powerful(need: Need) -> bool:

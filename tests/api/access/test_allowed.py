@@ -98,6 +98,7 @@ ROUTES = {
     },
     ("deploy", Target.STACK): {
         "POST /swarmpy/v1/stacks/{name}/abort",
+        "POST /swarmpy/v1/stacks/{name}/check",
         "POST /swarmpy/v1/stacks/{name}/deploy",
         "POST /swarmpy/v1/stacks/{name}/promote",
         "POST /swarmpy/v1/stacks/{name}/rollback",

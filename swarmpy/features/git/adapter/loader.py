@@ -195,7 +195,7 @@ def _ignored(build: sections.Build) -> list[dockerignore.Rule]:
 
 
 def _request(project: compose.Project, stack: compose.Stack, name: str) -> dict[str, Any]:
-    request = describe_stack(project, name, stack) | {"Locations": stack.locations}
+    request = describe_stack(project, name, stack)
     for bind in request["Binds"].values():
         bind |= {"UID": 0, "GID": 0}
     return request

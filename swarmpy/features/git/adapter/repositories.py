@@ -12,6 +12,7 @@ from pathlib import Path
 import msgspec
 
 import swarmpy
+from swarmpy.features.git.adapter.jail import CPU_SECONDS, MAX_DATA_BYTES
 from swarmpy.features.git.adapter.protocol import LENGTH, MAX_FRAME_BYTES, Reply, Request, frame
 from swarmpy.features.git.port import Checkout, Listing, LoadOptions
 from swarmpy.model import decoding
@@ -20,6 +21,7 @@ from swarmpy.model.objects import GitRepository
 
 LIST_TIMEOUT = 45.0
 CHECKOUT_TIMEOUT = 600.0
+_EXHAUSTED = f"it ran out of its {MAX_DATA_BYTES >> 20} MiB of memory or {CPU_SECONDS} s of CPU time"
 _MODULE = "swarmpy.features.git.adapter.sandbox"
 
 
@@ -44,7 +46,7 @@ class _Sandbox:
             return await self._output.readexactly(size)
         except asyncio.IncompleteReadError:
             lines = (await self._errors.read(1 << 16)).decode(errors="replace").splitlines()
-            cause = lines[-1][:300] if lines else "it ran out of memory or CPU time"
+            cause = lines[-1][:300] if lines else _EXHAUSTED
             raise InvalidArgument(f"the process that reads the repository failed: {cause}") from None
 
     async def ask(self, request: Request, timeout: float) -> Reply:

@@ -15,6 +15,7 @@ from swarmpy.client.outage import outlast_outage
 from swarmpy.features.routes.cli import urls
 from swarmpy.features.stacks.cli import releases
 from swarmpy.features.stacks.cli.handlers import list_stack_objects, validate_stack_name
+from swarmpy.features.stacks.cli.report import indented
 from swarmpy.features.stacks.cli.warning_log import WarningLog
 from swarmpy.model.labels import ROUTES_LABEL
 
@@ -157,7 +158,7 @@ def wait_for_build(client: Client, name: str, first: int) -> None:
                 _finish(client, name, build["release"])
                 return
             if build["state"] == "failed":
-                raise CommandError(f"commit {build['commit'][:7]} failed: {_indented(build['reason'])}")
+                raise CommandError(f"commit {build['commit'][:7]} failed: {indented(build['reason'])}")
             cause = build["reason"]
         elif time.monotonic() - started > QUIET_WAIT:
             cause = "the leader is asking the repository for its newest commit"
@@ -179,11 +180,6 @@ def _finish(client: Client, name: str, release: int | None) -> None:
     specs = (service["Spec"] for service in read_services())
     if routed := {spec["Name"] for spec in specs if spec["Labels"].get(ROUTES_LABEL)}:
         urls.print_urls(client, routed, wait=True)
-
-
-def _indented(reason: str) -> str:
-    """Indent a reason's further lines, so that none can pose as a message of its own."""
-    return reason.replace("\n", "\n  ")
 
 
 def _unseen(shown: str, log: str) -> str:
@@ -243,5 +239,5 @@ def build_log(parsed: ParsedArgs) -> int:
     _print_log(build["log"])
     if build["state"] == "failed" and build["release"]:
         releases.report_failure_logs(client, parsed.args[0], build["release"])
-    echo(": ".join(filter(None, (f"Build {number}", build["state"], _indented(build["reason"])))))
+    echo(": ".join(filter(None, (f"Build {number}", build["state"], indented(build["reason"])))))
     return 0

@@ -24,7 +24,8 @@ from swarmpy.state.cluster_state import ClusterState
 
 KEPT_BUILDS = 10
 MAX_SKIPPED = 10
-MAX_REASON_LENGTH = 1000
+MAX_REASON_LENGTH = 32_000
+"""Enough for a list of all that a commit lacks."""
 
 
 def _find(state: ClusterState, stack: str) -> Follow:

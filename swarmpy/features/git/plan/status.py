@@ -211,6 +211,6 @@ def _log_end(build: Build) -> str:
     """Return the reason, and as much of the log's end as fits."""
     lines = log_of(build)[-MAX_DETAIL:].splitlines()
     if not lines:
-        return build.reason
+        return build.reason[:MAX_DETAIL]
     reason = build.reason.partition("\n")[0][: MAX_DETAIL // 2]
     return f"{reason}; the log ends: {' | '.join(map(str.strip, lines))[len(reason) - MAX_DETAIL :]}"

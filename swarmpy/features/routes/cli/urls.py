@@ -37,6 +37,8 @@ def print_urls(client: Client, services: Collection[str], *, wait: bool) -> None
         while _awaited_hosts(routes) and time.monotonic() < deadline:
             time.sleep(POLL_INTERVAL)
             routes = read()
+        if _awaited_hosts(routes):
+            warn(f"No certificate after {CERTIFICATE_TIMEOUT:g} s: the cluster keeps trying")
     warn_of_certificates(routes)
     ids = {one["service"]["id"] for one in routes}
     lacking = wait_for_nodes(client, ids, report=lambda _: None) if wait and ids else []  # warned of already

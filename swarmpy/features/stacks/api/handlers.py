@@ -12,7 +12,7 @@ from aiohttp import web
 
 from swarmpy.api import render
 from swarmpy.api import request as body
-from swarmpy.api.audit import audit, skip_default_line
+from swarmpy.api.audit import UNAUDITED, audit, skip_default_line
 from swarmpy.api.context import ApiContext, restricted_user, shielded
 from swarmpy.api.errors import HttpError, http_status, plain_errors
 from swarmpy.api.resources.networks import check_name_free
@@ -24,7 +24,7 @@ from swarmpy.features.stacks.api.apply import MAX_MESSAGE_LENGTH, apply, apply_a
 from swarmpy.features.stacks.plan import deploy as stacks
 from swarmpy.features.stacks.plan.deploy.model import optional_key_ids, render_step
 from swarmpy.model.commands import CreateNetwork, CreateService, UpdateService
-from swarmpy.model.objects import Release
+from swarmpy.model.objects import Release, User
 from swarmpy.model.specs import (
     NetworkSpec,
     ServiceSpec,
@@ -42,6 +42,7 @@ from swarmpy.plan.volumes.image_volumes import deployment_warnings
 from swarmpy.state.cluster_state import ClusterState
 
 MAX_BODY_BYTES = 32 * 1024 * 1024
+MAX_BUILDS = 1000
 MAX_VARIABLES = 1000
 """The number of variables that a release records. With more, or a longer name, it records none."""
 MAX_VARIABLE_LENGTH = 200
@@ -70,6 +71,10 @@ class _DeployBody(msgspec.Struct, frozen=True, rename="pascal"):
     variables: frozenset[str] | None = None
     warnings: frozenset[Annotated[str, msgspec.Meta(pattern=r"^[0-9a-f]{12}\Z")]] = frozenset()
     """The keys of the client's own warnings."""
+    locations: dict[str, str] = msgspec.field(default_factory=dict)
+    """`KIND/NAME` to `FILE:LINE`, for an error that lists several objects."""
+    builds: Annotated[tuple[str, ...], msgspec.Meta(max_length=MAX_BUILDS)] = ()
+    """The names of the images that the client has yet to build and push."""
 
 
 class StacksApi:
@@ -89,7 +94,28 @@ class StacksApi:
                 Target.STACK,
                 audit="stack deploy started",
             ),
+            Route(
+                "POST", "/swarmpy/v1/stacks/{name}/check", self.check, DEPLOY, Target.STACK, audit=UNAUDITED
+            ),
         ]
+
+    async def check(self, request: web.Request) -> web.Response:
+        """Report all that a deployer's stack lacks, before its images are built. This changes nothing."""
+        params = body.convert(_DeployBody, await body.read_large_object(request, MAX_BODY_BYTES))
+        stack = _stack(request.match_info["name"], params)
+        if (user := restricted_user()) is not None:
+            try:
+                await self._prepare(user, stack, params)
+            except stacks.StackError as error:
+                return error_response(error, [])
+        return render.json_response({})
+
+    async def _prepare(self, user: User, stack: stacks.Stack, params: _DeployBody) -> stacks.Stack:
+        from swarmpy.features.stacks.plan import access
+        from swarmpy.features.stacks.plan.obstacles import Obstacles
+
+        state = await self._context.unfiltered_control().read_state()
+        return access.prepare(state, user, stack, Obstacles(stack.name, params.locations), params.builds)
 
     async def deploy(self, request: web.Request) -> web.Response:
         """Validate all objects, then apply them unless ?plan=true. An error identifies the failing object."""
@@ -103,7 +129,7 @@ class StacksApi:
             from swarmpy.features.stacks.plan import access
 
             try:
-                stack = access.prepare(await control.read_state(), user, stack)
+                stack = await self._prepare(user, stack, params)
             except stacks.StackError as error:
                 return error_response(error, [])
         survey = await nodes.survey(

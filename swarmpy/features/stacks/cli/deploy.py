@@ -24,7 +24,16 @@ from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.client.api import ApiError, Client
 from swarmpy.compose.variables import LostVariable, lost_variables
 from swarmpy.features.routes.cli import urls
-from swarmpy.features.stacks.cli import built_images, external, git, releases, report, variables
+from swarmpy.features.stacks.cli import (
+    built_images,
+    deployer,
+    external,
+    followed,
+    git,
+    releases,
+    report,
+    variables,
+)
 from swarmpy.features.stacks.cli.handlers import check_may_change, list_stack_objects, validate_stack_name
 from swarmpy.features.stacks.cli.report import Step
 from swarmpy.features.stacks.cli.request import describe_stack
@@ -73,11 +82,13 @@ def deploy(parsed: ParsedArgs) -> int:
     if resolve not in ("always", "changed", "never"):
         raise CommandError(f"invalid value {resolve!r} for --resolve-image: use always, changed or never")
     project = _load_project(parsed, name)
+    client = Client(parsed.host, timeout=RECREATE_TIMEOUT if parsed.get_bool("recreate") else DEPLOY_TIMEOUT)
+    if is_deployer := deployer.builds_as_deployer(client, project):
+        deployer.name_images(client, project, name, builds=parsed.get_bool("build"))
     try:
         stack = compose.convert(project, name)
     except compose.ComposeError as error:
         raise CommandError(str(error)) from None
-    client = Client(parsed.host, timeout=RECREATE_TIMEOUT if parsed.get_bool("recreate") else DEPLOY_TIMEOUT)
     record = _read_record(client, name, stack)
     shows_all = parsed.get_bool("all-warnings") or parsed.get_bool("plan")
     with WarningLog(() if shows_all else record.get("warnings", ())) as log:
@@ -85,6 +96,12 @@ def deploy(parsed: ParsedArgs) -> int:
         for warning in variables.other_warnings(stack.warnings, lost):
             log.add(warning)
         variables.check(lost, plan=parsed.get_bool("plan"))
+        if is_deployer and parsed.get_bool("build"):
+            deployer.check(client, project, name, stack)
+        if branch := followed.by_stack(client).get(name, {}).get("branch"):
+            log.add(
+                f"stack {name} follows {escape_control(branch)}, whose next commit replaces this deployment"
+            )
         steps, release, known = _submit(client, project, stack, parsed, log)
         if parsed.get_bool("plan"):
             report.print_plan(steps)
@@ -299,9 +316,7 @@ def _send_deploy(
         outcome = (
             "The stack may be partly deployed: deploy it again." if maybe_partial else "Nothing was changed."
         )
-        raise CommandError(
-            f"{report.location_prefix(stack, error.details)}{escape_control(error.text)}\n{outcome}"
-        ) from None
+        raise CommandError(f"{report.describe_error(stack, error)}\n{outcome}") from None
     if "leftovers" not in reply:
         if request["Recreate"]:
             raise CommandError("the daemon is too old for --recreate: upgrade it to 0.3.0")

@@ -9,6 +9,7 @@ from typing import Any
 from swarmpy import compose
 from swarmpy.cli.format.human import escape_control
 from swarmpy.cli.format.output import echo, echo_lines
+from swarmpy.client.api import ApiError
 from swarmpy.features.stacks.cli.warning_log import WarningLog
 from swarmpy.model import step_report
 from swarmpy.model.warning_keys import about
@@ -20,6 +21,17 @@ Step = dict[str, Any]
 def location_prefix(stack: compose.Stack | None, item: Step) -> str:
     """Return `FILE:LINE: ` for the object of a step or an error, or ""."""
     return step_report.location_prefix(stack.locations if stack else {}, item)
+
+
+def describe_error(stack: compose.Stack, error: ApiError) -> str:
+    """Return the daemon's error about an object, after its location. One about a stack may be a list."""
+    text = indented(error.text) if error.details["kind"] == "stack" else escape_control(error.text)
+    return location_prefix(stack, error.details) + text
+
+
+def indented(message: str) -> str:
+    """Indent a message's further lines, so that none can pose as a message of its own."""
+    return message.replace("\n", "\n  ")
 
 
 def print_warnings(stack: compose.Stack | None, steps: list[Step], log: WarningLog) -> None:

@@ -25,6 +25,7 @@ def describe_stack(project: compose.Project, name: str, stack: compose.Stack) ->
             if kind != "network" or is_external(definition)
         ],
         "Binds": binds.describe(project),
+        "Locations": stack.locations,
         "Optional": stack.optional,
         "Variables": names_in_effect(project),
     }

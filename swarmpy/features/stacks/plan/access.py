@@ -6,13 +6,15 @@ the stack has no right to. The plan's commands are then checked like any others.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
+from collections.abc import Collection, Iterable, Iterator
 
 from swarmpy.features.stacks.plan.deploy import Stack, StackError, Step, binds
 from swarmpy.features.stacks.plan.deploy.bind_placement import checked_mounts
-from swarmpy.model.errors import ClusterError, PermissionDenied
+from swarmpy.features.stacks.plan.deploy.services import file_not_found
+from swarmpy.features.stacks.plan.obstacles import Obstacles
+from swarmpy.model.errors import NotFound, PermissionDenied
 from swarmpy.model.grants import Grant
+from swarmpy.model.images import repository_of
 from swarmpy.model.kinds import REGISTRY
 from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.objects import User
@@ -25,22 +27,27 @@ from swarmpy.model.specs import (
     network_view,
     service_view,
 )
-from swarmpy.plan.access import fields, specs
+from swarmpy.plan.access import commands, fields, specs
 from swarmpy.plan.access.ownership import Owner, stack_of
+from swarmpy.plan.allocator.ports import has_routes
 from swarmpy.plan.http_routes.admission import check_own_ports
+from swarmpy.plan.http_routes.catalog import cluster_settings
 from swarmpy.state.cluster_state import ClusterState
 
 
-@contextmanager
-def _about(kind: str, name: str) -> Iterator[None]:
-    try:
-        yield
-    except ClusterError as error:
-        raise StackError(kind, name, error) from None
+def prepare(
+    state: ClusterState,
+    user: User,
+    stack: Stack,
+    obstacles: Obstacles | None = None,
+    built: Collection[str] = (),
+) -> Stack:
+    """Return the stack with the project's files as configs where it may not bind them.
 
-
-def prepare(state: ClusterState, user: User, stack: Stack) -> Stack:
-    """Return the stack with the project's files as configs where it may not bind them. Raises StackError."""
+    Raises one StackError for all that is missing, including the `obstacles` that the caller has found.
+    `built` has the names of the images that the deployment is going to push.
+    """
+    obstacles = obstacles or Obstacles(stack.name, {})
     owner = Owner(state, stack.name)
 
     def may_not_bind(spec: ServiceSpec, mount: Mount, _name: str) -> bool:
@@ -49,25 +56,71 @@ def prepare(state: ClusterState, user: User, stack: Stack) -> Stack:
         return not present and not owner.has_grant(fields.bind_grant(spec.task_template.container, mount))
 
     stack = binds.ship(stack, may_not_bind)
+    declared = _check_objects(state, user, stack, obstacles)
+    for repository in map(repository_of, built):
+        if not owner.may_push(repository):
+            obstacles.add_needs("stack", stack.name, [commands.push_need(stack.name, repository)])
+            declared.add(Grant("image", repository))  # which that grant includes
+    services = [service_view(text) for text, _ in stack.services]
+    is_routed = has_routes(state) or any(service.routes for service in services)
+    for service in services:
+        with obstacles.about("service", service.name):
+            _check_member(state, stack.name, "service", service.name, service.labels.get(NAMESPACE_LABEL))
+            old = state.service_named(service.name)
+            needs, _ = specs.service_needs(state, user, old and old.requested, service, declared)
+            if is_routed:
+                needs = list(_with_proxy_ports(state, service, needs))
+            mounts = (one for one in checked_mounts(service) if may_not_bind(service, one, ""))
+            obstacles.add_needs("service", service.name, _with_bind_advice(stack, service, mounts, needs))
+            for error in _absent_files(owner, service, declared):
+                obstacles.add_error("service", service.name, error)
+            check_own_ports(state, service)
+    obstacles.check()
+    return stack
+
+
+def _check_objects(state: ClusterState, user: User, stack: Stack, obstacles: Obstacles) -> set[Grant]:
+    """Check the stack's networks, secrets and configs. Return them as grants, which no service needs."""
     declared: list[tuple[str, NetworkSpec | FileSpec]] = [
         ("network", network_view(one)) for one in stack.networks
     ]
     declared += ((kind, file_view(text)) for kind, text, _ in stack.files)
-    names = {Grant(kind, spec.name) for kind, spec in declared}  # they are checked when they are created
     for kind, spec in declared:
-        with _about(kind, spec.name):
+        with obstacles.about(kind, spec.name):
             _check_member(state, stack.name, kind, spec.name, spec.labels.get(NAMESPACE_LABEL))
-    for service in (service_view(text) for text, _ in stack.services):
-        with _about("service", service.name):
-            _check_member(state, stack.name, "service", service.name, service.labels.get(NAMESPACE_LABEL))
-            check_own_ports(state, service)  # a grant for such a port would not help
-            old = state.service_named(service.name)
-            try:
-                specs.check_additions(state, user, old and old.requested, service, declared=names)
-            except PermissionDenied as error:
-                mounts = (one for one in checked_mounts(service) if may_not_bind(service, one, ""))
-                raise PermissionDenied(_about_project_paths(stack, mounts) + error.message) from None
-    return stack
+            if state.named(REGISTRY[kind], spec.name) is None:
+                obstacles.add_needs(kind, spec.name, specs.object_needs(state, user, kind, spec))
+    return {Grant(kind, spec.name) for kind, spec in declared}
+
+
+def _with_proxy_ports(
+    state: ClusterState, service: ServiceSpec, needs: list[fields.Need]
+) -> Iterator[fields.Need]:
+    """Advise no grant for a port of the routes. For a routed service, `check_own_ports` explains that."""
+    settings = cluster_settings(state)
+    taken = (str(settings.http_port), str(settings.https_port))
+    for need in needs:
+        if need.grant.kind not in ("port", "host-port") or need.grant.value not in taken:
+            yield need
+        elif not service.routes:
+            yield need._replace(objection="would not help, as routes answer there: use `x-routes` instead")
+
+
+def _absent_files(owner: Owner, service: ServiceSpec, declared: set[Grant]) -> Iterator[NotFound]:
+    """Yield an error for each external secret or config that the stack may use, and that does not exist."""
+    for file in service.task_template.container.files:
+        grant = Grant(file.kind, file.name)
+        may_use = owner.owns_name(file.name) or owner.has_grant(grant)
+        if may_use and grant not in declared and owner.state.named(REGISTRY[file.kind], file.name) is None:
+            yield file_not_found(file.kind, file.name)
+
+
+def _with_bind_advice(
+    stack: Stack, service: ServiceSpec, mounts: Iterable[Mount], needs: list[fields.Need]
+) -> list[fields.Need]:
+    container = service.task_template.container
+    advice = {fields.bind_grant(container, mount): _about_project_paths(stack, [mount]) for mount in mounts}
+    return [need._replace(field=advice.get(need.grant, "") + need.field) for need in needs]
 
 
 def _about_project_paths(stack: Stack, mounts: Iterable[Mount]) -> str:

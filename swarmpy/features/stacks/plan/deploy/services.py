@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping
 from functools import partial
 from typing import Any
 
-from swarmpy.features.stacks.plan.deploy import optional
+from swarmpy.features.stacks.plan.deploy import databases, optional
 from swarmpy.features.stacks.plan.deploy.bind_placement import Placement, checked_mounts, is_node_constraint
 from swarmpy.features.stacks.plan.deploy.diff import differences
 from swarmpy.features.stacks.plan.deploy.draft import Draft
@@ -113,6 +113,7 @@ def _deploy_service(draft: Draft, text: str, auth: str, placement: Placement | N
     draft.amend(remaining=tuple(_remaining(draft, stored, service_view(text))))
     if policy_of(view := stored.requested.view) and view.replicas != service_view(text).replicas:
         draft.amend(notes=(f"the autoscaler sets its replica count, which is {view.replicas} now",))
+    draft.amend(warnings=tuple(databases.warnings(old and old.requested.view, stored.requested.view)))
     if note := _canary_note(draft, old, stored):
         draft.amend(notes=(note,))
     if placement is not None:
@@ -268,6 +269,10 @@ def _resolve_files(draft: Draft, service: str, spec: dict[str, Any]) -> None:
             kind = prefix.lower()
             name = reference.get(f"{prefix}Name", "")
             if (found := draft.state.named(REGISTRY[kind], name)) is None:
-                message = f"{kind} not found: {name}; create it with 'swarmpy {kind} create {name} FILE'"
-                raise StackError("service", service, NotFound(message))
+                raise StackError("service", service, file_not_found(kind, name))
             reference[f"{prefix}ID"] = found.id
+
+
+def file_not_found(kind: str, name: str) -> NotFound:
+    """Return the error for an external secret or config that does not exist."""
+    return NotFound(f"{kind} not found: {name}; create it with 'swarmpy {kind} create {name} FILE'")

@@ -1,0 +1,47 @@
+"""What `stack deploy` does first for a deployer whose file has `build` sections."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+from swarmpy import compose
+from swarmpy.cli.parser.definitions import CommandError
+from swarmpy.client.api import ApiError, Client
+from swarmpy.compose import image_names
+from swarmpy.features.stacks.cli import built_images, report
+from swarmpy.features.stacks.cli.handlers import list_stack_objects
+from swarmpy.features.stacks.cli.request import describe_stack
+
+
+def builds_as_deployer(client: Client, project: compose.Project) -> bool:
+    """Return whether that is the case. A later request reports a daemon that does not answer."""
+    if any("build" in service for service in project.model["services"].values()):
+        with suppress(CommandError):
+            return bool(client.get("/swarmpy/v1/permissions")["role"] == "deployer")
+    return False
+
+
+def name_images(client: Client, project: compose.Project, stack: str, *, builds: bool) -> None:
+    """Replace the local names, such as `backend`, that the stack may not push. A name with a slash stays,
+    because a later deployment without --build is meant to look in its registry.
+    """
+    grants = client.get("/swarmpy/v1/grants")["grants"].get(stack, ())
+    labels = (item["Spec"]["Labels"] for item in list_stack_objects(client, stack, "/services"))
+    deployed = {one.get("com.docker.stack.image") for one in labels}
+
+    def is_wanted(name: str, own: str) -> bool:
+        return (
+            "/" not in name and not image_names.may_push(stack, grants, name) and (builds or own in deployed)
+        )
+
+    image_names.use_own_names(project.model, stack, is_wanted)
+
+
+def check(client: Client, project: compose.Project, name: str, stack: compose.Stack) -> None:
+    """Before a long build, raise CommandError for all that the stack lacks."""
+    request = describe_stack(project, name, stack) | {"Builds": sorted(built_images.buildable(project, name))}
+    try:
+        client.call("POST", f"/swarmpy/v1/stacks/{name}/check", request)
+    except ApiError as error:
+        if "kind" in error.details:  # a daemon before 0.5.0 checks only after the build
+            raise CommandError(f"{report.describe_error(stack, error)}\nNothing was changed.") from None

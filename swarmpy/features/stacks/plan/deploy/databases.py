@@ -1,0 +1,58 @@
+"""Warnings about databases: a port that is open to the world, and changes that existing data ignores."""
+
+from __future__ import annotations
+
+import posixpath
+from collections.abc import Iterator
+
+from swarmpy.model import databases
+from swarmpy.model.images import repository_of
+from swarmpy.model.specs import ContainerSpec, ServiceSpec
+
+
+def warnings(old: ServiceSpec | None, new: ServiceSpec) -> Iterator[str]:
+    """Yield the warnings for a service that is created, or changed from `old`. None has a value."""
+    container = new.task_template.container
+    for port in new.ports:
+        database = databases.listening_on(port.target_port, repository_of(container.image))
+        if database and not port.host_ip and (old is None or port not in old.ports):
+            yield (
+                f"publishing port {port.target_port} opens {database} to anyone who can reach a node: "
+                "remove it from `ports` unless you mean that. Services reach each other by name"
+            )
+    if old is None or not _data(container) & _data(old.task_template.container):
+        return
+    before = _initial_settings(old.task_template.container)
+    if changed := [name for name, value in _initial_settings(container).items() if before.get(name) != value]:
+        yield (
+            f"the change of {', '.join(changed)} has no effect on its existing database, because the image "
+            "reads that only to create one: make the same change in the database itself"
+        )
+
+
+def _data(container: ContainerSpec) -> set[str]:
+    """Return the sources of the mounts that hold a database. A client with the same variables has none."""
+    directories = list(databases.DATA_DIRECTORIES)
+    directories += (entry.removeprefix("PGDATA=") for entry in container.env if entry.startswith("PGDATA="))
+    return {
+        mount.source
+        for mount in container.mounts
+        if mount.type != "tmpfs" and any(_holds(mount.target, path) for path in directories)
+    }
+
+
+def _holds(target: str, directory: str) -> bool:
+    """PGDATA is often a folder of its mount."""
+    is_custom = directory not in databases.DATA_DIRECTORIES
+    return target.startswith(directory) or (is_custom and directory.startswith(target))
+
+
+def _initial_settings(container: ContainerSpec) -> dict[str, str]:
+    """Return the variables and scripts that are read only once. A file's value is the ID of its revision."""
+    files = {posixpath.normpath(file.path): file.id for file in container.files}
+    found = {path: key for path, key in files.items() if path.startswith(databases.INITIAL_SCRIPTS)}
+    for entry in container.env:
+        name, _, value = entry.partition("=")
+        if name.removesuffix("_FILE") in databases.INITIAL_VARIABLES:
+            found[name] = files.get(value, value)
+    return found

@@ -1,0 +1,83 @@
+"""All that keeps a stack from being deployed, collected so that one try reports it with one `grant add`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import contextmanager
+
+from swarmpy.features.stacks.plan.deploy import StackError
+from swarmpy.model import stand_ins
+from swarmpy.model.errors import ClusterError, InvalidArgument, PermissionDenied
+from swarmpy.plan.access import specs
+from swarmpy.plan.access.fields import Need
+
+MAX_LINE_LENGTH = 700
+
+
+class Obstacles:
+    """Errors and missing grants. `locations` maps an object's `KIND/NAME` to `FILE:LINE`.
+
+    `mask` hides secrets in the errors. It spares refusals, which must name the host, port or path.
+    """
+
+    def __init__(self, stack: str, locations: Mapping[str, str], mask: Callable[[str], str] = str) -> None:
+        self._mask = mask
+        self._stack = stack
+        self._locations = locations
+        self._errors: list[StackError] = []
+        self._needs: dict[Need, tuple[str, str]] = {}
+        """Each with the kind and name of the first object that has it."""
+        self.has_stand_ins = False
+        """Whether the specs have stand-ins for missing variables. What depends on those is not reported."""
+
+    def add_error(self, kind: str, name: str, error: ClusterError) -> None:
+        """Note what no grant would help with."""
+        if not isinstance(error, PermissionDenied):
+            error = type(error)(self._mask(error.message))
+        if self._is_known(f"{name} {error.message}"):
+            self._errors.append(StackError(kind, name, error))
+
+    def add_needs(self, kind: str, name: str, needs: Iterable[Need]) -> None:
+        """Note the grants that an object lacks."""
+        for need in needs:
+            if self._is_known(need.grant.value):
+                self._needs.setdefault(need, (kind, name))
+
+    def _is_known(self, text: str) -> bool:
+        return not (self.has_stand_ins and stand_ins.occurs_in(text))
+
+    @contextmanager
+    def about(self, kind: str, name: str) -> Iterator[None]:
+        """Note an error that ends the block, and go on after it."""
+        try:
+            yield
+        except ClusterError as error:
+            self.add_error(kind, name, error)
+
+    def check(self) -> None:
+        """Raise StackError if anything was noted. Several obstacles get a line each."""
+        needs = specs.distinct(self._needs)
+        if len(needs) + len(self._errors) > 1:
+            is_denied = needs or any(isinstance(one.error, PermissionDenied) for one in self._errors)
+            kind = PermissionDenied if is_denied else InvalidArgument
+            raise StackError("stack", self._stack, kind(self._listing(needs)))
+        if needs:
+            raise StackError(*self._needs[needs[0]], specs.refusal(self._stack, needs))
+        if self._errors:
+            raise self._errors[0]
+
+    def _listing(self, needs: list[Need]) -> str:
+        errors = [self._line(one.kind, one.name, one.error.message) for one in self._errors]
+        grants = [self._line(*self._needs[need], specs.describe(need)) for need in needs]
+        lines = [
+            f"{len(errors) + len(grants)} things are missing or refused",
+            *specs.limited(errors),
+            *specs.limited(grants),
+            specs.grant_command(self._stack, needs),
+        ]
+        return "\n".join(line.replace("\n", "\\n") for line in lines if line)
+
+    def _line(self, kind: str, name: str, text: str) -> str:
+        subject = "" if kind == "stack" else f"{kind} {name}"
+        parts = (self._locations.get(f"{kind}/{name}"), subject, text)
+        return f"- {': '.join(filter(None, parts))}"[:MAX_LINE_LENGTH]

@@ -1,0 +1,51 @@
+"""What is known about the common database images: their ports, and the settings that they read only once."""
+
+from __future__ import annotations
+
+_BY_PORT = {
+    1433: "SQL Server",
+    1521: "Oracle",
+    2379: "etcd",
+    3306: "MySQL",
+    5432: "PostgreSQL",
+    5672: "RabbitMQ",
+    5984: "CouchDB",
+    6333: "Qdrant",
+    6379: "Redis",
+    6432: "PgBouncer",
+    7687: "Neo4j",
+    7700: "Meilisearch",
+    9042: "Cassandra",
+    9092: "Kafka",
+    9200: "Elasticsearch",
+    9300: "Elasticsearch",
+    11211: "Memcached",
+    26257: "CockroachDB",
+    27017: "MongoDB",
+}
+_BY_IMAGE = {
+    **dict.fromkeys(("postgres", "postgresql", "postgis", "pgvector", "timescaledb"), "PostgreSQL"),
+    **dict.fromkeys(("mongo", "mongodb"), "MongoDB"),
+    "mysql": "MySQL",
+    "mariadb": "MariaDB",
+    "redis": "Redis",
+    "valkey": "Valkey",
+    "memcached": "Memcached",
+    "rabbitmq": "RabbitMQ",
+    "clickhouse-server": "ClickHouse",
+    "influxdb": "InfluxDB",
+}
+INITIAL_VARIABLES = frozenset(
+    {f"POSTGRES_{name}" for name in ("USER", "PASSWORD", "DB", "INITDB_ARGS", "HOST_AUTH_METHOD")}
+    | {f"MYSQL_{name}" for name in ("USER", "PASSWORD", "ROOT_PASSWORD", "DATABASE")}
+    | {f"MARIADB_{name}" for name in ("USER", "PASSWORD", "ROOT_PASSWORD", "DATABASE")}
+    | {f"MONGO_INITDB_{name}" for name in ("ROOT_USERNAME", "ROOT_PASSWORD", "DATABASE")}
+)
+"""Read only while the data directory is empty. With the suffix _FILE, each names a file with the value."""
+INITIAL_SCRIPTS = "/docker-entrypoint-initdb.d"
+DATA_DIRECTORIES = ("/var/lib/postgresql", "/var/lib/mysql", "/data/db")
+
+
+def listening_on(port: int, repository: str) -> str:
+    """Return the database or queue that is probably behind a container's port, or ""."""
+    return _BY_IMAGE.get(repository.rpartition("/")[2]) or _BY_PORT.get(port, "")

@@ -1,0 +1,17 @@
+"""Values that take the place of missing variables, so that checking can go on. They are never deployed."""
+
+from __future__ import annotations
+
+_NUMBER = "64739"
+
+
+def for_variable(name: str, path: str) -> str:
+    """Return a value that is likely to be valid at this dotted path: a port, or else a host or image name."""
+    if "PORT" in name.upper() or ".ports" in path:
+        return _NUMBER
+    return f"unset-{_NUMBER}.invalid"
+
+
+def occurs_in(text: str) -> bool:
+    """Return whether the text may derive from such a value."""
+    return _NUMBER in text

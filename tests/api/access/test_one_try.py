@@ -1,0 +1,82 @@
+"""One refusal lists all that a stack lacks, and following its advice is enough."""
+
+from __future__ import annotations
+
+import shlex
+
+import pytest
+
+from swarmpy.model import grants
+from tests.api.access.conftest import Team
+
+PROJECT = """
+services:
+  web:
+    image: nginx
+    container_name: web
+    x-routes: ["shop.example.com,port=80"]
+    ports: ["8000:80"]
+    networks: [back]
+    secrets: [key]
+  db:
+    image: postgres:16
+    ports: ["15432:5432"]
+    ulimits: {memlock: -1}
+    cap_add: [SYS_NICE]
+    volumes: ["data:/data"]
+  proxy:
+    image: caddy
+    ports: ["443:443"]
+networks: {back: {name: back, ipam: {config: [subnet: 10.9.0.0/24]}}}
+volumes: {data: {name: billing_data}}
+secrets: {key: {external: true, name: shop_key}}
+"""
+
+
+async def test_the_second_try_succeeds(team: Team) -> None:
+    code, output = await team.deploy_file("swarmpy", team.ci, PROJECT)
+    assert code == 1
+    for advice in (
+        "PostgreSQL on the internet",
+        "another stack's data",
+        "secret create shop_key",
+        "`x-routes`",
+    ):
+        assert advice in output
+    assert "compose.yaml:11: service shop_db: " in output
+    [command] = [line.partition(": swarmpy ")[2] for line in output.splitlines() if "grant add" in line]
+    assert sorted(shlex.split(command)[3:]) == [
+        *("capability=SYS_NICE", "host=shop.example.com", "network=back"),
+        *("port=8000", "subnet=10.9.0.0/24", "ulimit=memlock"),
+    ]
+    await team.run("swarmpy", team.admin, *shlex.split(command))
+    await team.ci.call("POST", "/secrets/create", {"Name": "shop_key", "Data": "eA=="})
+    fixed = PROJECT.replace('"15432:5432"', "").replace('"443:443"', "").replace("name: billing_data", "")
+    code, output = await team.deploy_file("swarmpy", team.ci, fixed)
+    assert code == 0, output
+
+
+async def test_a_database_port_alone_gets_no_command(team: Team) -> None:
+    _, output = await team.deploy_file("swarmpy", team.ci, "services: {db: {image: a, ports: ['6379:6379']}}")
+    assert "Redis on the internet" in output
+    assert "grant add" not in output
+
+
+async def test_grants_are_checked_before_the_build_and_a_local_name_needs_none(team: Team) -> None:
+    (path := team.directory / "compose.yaml").write_text(
+        "services: {a: {build: ., image: backend, ports: ['81:81']}, b: {build: ., image: acme/b}}"
+    )
+    _, output = await team.run("swarmpy", team.ci, "stack", "deploy", "--build", "-c", str(path), "shop")
+    assert "grant add shop push=acme/b port=81\n" in output
+
+
+async def test_a_long_list_names_its_limit(team: Team) -> None:
+    _, output = await team.deploy_file(
+        "swarmpy", team.ci, "services: {a: {image: a, ports: ['101-145:101-145']}}"
+    )
+    assert "and 5 more: only 40 are listed" in output
+
+
+@pytest.mark.parametrize("kind", grants.KINDS)
+def test_every_grant_says_what_it_opens(kind: str) -> None:
+    assert grants.effect_of(grants.Grant(kind, "1"))
