@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from typing import Any, Protocol
 
 from swarmpy.compose.errors import ComposeError, message
+from swarmpy.compose.problems import Problems, strict
 
 PROJECT_NAME = "COMPOSE_PROJECT_NAME"
 MAX_FILE_BYTES = 2 * 1024 * 1024
@@ -114,6 +115,7 @@ class Context:
     uses: list[VariableUse] = field(default_factory=list)
     env_files: list[EnvFile] = field(default_factory=list)
     overlay: EnvOverlay | None = None
+    problems: Problems = field(default_factory=strict)
 
     def note_passed(self, name: str, value: str | None, where: str, path: str = "") -> None:
         """Record that a variable is passed to a container."""

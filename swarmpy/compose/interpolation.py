@@ -17,7 +17,7 @@ def interpolate(text: str, where: str, context: Context, path: str = "") -> str:
     """Substitute the context's variables in `text`. Messages never show the text, which may be secret."""
     if "$" not in text:
         return text
-    expansion = _Expansion(text, where, context)
+    expansion = _Expansion(text, where, context, path)
     result = expansion.expand(0, True)
     context.uses += (replace(use, path=path, text=result) for use in expansion.uses)
     return result
@@ -31,7 +31,8 @@ def unset_warning(name: str) -> str:
 class _Expansion:
     """A recursive descent parser over one value."""
 
-    def __init__(self, text: str, where: str, context: Context) -> None:
+    def __init__(self, text: str, where: str, context: Context, path: str) -> None:
+        self.path = path
         self.text = text
         self.where = where
         self.context = context
@@ -85,6 +86,7 @@ class _Expansion:
         if operator == "}":
             if value is None and used:
                 self.context.warn(self.where, unset_warning(name))
+                self.context.problems.unset[self.where] = name
             if used:
                 self._note(name, value)
             return (value or "") if used else ""
@@ -97,8 +99,5 @@ class _Expansion:
             return operand if present else ""
         if not present and operator[-1] == "?":
             reason = f": {operand[:200]}" if operand else ""
-            raise ComposeError(
-                self.where,
-                f"required variable {name} has no value{reason}; set it in the environment or .env",
-            )
+            return self.context.problems.stand_in(name, reason, self.where, self.path)
         return (value or "") if present else operand

@@ -16,6 +16,7 @@ from swarmpy.compose.context import PROJECT_NAME, Context, EnvFile, EnvOverlay, 
 from swarmpy.compose.envfile import read_dotenv, read_env_file
 from swarmpy.compose.errors import ComposeError, quote, suggest
 from swarmpy.compose.merge import KINDS, merge_files, merge_included, merge_service
+from swarmpy.compose.problems import Problems, strict
 from swarmpy.compose.project import Project
 from swarmpy.compose.readers import Section, string
 
@@ -28,7 +29,7 @@ _File = tuple[str, document.Node]
 """A file's path and its parsed content."""
 
 
-def load(
+def load(  # noqa: PLR0913  all but the files are independent keywords
     files: Sequence[str],
     *,
     environ: Mapping[str, str],
@@ -38,14 +39,16 @@ def load(
     name: str = "",
     commit: str = "",
     overlay: EnvOverlay | None = None,
+    problems: Problems | None = None,
 ) -> Project:
     """Load and merge Compose files. "-" is standard input; with no files, look for a default name.
 
     Variables come from `environ`, then from `env_files` or else the `.env` beside the first file. `name` is
-    the stack's name and `commit` the project's git commit, if they are known.
+    the stack's name and `commit` the project's git commit, if they are known. With `problems`, a missing
+    variable or file is noted there, here and in `convert`, and the caller must check for that.
     """
     provided = {COMMIT_VARIABLE: commit, **environ} if commit else environ
-    context = Context(provided, interpolate=interpolate, overlay=overlay)
+    context = Context(provided, interpolate=interpolate, overlay=overlay, problems=problems or strict())
     by_default = not files
     files = files or [_default_file(context)]
     context, from_files = _project_context(context, os.path.dirname(os.path.abspath(files[0])), env_files, "")
@@ -79,6 +82,7 @@ def load(
         [key for key in defined if key not in model["services"]],
         context.uses,
         context.env_files,
+        context.problems,
     )
 
 
@@ -286,7 +290,12 @@ def _read_layer(entry: Section, file: EnvFile, earlier: Section, context: Contex
     exists = os.path.exists(file.path)
     overlay = context.overlay
     if overlay is None:
-        return _read_entry(entry, earlier, written, context) if exists or file.is_required else {}
+        if exists:
+            return _read_entry(entry, earlier, written, context)
+        if file.is_required:
+            with context.problems.noted():
+                context.read(file.path, file.where)
+        return {}
     own = None
     if exists:
         own = _read_entry(entry, earlier, {**(overlay.stored(file.path) or {}), **written}, context)

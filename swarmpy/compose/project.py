@@ -9,6 +9,7 @@ import yaml
 
 from swarmpy.compose.context import EnvFile, VariableUse
 from swarmpy.compose.merge import KINDS
+from swarmpy.compose.problems import Problems, strict
 from swarmpy.compose.readers import Section
 from swarmpy.compose.schema import Variable
 
@@ -43,6 +44,7 @@ class Project:
     inactive_names: list[str] = field(default_factory=list)
     variables: list[VariableUse] = field(default_factory=list, repr=False)
     env_files: list[EnvFile] = field(default_factory=list, repr=False)
+    problems: Problems = field(default_factory=strict, repr=False, compare=False)
 
     @property
     def name(self) -> str:

@@ -67,13 +67,15 @@ def convert(project: Project, namespace: str) -> Stack:
                 continue
             body = {"Name": name, "Labels": scope.labels(definition)}
             try:
-                body |= _network(definition) if kind == "network" else _payload(kind, key, definition)
+                body |= (
+                    _network(definition) if kind == "network" else _payload(kind, key, definition, project)
+                )
             except ComposeError as error:
-                if not _is_dispensable(kind, key, definition, project):
-                    raise
-                text = f"{kind} {quote(key)} is skipped, because no selected service uses it: {error.text}"
-                stack.warnings.append(message(error.where, text))
-                continue
+                if _is_dispensable(kind, key, definition, project):
+                    text = f"{kind} {quote(key)} is skipped, because no selected service uses it"
+                    stack.warnings.append(message(error.where, f"{text}: {error.text}"))
+                    continue
+                project.problems.add(error)
             if created.setdefault(name, body) != body:
                 raise ComposeError(
                     definition.where, f"{kind} {quote(name)} is also defined at {first}; rename one"
@@ -145,7 +147,7 @@ def _network(network: Section) -> dict[str, Any]:
     )
 
 
-def _payload(kind: str, key: str, definition: Section) -> dict[str, Any]:
+def _payload(kind: str, key: str, definition: Section, project: Project) -> dict[str, Any]:
     """The `Data` and `Templating` of a secret or config."""
     what = f"{kind} {quote(key)}"
     limit = MAX_BYTES[kind]
@@ -162,7 +164,7 @@ def _payload(kind: str, key: str, definition: Section) -> dict[str, Any]:
         data = os.fsencode(definition["content"])
     elif (variable := definition["environment"]).value is None:
         raise ComposeError(
-            where, f"variable {quote(variable.name)} of {what} is not set; set it in the environment or .env"
+            where, f"variable {quote(variable.name)} of {what} is not set; {project.problems.how_to_set}"
         )
     else:
         data = os.fsencode(variable.value)

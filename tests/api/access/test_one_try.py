@@ -80,3 +80,21 @@ async def test_a_long_list_names_its_limit(team: Team) -> None:
 @pytest.mark.parametrize("kind", grants.KINDS)
 def test_every_grant_says_what_it_opens(kind: str) -> None:
     assert grants.effect_of(grants.Grant(kind, "1"))
+
+
+async def test_all_missing_variables_and_files_are_named(team: Team) -> None:
+    text = """
+services:
+  web:
+    image: ${NO_IMAGE?}
+    x-routes: ["api.${NO_DOMAIN?},port=${NO_PORT?}"]
+    environment: ["A=${NO_DOMAIN?}"]
+    env_file: [one.env, two.env]
+    secrets: [a, b]
+secrets: {a: {file: a.txt}, b: {environment: NO_KEY}}
+"""
+    before = team.state
+    code, output = await team.deploy_file("swarmpy", team.admin, text)
+    names = ("NO_IMAGE", "NO_DOMAIN", "NO_PORT", "one.env", "two.env", "a.txt", "NO_KEY")
+    assert all(name in line for name, line in zip(names, output.splitlines(), strict=True))
+    assert (code, team.state is before) == (1, True)

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from typing import Any
 
 from swarmpy import compose
@@ -22,6 +23,7 @@ from swarmpy.cli.format.human import escape_control
 from swarmpy.cli.format.output import echo, warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.client.api import ApiError, Client
+from swarmpy.compose.problems import Problems
 from swarmpy.compose.variables import LostVariable, lost_variables
 from swarmpy.features.routes.cli import urls
 from swarmpy.features.stacks.cli import (
@@ -49,26 +51,35 @@ RECREATE_TIMEOUT = 3600.0
 """With --recreate, the request also lasts until the old tasks have stopped."""
 
 
-def _load_project(parsed: ParsedArgs, name: str = "") -> compose.Project:
+@contextmanager
+def _all_problems() -> Iterator[Problems]:
+    """End the block with a CommandError that has a line for each problem of the files, if there are any."""
+    problems = Problems()
+    with problems.noted():
+        yield problems
+    if problems.errors:
+        raise CommandError("\n".join(problems.errors))
+
+
+def _load_project(parsed: ParsedArgs, problems: Problems, name: str = "") -> compose.Project:
     files = parsed.get_list("compose-file")
     directory = os.path.dirname(os.path.abspath(files[0])) if files else "."
-    try:
-        return compose.load(
-            files,
-            environ=os.environ,
-            env_files=parsed.get_list("env-file"),
-            profiles=parsed.get_list("profile"),
-            interpolate=not parsed.get_bool("skip-interpolation"),
-            name=name,
-            commit=git.head(directory),
-        )
-    except compose.ComposeError as error:
-        raise CommandError(str(error)) from None
+    return compose.load(
+        files,
+        environ=os.environ,
+        env_files=parsed.get_list("env-file"),
+        profiles=parsed.get_list("profile"),
+        interpolate=not parsed.get_bool("skip-interpolation"),
+        name=name,
+        problems=problems,
+        commit=git.head(directory),
+    )
 
 
 def config(parsed: ParsedArgs) -> int:
     """Print the merged files. Needs no daemon."""
-    project = _load_project(parsed)
+    with _all_problems() as problems:
+        project = _load_project(parsed, problems)
     for warning in project.warnings:
         warn(f"Warning: {warning}")
     sys.stdout.buffer.write(project.dump().encode())  # YAML is UTF-8 in every locale
@@ -81,14 +92,12 @@ def deploy(parsed: ParsedArgs) -> int:
     resolve = parsed.get_str("resolve-image", "always")
     if resolve not in ("always", "changed", "never"):
         raise CommandError(f"invalid value {resolve!r} for --resolve-image: use always, changed or never")
-    project = _load_project(parsed, name)
     client = Client(parsed.host, timeout=RECREATE_TIMEOUT if parsed.get_bool("recreate") else DEPLOY_TIMEOUT)
-    if is_deployer := deployer.builds_as_deployer(client, project):
-        deployer.name_images(client, project, name, builds=parsed.get_bool("build"))
-    try:
+    with _all_problems() as problems:
+        project = _load_project(parsed, problems, name)
+        if is_deployer := deployer.builds_as_deployer(client, project):
+            deployer.name_images(client, project, name, builds=parsed.get_bool("build"))
         stack = compose.convert(project, name)
-    except compose.ComposeError as error:
-        raise CommandError(str(error)) from None
     record = _read_record(client, name, stack)
     shows_all = parsed.get_bool("all-warnings") or parsed.get_bool("plan")
     with WarningLog(() if shows_all else record.get("warnings", ())) as log:
