@@ -1499,6 +1499,7 @@ class FollowSettings(StrictStruct, frozen=True, kw_only=True):
     preview_domain: str = ""
     preview_variables: dict[str, str] = {}
     preview_limit: int = 5
+    preview_grants: tuple[str, ...] = ()
     env: EnvSettings | None = None
     preview_env: EnvSettings | None = None
 

@@ -12,7 +12,7 @@ from typing import Any, Protocol
 
 import msgspec
 
-from swarmpy.features.git.plan import deployment, previews, variables
+from swarmpy.features.git.plan import deployment, preview_hosts, variables
 from swarmpy.features.git.plan.builds import Section
 from swarmpy.model.grants import Grant
 from swarmpy.model.objects import EnvSettings, Follow, FollowSettings, GitRepository
@@ -66,7 +66,7 @@ class LoadOptions(msgspec.Struct, frozen=True, kw_only=True):
             files=settings.files,
             variables=values,
             env=env,
-            provided={previews.HOST_VARIABLE: follow.host} if follow.parent else {},
+            provided={preview_hosts.VARIABLE: follow.host} if follow.parent else {},
             commit=commit,
             parent=follow.parent,
             is_preview=bool(follow.parent),

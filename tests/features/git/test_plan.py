@@ -13,7 +13,16 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from swarmpy.features.git.leader.log import BuildLog
-from swarmpy.features.git.plan import builds, deployment, dockerfile, previews, settings, status, webhooks
+from swarmpy.features.git.plan import (
+    builds,
+    deployment,
+    dockerfile,
+    preview_specs,
+    previews,
+    settings,
+    status,
+    webhooks,
+)
 from swarmpy.features.git.plan.masking import Mask
 from swarmpy.features.stacks.plan import deploy as stacks
 from swarmpy.features.stacks.plan.releases.problems import release_problems
@@ -276,11 +285,11 @@ def test_a_preview_has_none_of_productions_hosts_ports_or_grants():
     h.poll(cart="1")
     spec = service(
         CART,
-        "shop.test,port=80,tls=secret:cert; admin.test,port=80",
+        "shop.test,port=80,tls=secret:cert",
         Mounts=[{"Type": "volume", "Target": "/d"}],
     )
     spec["EndpointSpec"] = {"Ports": [{"PublishedPort": 80, "TargetPort": 80}]}
-    assert len(list(previews.confine(h.now, h.state, h.state.follows[CART], [spec]))) == 2
+    assert len(list(preview_specs.confine(h.now, h.state, h.state.follows[CART], [spec], []))) == 1
     assert (spec["Labels"][ROUTES_LABEL], spec["EndpointSpec"]) == ("feature-cart.preview.test,port=80", {})
     assert (
         spec["TaskTemplate"]["ContainerSpec"]["Mounts"][0]["VolumeOptions"]["Labels"]["io.swarmpy.snapshot"]
@@ -303,7 +312,7 @@ def test_previews_leave_certificates_for_production():
     h.put(*(Put(Certificate(id=host, host=host, issuer="https://ca.test")) for host in hosts))
     for days, tls in ((0, ",tls=internal"), (7, "")):
         spec = service(CART, "shop.test,port=80")
-        list(previews.confine(h.now + days * DAY, h.state, h.state.follows[CART], [spec]))
+        list(preview_specs.confine(h.now + days * DAY, h.state, h.state.follows[CART], [spec], []))
         assert spec["Labels"][ROUTES_LABEL] == f"feature-cart.preview.test,port=80{tls}"
 
 

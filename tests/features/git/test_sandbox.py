@@ -208,3 +208,11 @@ async def test_a_small_commit_cannot_expand_without_limit(server, project):
     project.git("push", "-q", str(project.origin), f"{commit}:refs/heads/many")
     async with GIT.check_out(server[1], commit, LoadOptions(stack="shop")) as checkout:
         assert "make it smaller" in checkout.project.error
+
+
+async def test_a_previews_file_can_name_each_of_its_hosts(load):
+    compose = f"{WEB}    x-routes: [shop.test, api.shop.test]\n    environment: [SWARMPY_PREVIEW_HOST_API]\n"
+    own = {"SWARMPY_PREVIEW_HOST": "cart.preview.test"}
+    found = await load({"compose.yaml": compose}, is_preview=True, provided=own)
+    container = found.request["Services"][0]["TaskTemplate"]["ContainerSpec"]
+    assert container["Env"] == ["SWARMPY_PREVIEW_HOST_API=cart--api.preview.test"]

@@ -7,9 +7,12 @@ import io
 import os
 import tarfile
 from collections.abc import Iterator
+from contextlib import suppress
 from importlib import import_module
 from pathlib import Path
 from typing import Any
+
+from msgspec.structs import replace
 
 from swarmpy import compose
 from swarmpy.cli.parser.definitions import CommandError
@@ -19,7 +22,7 @@ from swarmpy.compose.scope import NAME_KEY, Scope, is_external
 from swarmpy.compose.variables import lost_variables
 from swarmpy.features.git.adapter import placeholders
 from swarmpy.features.git.adapter.env_files import StoredEnvFiles
-from swarmpy.features.git.plan import variables
+from swarmpy.features.git.plan import preview_hosts, variables
 from swarmpy.features.git.plan.builds import Section
 from swarmpy.features.git.plan.dockerfile import BUILD_ELSEWHERE, MAX_LENGTH
 from swarmpy.features.git.port import LoadOptions, Project
@@ -39,6 +42,7 @@ _LAZY_IMPORTS = (
     *("encodings.utf_16", "encodings.utf_8_sig", "encodings.ascii", "encodings.unicode_escape"),
 )
 _REFUSED = ("ssh", "entitlements", "secrets", "additional_contexts", "ulimits")
+_BAD_INPUT = (compose.ComposeError, CommandError, OSError, ValueError, RecursionError, MemoryError)
 _ONLY_COMMITTED = (
     ". Only committed files exist, and submodules are not checked out. For values that must not be "
     "committed, name the variables of --env-file under `environment`, in a service or a secret"
@@ -55,6 +59,7 @@ def import_everything() -> None:
 def load(options: LoadOptions) -> tuple[Project, Contexts]:
     """Load the project in `DIRECTORY`."""
     os.chdir(DIRECTORY)
+    options = _with_preview_hosts(options)
     env_files = StoredEnvFiles(options)
     names: list[str] = []
     try:
@@ -78,11 +83,23 @@ def load(options: LoadOptions) -> tuple[Project, Contexts]:
         checked = [_section(build, warnings) for build in builds]
         contexts = [(build.context, _ignored(build)) for build in builds]
         request = _request(project, stack, options.stack)
-    except (compose.ComposeError, CommandError, OSError, ValueError, RecursionError, MemoryError) as error:
+    except _BAD_INPUT as error:
         return Project(error=_explain(error), names=(*names, *env_files.missing)), []
     return Project(
         request=request, sections=checked, warnings=tuple(warnings[:100]), names=tuple(names)
     ), contexts
+
+
+def _with_preview_hosts(options: LoadOptions) -> LoadOptions:
+    """Add the variables of a preview's hosts. That takes a first load, whose errors the next repeats."""
+    own = options.provided.get(preview_hosts.VARIABLE)
+    if own is None:
+        return options
+    services = []
+    with suppress(*_BAD_INPUT):
+        services = compose.convert(_load_files(options, StoredEnvFiles(options)), options.stack).services
+    hosts = preview_hosts.variables(own, services, options.deployed.values())
+    return replace(options, provided=options.provided | hosts)
 
 
 def _load_files(options: LoadOptions, env_files: StoredEnvFiles) -> compose.Project:

@@ -29,7 +29,15 @@ from swarmpy.plan import levels
 from swarmpy.plan.access.roles import LOGS, READ
 from swarmpy.state.cluster_state import ClusterState
 
-_NOT_DEPLOYED = {"interval", "images", "previews", "preview_domain", "preview_limit", "preview_variables"}
+_NOT_DEPLOYED = {
+    "interval",
+    "images",
+    "previews",
+    "preview_domain",
+    "preview_limit",
+    "preview_grants",
+    "preview_variables",
+}
 """The settings that have no effect on what a commit of the followed branch becomes."""
 
 

@@ -86,6 +86,19 @@ def _logins(registries: list[str]) -> dict[str, str]:
     return logins
 
 
+def _preview_grants(texts: list[str]) -> list[str]:
+    from swarmpy.model import grants
+
+    try:
+        found = [grants.parse(text) for text in texts if text]
+    except ValueError as error:
+        raise CommandError(str(error)) from None
+    for grant in found:
+        if risk := grants.risk_of(grant):
+            warn(f"Warning: with {grant}, whoever can push a branch can {risk}")
+    return list(map(str, found))
+
+
 def _changes(parsed: ParsedArgs) -> Json:
     settings = {name.replace("-", "_"): parsed.values[name] for name in _SETTINGS if parsed.has(name)}
     if parsed.has("compose-file"):
@@ -93,6 +106,8 @@ def _changes(parsed: ParsedArgs) -> Json:
     for flag, field in (("env-file", "variables"), ("preview-env-file", "preview_variables")):
         if parsed.has(flag):
             settings[field] = _variables(parsed.get_list(flag))
+    if parsed.has("preview-grant"):
+        settings["preview_grants"] = _preview_grants(parsed.get_list("preview-grant"))
     if parsed.has("registry-auth"):
         settings["logins"] = _logins(parsed.get_list("registry-auth"))
     return {

@@ -23,6 +23,7 @@ _FOLLOW_FLAGS = (
     Flag("interval", DURATION, "Time between polls (default 1m)"),
     Flag("preview-domain", STRING, "Serve each preview at BRANCH.DOMAIN"),
     Flag("preview-env-file", LIST, "Store the variables of this local file for the previews"),
+    Flag("preview-grant", LIST, 'Give every preview this grant, in place of the earlier ones; "" for none'),
     Flag("preview-limit", UINT, "Maximum number of previews (default 5)"),
     Flag(
         "previews", STRING, 'Deploy each branch that matches this pattern as a stack of its own; "" for none'

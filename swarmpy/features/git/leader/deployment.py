@@ -13,7 +13,15 @@ import msgspec
 from swarmpy.features.git.leader.building import ImageBuilds
 from swarmpy.features.git.leader.log import BuildLog
 from swarmpy.features.git.leader.pinning import Pinning
-from swarmpy.features.git.plan import deployment, previews, status, waits
+from swarmpy.features.git.plan import (
+    deployment,
+    preview_grants,
+    preview_hosts,
+    preview_specs,
+    previews,
+    status,
+    waits,
+)
 from swarmpy.features.git.plan.deployment import Request, image_of
 from swarmpy.features.git.plan.masking import Mask
 from swarmpy.features.git.port import Checkout, GitPorts, LoadOptions, Project
@@ -137,6 +145,8 @@ class Deployment:
                 await self._report("expired")
                 return
             request = self._request()
+            if self._follow.parent:
+                await self._grant_preview_hosts(request)
             await self._plan(user, request)  # a stack that would be refused is not built
             await self._pin_pulled(request)
             built = await self._build_images(user, checkout, holds) if self._project.sections else {}
@@ -164,10 +174,19 @@ class Deployment:
             raise InvalidArgument(f"invalid stack: {error}") from None
         notes = list(self._project.warnings)
         if self._follow.parent:
-            notes += previews.confine(self._leader.now(), self._leader.state, self._follow, request.services)
+            notes += preview_specs.confine(
+                self._leader.now(), self._leader.state, self._follow, request.services, self._project.sections
+            )
         for note in notes:
             self._log.say(f"Warning: {note}")
         return request
+
+    async def _grant_preview_hosts(self, request: Request) -> None:
+        """The hosts that it serves now stay granted, because a failed release returns to them."""
+        state = self._leader.state
+        specs = [*request.services, *deployment.deployed_specs(state, self._follow.id).values()]
+        if command := preview_grants.for_hosts(state, self._follow, preview_hosts.served(specs)):
+            await self._leader.submit(command)
 
     async def _plan(self, user: User, request: Request) -> list[stacks.Step]:
         try:

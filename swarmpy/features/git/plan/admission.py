@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from swarmpy.features.git.plan import previews, settings, status, variables
+from swarmpy.features.git.plan import preview_grants, previews, settings, status, variables
 from swarmpy.features.stacks.plan.releases import execution
 from swarmpy.features.stacks.plan.releases.ledger import Ledger
 from swarmpy.features.users.plan.admission import check_stack_name
@@ -13,7 +13,7 @@ from swarmpy.model.audit import Caller
 from swarmpy.model.errors import AlreadyExists, FailedPrecondition, NotFound
 from swarmpy.model.ids import derive_id
 from swarmpy.model.kinds import SERVICE, USER
-from swarmpy.model.objects import Build, BuildState, Follow, StackGrants, User
+from swarmpy.model.objects import Build, BuildState, Follow, User
 from swarmpy.plan import levels
 from swarmpy.plan.admission.declaration import ROUTINE, AdmitStep, Admitted, Compound, Declaration
 from swarmpy.plan.levels import FOLLOWS, STORED_ENV, FeatureGate
@@ -66,6 +66,10 @@ def _follow(now: int, state: ClusterState, command: c.FollowStack) -> Admitted:
     for preview in status.previews_of(state, old.id):
         if not command.settings.previews or preview.host.partition(".")[2] != command.settings.preview_domain:
             _remove_preview(ledger, preview)
+        elif old.settings and old.settings.preview_grants != command.settings.preview_grants:
+            common = (old.settings.preview_grants, command.settings.preview_grants)
+            grants = preview_grants.with_common(state, preview, *common)
+            ledger.apply(Put(item, "grants changed") for item in (grants, replace(preview, redeploy=True)))
         elif old.settings and old.settings.preview_variables != command.settings.preview_variables:
             ledger.apply([Put(replace(preview, redeploy=True), "variables changed")])
     return ledger.changes, c.Result(id=old.id)
@@ -75,6 +79,8 @@ def _features_of_follow(command: c.FollowStack) -> list[FeatureGate]:
     features = [FOLLOWS]
     if command.settings and (command.settings.env or command.settings.preview_env):
         features.append(STORED_ENV)
+    if command.settings and command.settings.preview_grants:
+        features.append(levels.PREVIEW_GRANTS)
     return features
 
 
@@ -237,7 +243,7 @@ def _update_previews(ledger: Ledger, stack: str, heads: dict[str, str]) -> None:
             host = previews.host_name(ledger.state, stack, branch, options.preview_domain)
             user = _deployer(ledger.state, name)
             preview = Follow(id=name, parent=stack, branch=branch, host=host, user_id=user.id)
-            grants = StackGrants(id=name, grants=(f"host={host}",))
+            grants = preview_grants.with_common(ledger.state, preview, (), options.preview_grants)
             ledger.apply(Put(item, "preview created") for item in (user, grants, preview))
             _build_if_new(ledger, preview, wanted[branch], {})
     ledger.apply([Put(replace(follow, expired=expired, skipped=dict(list(skipped.items())[:MAX_SKIPPED])))])

@@ -1,15 +1,12 @@
-"""Previews: their names and hosts, and how a commit's specs are kept away from production."""
+"""Previews: the branches that get one, their names, and their share of certificates."""
 
 from __future__ import annotations
 
 import hashlib
 import re
-from collections.abc import Iterator
 from fnmatch import fnmatchcase
-from typing import Any
 
 from swarmpy.features.git.plan.status import previews_of
-from swarmpy.model.labels import NAMESPACE_LABEL, routes, snapshots
 from swarmpy.model.objects import Follow, FollowSettings
 from swarmpy.plan.access.ownership import known_stacks, specs_of
 from swarmpy.plan.problems.model import DAY
@@ -19,7 +16,6 @@ LIFETIME = 7 * DAY
 """How long a preview outlasts its newest commit."""
 WEEKLY_CERTIFICATES = 20
 """Let's Encrypt issues 50 a week for a registered domain, and production needs some of them."""
-HOST_VARIABLE = "SWARMPY_PREVIEW_HOST"
 MAX_BRANCHES = 500
 MAX_BRANCH_LENGTH = 200
 
@@ -77,40 +73,11 @@ def is_taken(state: ClusterState, name: str) -> bool:
     )
 
 
-def may_order_certificate(now: int, state: ClusterState, preview: Follow) -> bool:
-    """Return whether the preview has a certificate from an ACME server, or this week has room for one."""
+def with_certificates(now: int, state: ClusterState, hosts: list[str]) -> set[str]:
+    """Return the hosts that have a certificate from an ACME server, and as many more as fit in this week."""
     ordered = [item for item in state.certificates if item.issuer.startswith("https:")]
-    if any(item.host == preview.host for item in ordered):
-        return True
+    present = {item.host for item in ordered}.intersection(hosts)
     domains = {item.settings.preview_domain for item in state.follows if item.settings}
     recent = (item for item in ordered if now - max(item.created_at, item.received_at) < 7 * DAY)
-    return sum(item.host.partition(".")[2] in domains for item in recent) < WEEKLY_CERTIFICATES
-
-
-def confine(now: int, state: ClusterState, preview: Follow, services: list[dict[str, Any]]) -> Iterator[str]:
-    """Move the specs' routes to the preview's host, drop their ports, and keep their volumes out of
-    snapshots. Yield a note for each setting that is left out.
-    """
-    listed = [routes.routes_of(spec.get("Labels", {})) for spec in services]
-    hosts = [route.host for found in listed for route in found if not route.redirect]
-    main = preview.host if preview.host in hosts else next(iter(hosts), "")
-    tls = next((route.tls for found in listed for route in found if route.host == main), routes.OFF)
-    if tls in (routes.AUTO, routes.SECRET):
-        tls = routes.AUTO if may_order_certificate(now, state, preview) else routes.INTERNAL
-        if tls == routes.INTERNAL:
-            yield f"previews have had {WEEKLY_CERTIFICATES} certificates this week: this one has tls=internal"
-    for spec, found in zip(services, listed, strict=True):
-        labels = spec.setdefault("Labels", {})
-        labels.pop(snapshots.COMMAND_LABEL, None)
-        labels.pop(routes.LABEL, None)
-        moved = [one._replace(host=preview.host, tls=tls, secret="") for one in found if one.host == main]
-        if moved:
-            labels[routes.LABEL] = routes.format_routes(moved)
-        yield from (f"a preview has one host: {one.address} is left out" for one in found if one.host != main)
-        if spec.get("EndpointSpec", {}).pop("Ports", None):
-            yield f"a preview publishes no ports: those of service {spec['Name']} are left out"
-        for mount in spec["TaskTemplate"]["ContainerSpec"].get("Mounts", ()):
-            if mount.get("Type", "volume") == "volume":
-                own = {NAMESPACE_LABEL: preview.id, snapshots.VOLUME_LABEL: "false"}
-                options = mount.setdefault("VolumeOptions", {})
-                options["Labels"] = options.get("Labels", {}) | own
+    room = max(0, WEEKLY_CERTIFICATES - sum(item.host.partition(".")[2] in domains for item in recent))
+    return present.union([host for host in hosts if host not in present][:room])

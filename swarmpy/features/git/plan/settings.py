@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from typing import NamedTuple
 
+from swarmpy.features.git.plan import preview_grants
 from swarmpy.model import codec
 from swarmpy.model.errors import InvalidArgument
 from swarmpy.model.labels.routes import parse_host
@@ -73,6 +74,7 @@ def check(settings: FollowSettings) -> None:
         raise InvalidArgument(f"the variables exceed {MAX_BYTES >> 10} KiB: use secrets for large values")
     if not 1 <= settings.preview_limit <= MAX_PREVIEWS:
         raise InvalidArgument(f"invalid --preview-limit: use 1 to {MAX_PREVIEWS}")
+    preview_grants.parse_common(settings.preview_grants)
     if settings.previews:
         _check_domain(settings.preview_domain)
 

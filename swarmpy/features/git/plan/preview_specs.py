@@ -1,0 +1,125 @@
+"""Changes a commit's specs so that its preview refers to its own parts, and to none of production's."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+
+from msgspec.structs import replace
+
+from swarmpy.features.git.plan import preview_hosts, previews
+from swarmpy.features.git.plan.builds import Section
+from swarmpy.features.git.plan.deployment import Json, deployed_specs
+from swarmpy.model.errors import InvalidArgument
+from swarmpy.model.labels import NAMESPACE_LABEL, dependencies, routes, snapshots
+from swarmpy.model.objects import Follow
+from swarmpy.plan.access.fields import PROXY_LABELS
+from swarmpy.plan.access.ownership import Owner, specs_of
+from swarmpy.state.cluster_state import ClusterState
+
+MAX_HOSTS = 50
+
+
+def confine(
+    now: int, state: ClusterState, preview: Follow, services: list[Json], sections: list[Section]
+) -> Iterator[str]:
+    """Change the specs and builds in place, and yield a note on what is left out. Raises InvalidArgument."""
+    hosts = preview_hosts.assign(preview.host, services, deployed_specs(state, preview.id).values())
+    _check_hosts(state, preview, set(hosts.values()))
+    yield from _move_routes(now, state, preview, services, hosts)
+    names = {_name_in_production(preview, spec).lower(): spec["Name"] for spec in services}
+    for spec in services:
+        container = spec["TaskTemplate"]["ContainerSpec"]
+        _replace_hosts(container, hosts)
+        _take_production_name(preview, spec)
+        _await_own_services(spec["Labels"], names)
+        _leave_out_of_snapshots(preview, spec)
+        if spec.get("EndpointSpec", {}).pop("Ports", None):
+            yield f"a preview publishes no ports: those of service {spec['Name']} are left out"
+        labelled = [one for one in (spec, container) if any(map(_is_for_proxy, one.get("Labels", {})))]
+        for one in labelled:
+            one["Labels"] = _without_proxy_labels(one["Labels"])
+        if labelled:
+            yield f"a preview has no labels for other proxies: those of service {spec['Name']} are left out"
+    for index, section in enumerate(sections):
+        arguments = {key: preview_hosts.replace_in(text, hosts) for key, text in section.arguments.items()}
+        sections[index] = replace(section, arguments=arguments, labels=_without_proxy_labels(section.labels))
+
+
+def _check_hosts(state: ClusterState, preview: Follow, hosts: set[str]) -> None:
+    """The preview is granted these hosts, so none may be another stack's."""
+    if len(hosts) > MAX_HOSTS:
+        raise InvalidArgument(f"a preview can have at most {MAX_HOSTS} hosts: remove some from `x-routes`")
+    others = Owner(state, preview.id).other_services
+    taken = {route.host for item in others for spec in specs_of(item) for route in spec.routes}
+    if conflicts := hosts & taken - {preview.host}:
+        raise InvalidArgument(f"another stack serves {min(conflicts)}: rename the branch")
+
+
+def _move_routes(
+    now: int, state: ClusterState, preview: Follow, services: list[Json], hosts: Mapping[str, str]
+) -> Iterator[str]:
+    listed = [routes.routes_of(spec.setdefault("Labels", {})) for spec in services]
+    tls = {hosts[route.host]: route.tls for found in listed for route in found}
+    public = [host for host, mode in tls.items() if mode in (routes.AUTO, routes.SECRET)]
+    public.sort(key=lambda host: host != preview.host)
+    allowed = previews.with_certificates(now, state, public)
+    for host in public:
+        tls[host] = routes.AUTO
+        if host not in allowed:
+            tls[host] = routes.INTERNAL
+            limit = previews.WEEKLY_CERTIFICATES
+            yield f"previews have had {limit} certificates this week: {host} has tls=internal"
+
+    def moved(route: routes.Route) -> routes.Route:
+        host = hosts[route.host]
+        redirect = hosts.get(route.redirect, route.redirect)
+        return route._replace(host=host, tls=tls[host], secret="", redirect=redirect)
+
+    for spec, found in zip(services, listed, strict=True):
+        spec["Labels"].pop(routes.LABEL, None)
+        if found:
+            spec["Labels"][routes.LABEL] = routes.format_routes(map(moved, found))
+
+
+def _replace_hosts(container: Json, hosts: Mapping[str, str]) -> None:
+    """A preview's page must call its own API, and its server must accept its own Host."""
+    lists = [container.get(key, []) for key in ("Env", "Command", "Args")]
+    lists.append(container.get("Healthcheck", {}).get("Test", []))
+    for texts in lists:
+        texts[:] = [preview_hosts.replace_in(text, hosts) for text in texts]
+
+
+def _name_in_production(preview: Follow, spec: Json) -> str:
+    return f"{preview.parent}{spec['Name'].removeprefix(preview.id)}"
+
+
+def _take_production_name(preview: Follow, spec: Json) -> None:
+    """Make a full name such as shop_db mean this service, on the preview's own networks."""
+    name = _name_in_production(preview, spec)
+    for network in spec["TaskTemplate"].get("Networks", ()):
+        aliases = network.get("Aliases", [])
+        if network.get("Target", "").startswith(f"{preview.id}_") and name not in aliases:
+            network["Aliases"] = [*aliases, name]
+
+
+def _await_own_services(labels: dict[str, str], names: Mapping[str, str]) -> None:
+    for key in labels.keys() & {dependencies.LABEL, dependencies.ORDER_LABEL}:
+        entries = (entry.strip().partition(":") for entry in labels[key].split(","))
+        labels[key] = ",".join(names.get(name.lower(), name) + colon + rest for name, colon, rest in entries)
+
+
+def _leave_out_of_snapshots(preview: Follow, spec: Json) -> None:
+    spec["Labels"].pop(snapshots.COMMAND_LABEL, None)
+    for mount in spec["TaskTemplate"]["ContainerSpec"].get("Mounts", ()):
+        if mount.get("Type", "volume") == "volume":
+            own = {NAMESPACE_LABEL: preview.id, snapshots.VOLUME_LABEL: "false"}
+            options = mount.setdefault("VolumeOptions", {})
+            options["Labels"] = options.get("Labels", {}) | own
+
+
+def _is_for_proxy(label: str) -> bool:
+    return label.lower().startswith(PROXY_LABELS)
+
+
+def _without_proxy_labels(labels: Mapping[str, str]) -> dict[str, str]:
+    return {key: value for key, value in labels.items() if not _is_for_proxy(key)}
