@@ -14,7 +14,7 @@ from pathlib import Path
 from swarmpy.model.objects import Repository
 
 TOOLS = Path(sys.prefix) / "restic" / "bin"
-"""Where tools/setup.sh installs SeaweedFS and a recent restic."""
+"""Where tools/setup.sh installs SeaweedFS and a recent restic and rclone."""
 PASSWORD = "correct-horse-battery"
 S3_ENV = {"AWS_ACCESS_KEY_ID": "test-access-key", "AWS_SECRET_ACCESS_KEY": "test-secret-key"}
 

@@ -139,6 +139,7 @@ apt_install() {
             etcd-server) as_root systemctl disable --quiet etcd.service || true ;;
             prometheus) as_root systemctl disable --quiet prometheus.service || true ;;
             openssh-server) as_root systemctl disable --quiet ssh.service ssh.socket || true ;;
+            bind9) as_root systemctl disable --quiet named.service || true ;;
             nginx-light) as_root systemctl disable --quiet nginx.service || true ;;
             esac
         done
@@ -155,6 +156,7 @@ missing_for_test() {
     has promtool || printf '%s\n' prometheus promtool # one package in Debian 12, two in later releases
     has ssh || echo openssh-client
     has sshd || echo openssh-server
+    has named || echo bind9
     has sudo || echo sudo
     has wirefilter || echo vde2
     has tcpdump || echo tcpdump
@@ -306,12 +308,12 @@ install_traefik() {
         >/dev/null || warn "Traefik could not be installed: its test will be skipped"
 }
 
-# Debian packages no S3 server. Snapshots are tested with its restic and with a recent one.
+# Debian packages no S3 server. Snapshots are tested with its restic and rclone, and with recent ones.
 install_s3() {
-    if [ -x .venv/restic/bin/weed ] || ! has micromamba; then return 0; fi
-    say "installing SeaweedFS and restic from conda-forge"
+    if [ -x .venv/restic/bin/rclone ] || ! has micromamba; then return 0; fi
+    say "installing SeaweedFS, restic and rclone from conda-forge"
     micromamba create --quiet --yes --prefix "$PWD/.venv/restic" --channel conda-forge 'seaweedfs>=4.18,<5' 'restic>=0.18' \
-        >/dev/null || warn "SeaweedFS could not be installed: the tests with S3 will be skipped"
+        'rclone>=1.70' >/dev/null || warn "SeaweedFS could not be installed: the tests with S3 will be skipped"
 }
 
 fetch_docker_cli() {

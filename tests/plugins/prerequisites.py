@@ -107,9 +107,9 @@ def _traefik() -> str:
 
 
 def _s3() -> str:
-    if (restic_servers.TOOLS / "weed").exists():
+    if all((restic_servers.TOOLS / name).exists() for name in ("weed", "rclone")):
         return ""
-    return "needs SeaweedFS and a recent restic (`make test` installs them if micromamba is there)"
+    return "needs SeaweedFS and a recent restic and rclone (`make test` installs them if micromamba is there)"
 
 
 def _debian13() -> str:
@@ -134,6 +134,7 @@ CHECKS: dict[str, Callable[[], str]] = {
     "shellcheck": lambda: missing_programs(shellcheck="shellcheck"),
     "vagrant": _vagrant,
     "traefik": _traefik,
+    "bind": lambda: missing_programs(named="bind9"),
     "pebble": lambda: missing_programs(pebble="pebble"),
     "postgres": _postgres,
     "applications": _applications,

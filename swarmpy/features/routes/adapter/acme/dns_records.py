@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-import logging
 from urllib.parse import quote, quote_plus
 
+from swarmpy.features.routes.adapter.acme.dns_refusals import change_record, describe, silence_lexicon
 from swarmpy.features.routes.port.acme import AcmeError
 from swarmpy.model.specs.dns_provider import DnsProvider
 
+_MAX_REASON_LENGTH = 500
 _NEEDS_ARGUMENTS = "auto"
 """Lexicon's provider that guesses another from the command line's arguments."""
 
@@ -20,7 +21,7 @@ def set_record(provider: DnsProvider, host: str, value: str, *, present: bool) -
         from lexicon.config import ConfigResolver
     except ImportError:
         raise AcmeError("DNS-01 needs the extra swarmpy[dns]: install it on every manager") from None
-    logging.getLogger("lexicon").setLevel(logging.CRITICAL)  # providers log requests with credentials
+    silence_lexicon()
     name = provider.provider
     available = None if name == _NEEDS_ARGUMENTS else find_providers().get(name)
     if available is None:
@@ -35,14 +36,11 @@ def set_record(provider: DnsProvider, host: str, value: str, *, present: bool) -
         api = load_provider_module(name).Provider(config)
         api.authenticate()
         try:
-            if present:
-                api.create_record("TXT", record, value)
-            else:
-                api.delete_record(None, "TXT", record, value)
+            change_record(api, name, record, value, present=present)
         finally:
             api.cleanup()
     except Exception as error:  # providers raise anything
-        reason = _redact(str(error) or type(error).__name__, provider)
+        reason = " ".join(_redact(describe(error), provider).split())[:_MAX_REASON_LENGTH]
         raise AcmeError(f"DNS provider {name} cannot change {record[:-1]}: {reason}") from None
 
 

@@ -1,0 +1,144 @@
+"""A DNS provider's refusal is an error: Lexicon's real providers against BIND, and against scripted APIs."""
+
+import base64
+import json
+import logging
+import shutil
+import tempfile
+import time
+from functools import partial
+from pathlib import Path
+
+import dns.message
+import dns.query
+import pytest
+import requests
+from lexicon._private.discovery import load_provider_module
+
+from swarmpy.features.routes.adapter.acme.dns_records import set_record
+from swarmpy.features.routes.port.acme import AcmeError
+from swarmpy.model.specs.dns_provider import DnsProvider
+from tests.restic_servers import free_ports, serving
+
+ZONE = "example.test"
+RECORD = f"_acme-challenge.{ZONE}"
+SECRET = base64.b64encode(b"a secret that only the test uses").decode()
+NAMED_CONF = """
+options {{
+    listen-on port {port} {{ 127.0.0.1; }}; listen-on-v6 {{ none; }};
+    recursion no; notify no; dnssec-validation no; pid-file none; session-keyfile none;
+}};
+controls {{ }};
+key writer {{ algorithm hmac-sha256; secret "{secret}"; }};
+key reader {{ algorithm hmac-sha256; secret "{secret}"; }};
+zone "example.test" {{ type primary; file "zone"; update-policy {{ grant writer zonesub TXT; }}; }};
+"""
+
+
+def query(name, kind):
+    reply = dns.query.tcp(dns.message.make_query(name, kind), "127.0.0.1")
+    return [str(item) for answer in reply.answer for item in answer]
+
+
+@pytest.fixture
+def _bind(monkeypatch):
+    """BIND's AppArmor profile lets it write only in its own directories. Lexicon has no option for a port."""
+    (port,) = free_ports("127.0.0.1", 1)
+    monkeypatch.setattr(dns.query, "tcp", partial(dns.query.tcp, port=port))
+    with tempfile.TemporaryDirectory(dir="/var/cache/bind") as name:
+        directory = Path(name)
+        (directory / "named.conf").write_text(NAMED_CONF.format(port=port, secret=SECRET))
+        (directory / "zone").write_text("$TTL 60\n@ SOA ns root 1 60 60 60 60\n@ NS ns\nns A 127.0.0.1\n")
+        command = [shutil.which("named"), "-g", "-n", "1", "-c", directory / "named.conf"]
+        with serving(command, directory, "127.0.0.1", port):
+            while not query(ZONE, "SOA"):
+                time.sleep(0.05)
+            yield
+
+
+def ddns(key, zone=ZONE):
+    options = {"auth_token": f"hmac-sha256:{key}:{SECRET}", "ddns_server": "127.0.0.1"}
+    return DnsProvider(provider="ddns", zones=(zone,), options=options)
+
+
+@pytest.mark.bind
+@pytest.mark.root
+@pytest.mark.usefixtures("_bind")
+def test_an_update_succeeds_only_if_bind_makes_it():
+    for present, before, after in ((True, [], ['"value"']), (False, ['"value"'], [])):
+        for provider, reason in (
+            (ddns("reader"), "REFUSED"),
+            (ddns("writer", "test"), "NOTAUTH"),
+            (ddns("unknown"), "know the key"),
+        ):
+            with pytest.raises(AcmeError, match=reason) as error:
+                set_record(provider, ZONE, "value", present=present)
+            assert SECRET not in str(error.value)
+        assert query(RECORD, "TXT") == before
+        for _ in range(2):
+            set_record(ddns("writer"), f"*.{ZONE}", "value", present=present)
+            assert query(RECORD, "TXT") == after
+
+
+@pytest.fixture
+def scripted(monkeypatch):
+    """Return a provider whose API has one reply. After the first request, it lists the values `stored`."""
+
+    def script(name, status, body, stored=()):
+        listed = []
+
+        def send(_adapter, request, **_):
+            listed[:] = [{"content": f'"{value}"'} for value in stored]
+            reply = requests.Response()
+            reply.status_code, reply.url, reply._content = status, request.url, json.dumps(body).encode()
+            return reply
+
+        kind = load_provider_module(name).Provider
+        monkeypatch.setattr(requests.adapters.HTTPAdapter, "send", send)
+        monkeypatch.setattr(kind, "authenticate", lambda _: None)
+        monkeypatch.setattr(kind, "list_records", lambda *_, **__: listed)
+        options = {
+            "auth_username": "somebody",
+            "auth_token": SECRET,
+            "auth_key": SECRET,
+            "auth_secret": SECRET,
+        }
+        return DnsProvider(provider=name, zones=(ZONE,), options=options)
+
+    return script
+
+
+REASON = f"{SECRET} may only read"
+UNRAISED = [
+    ("easydns", 403, {"error": REASON}),
+    ("dnsmadeeasy", 400, {"error": [REASON]}),
+    ("dnspark", 400, {"message": REASON}),
+    ("regfish", 403, {"code": 1, "message": REASON}),
+    ("porkbun", 200, {"status": "ERROR", "message": REASON}),
+    ("yandex", 200, {"success": "error", "error": REASON}),
+    ("gratisdns", 200, REASON),
+]
+
+
+@pytest.mark.parametrize(("name", "status", "body"), UNRAISED, ids=[case[0] for case in UNRAISED])
+def test_a_refusal_is_reported_unless_the_record_is_there(name, status, body, scripted):
+    reason = "refused" if name == "gratisdns" else "refused: .*<auth_.*> may only read"
+    with pytest.raises(AcmeError, match=reason) as error:
+        set_record(scripted(name, status, body, ["another"]), ZONE, "value", present=True)
+    assert SECRET not in str(error.value)
+    set_record(scripted(name, status, body, ["another", "value"]), ZONE, "value", present=True)
+
+
+def test_an_accepted_change_need_not_be_listed_yet(scripted):
+    assert set_record(scripted("easydns", 201, {}), ZONE, "value", present=True) is None
+
+
+def test_a_refusal_that_is_only_logged_is_reported(scripted, monkeypatch):
+    def delete_like_route53(api, *_):
+        api._get("/")
+        logging.getLogger(api.__module__).error(REASON)
+        return True
+
+    monkeypatch.setattr(load_provider_module("easydns").Provider, "delete_record", delete_like_route53)
+    with pytest.raises(AcmeError, match="may only read"):
+        set_record(scripted("easydns", 200, {}, ["value"]), ZONE, "value", present=False)
