@@ -110,6 +110,36 @@ def test_snapshots_are_consistent_and_truthful(cluster, configure, tmp_path):
     assert [one["ID"] for one in cluster.tasks("counter")] == [task["ID"]], "no health check failed"
 
 
+def test_half_written_files_block_neither_restores_nor_snapshots(cluster, configure, tmp_path):
+    for node in ("m1", "w1"):
+        cluster.create(
+            f"torn-{node}", f"--mount=src=torn-{node},dst=/data", f"--constraint=node.hostname=={node}"
+        )
+        cluster.wait_running(f"torn-{node}", 1)
+        cluster.exec_on(node, "touch", f"/var/lib/docker/volumes/torn-{node}/_data/file")
+    configure(servers.path_repository(tmp_path))
+    snapshot(cluster, "create")
+    for repository in tmp_path.glob("repository/volumes/*/torn-*/*"):
+        for kind in ("data/00", "index", "snapshots", "locks"):
+            (repository / kind / f"00{os.urandom(31).hex()}").write_bytes(os.urandom(100))
+
+    for node in ("m1", "w1"):
+        snapshot(cluster, "restore", "--as", f"back-{node}", "--node", node, f"torn-{node}")
+        cluster.exec_on(node, "test", "-f", f"/var/lib/docker/volumes/back-{node}/_data/file")
+    assert "is complete" in snapshot(cluster, "create").stdout
+    assert "without errors" in snapshot(cluster, "verify").stdout
+
+
+def test_storage_that_takes_the_cluster_state_but_no_volume_is_refused(cluster, configure, tmp_path):
+    (tmp_path / "repository").mkdir()
+    (tmp_path / "repository/volumes").touch()
+    refused = configure(servers.path_repository(tmp_path), check=False)
+    assert refused.returncode == 1
+    assert "m1: the storage does not accept volumes" in refused.stderr
+    assert "not a directory" in refused.stderr
+    assert "not configured" in snapshot(cluster, "configure").stdout
+
+
 def test_a_path_that_is_a_separate_copy_on_one_manager_is_refused(cluster, configure, tmp_path):
     configure(repository := servers.path_repository(tmp_path))
     subprocess.run(["cp", "-a", repository.location, tmp_path / "copy"], check=True)

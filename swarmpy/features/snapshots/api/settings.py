@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Any
 
 import msgspec
@@ -94,7 +95,7 @@ async def configure(context: ApiContext, restic: Restic, update: Update, request
             400,
             "the repository does not work from every node, so nothing was changed:\n"
             + "".join(f"  {item['node']}: {item['error']}\n" for item in result["failed"])
-            + "Repair these nodes, or use --force to take snapshots that lack their volumes.",
+            + "Repair the storage or these nodes, or use --force to take snapshots that lack their volumes.",
         )
     if new != old:
         await _follow_password(restic, state, old, new)
@@ -142,21 +143,25 @@ async def _test(
     repository = settings.repository
     created = False
     direct = [node for node in state.nodes if isolation.gets_credentials(settings, node)]
-    others = [node for node in state.nodes if not isolation.gets_credentials(settings, node)]
-    params = ProbeParams(
-        repository=repository, host=host_of(require_cluster(state).id), snapshot_id=context.new_id()
-    )
+    relayed = [node for node in state.nodes if isolation.uses_gateway(settings, node)]
+    cluster_id = require_cluster(state).id
+    open_stream = context.control().open_stream
+    params = ProbeParams(repository=repository, host=host_of(cluster_id), snapshot_id=context.new_id())
     try:
         try:
             await restic.identify(repository)
         except ResticError as error:
             if not (error.missing and may_create):
                 raise
+            with suppress(ResticError):  # the steps below say better what is wrong
+                await restic.gateway.discard_unfinished(repository)
             await restic.init(repository)
             created = True
-        problems = await probe_repository(context.control().open_stream, restic, direct, params)
+        problems = await probe_repository(open_stream, restic, direct, params)
         if settings.legacy_nodes is not None:
-            problems |= await probe_gateway(context.control().open_stream, restic.gateway, others, params)
+            problems = (
+                await probe_gateway(open_stream, restic.gateway, relayed, params, cluster_id) | problems
+            )
     except ResticError as error:
         name = state.nodes[context.local.view().node_id].hostname
         advice = "; to start a new one there, use --disable first" if error.missing else ""

@@ -115,9 +115,9 @@ class SnapshotDriver:
         await self._clear_locks(settings.repository)
         await isolate(self._leader.state, self._restic.gateway, self._leader.submit)
         settings = schedule.settings_of(self._leader.state) or settings
-        await (await self._volume_repositories(settings)).clear_locks(
-            self._resources.open_stream, list(self._leader.state.nodes)
-        )
+        volumes = await self._volume_repositories(settings)
+        await volumes.clear_locks(self._resources.open_stream, list(self._leader.state.nodes))
+        await volumes.repair(lambda name: activities.update({"": f"checking the files of volume {name}"}))
         if run.verify:
             return await self._verify(run, settings, partial(activities.__setitem__, ""))
         return await Capture(self._resources, self._leader.state, run, settings, activities).run()

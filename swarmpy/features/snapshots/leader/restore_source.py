@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 
 from swarmpy.features.snapshots.plan.isolation import gets_credentials
 from swarmpy.features.snapshots.port.gateway import Gateway, Grant
@@ -22,14 +22,19 @@ async def readable(
 ) -> AsyncIterator[tuple[Repository, str]]:
     """Yield the repository and the restic ID that the node is to read. Raises ClusterError.
 
-    A snapshot of 0.3.0 shares its key with the cluster state, so a worker reads a copy.
+    A snapshot of 0.3.0 shares its key with the cluster state, so a worker reads a copy. A manager reads the
+    storage itself, unless the gateway must hide damaged files from its restic.
     """
     storage = settings.repository
-    if gets_credentials(settings, node):
+    damaged = frozenset[str]()
+    if restore.directory:
+        with suppress(ResticError):  # restic may succeed all the same, and otherwise says what is wrong
+            damaged = await gateway.damaged_indexes(storage, restore.directory)
+    if gets_credentials(settings, node) and not damaged:
         yield within(storage, restore.directory), restore.snapshot
         return
     async with AsyncExitStack() as stack:
-        grant = Grant(storage, restore.directory, restore=restore.snapshot)
+        grant = Grant(storage, restore.directory, restore=restore.snapshot, hidden_indexes=damaged)
         if not restore.directory:
             name = derive_id(restore.id, restore.snapshot)
             try:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field
 from typing import Protocol
@@ -20,6 +20,8 @@ class Grant:
     storage: Repository
     directory: str
     restore: str = ""
+    hidden_indexes: frozenset[str] = frozenset()
+    """Damaged index files, which restic must not find. A restore may have no right to move them away."""
 
 
 @dataclass(slots=True)
@@ -47,6 +49,23 @@ class Gateway(Protocol):
 
     async def check(self, storage: Repository) -> None:
         """Test that this node could serve as the gateway to the storage."""
+
+    async def check_writing(self, storage: Repository, cluster_id: str) -> None:
+        """Test that a file can be stored where the cluster's volumes are, and in the same way."""
+
+    async def discard_unfinished(self, storage: Repository) -> None:
+        """Where restic finds no main repository, undo an interrupted attempt to create one."""
+
+    async def damaged_indexes(self, storage: Repository, directory: str) -> frozenset[str]:
+        """Return the names of a repository's damaged index files. It changes nothing."""
+
+    async def repair(
+        self, storage: Repository, repositories: Mapping[str, Contents], progress: Callable[[str], None]
+    ) -> None:
+        """Clear away what interrupted writes have left in volumes' repositories, while no node adds to them.
+
+        `progress` gets each directory. A failure that concerns only one is logged.
+        """
 
     async def repositories(self, storage: Repository, cluster_id: str) -> Mapping[str, Contents]:
         """Return all repositories of a cluster's volumes, by directory."""

@@ -118,6 +118,9 @@ class Restic(Protocol):
     async def prune(self, repository: Repository) -> None:
         """Remove the data that no snapshot uses."""
 
+    async def rebuild_index(self, repository: Repository) -> None:
+        """Make the index list the data that is stored. It does not wait for a lock."""
+
     async def check(
         self, repository: Repository, progress: Callable[[str], None] = ..., part: tuple[int, int] = (1, 1)
     ) -> None:

@@ -44,12 +44,13 @@ async def probe_repository(
 
 
 async def probe_gateway(
-    open_stream: OpenStream, gateway: Gateway, nodes: Sequence[Node], params: ss.ProbeParams
+    open_stream: OpenStream, gateway: Gateway, nodes: Sequence[Node], params: ss.ProbeParams, cluster_id: str
 ) -> dict[str, str]:
-    """Have each node write to a scratch repository through this manager. Returns as `probe_repository`."""
+    """Have each node write to a scratch repository through this manager. Returns as `probe_repository`.
+
+    This manager writes first, because a node's restic would retry a refused upload for many minutes.
+    """
     await gateway.check(params.repository)
-    if not nodes:
-        return {}
 
     async def ask(node: Node) -> str:
         async with granted(open_stream, gateway, node, [grant]) as (access,):
@@ -57,10 +58,16 @@ async def probe_gateway(
                 await _probe(open_stream, node, replace(params, repository=access.repository))
             except FailedPrecondition as error:
                 return with_cause(error.message, access)
+            except TimeoutError:
+                return with_cause(f"node {node.hostname} did not answer in time", access)
         return ""
 
-    async with gateway.scratch(params.repository, params.snapshot_id) as grant:
-        return await ask_each(nodes, ask)
+    try:
+        await gateway.check_writing(params.repository, cluster_id)
+        async with gateway.scratch(params.repository, params.snapshot_id) as grant:
+            return await ask_each(nodes, ask)
+    except ResticError as error:
+        return {node.id: f"the storage does not accept volumes: {error}" for node in nodes}
 
 
 async def _probe(open_stream: OpenStream, node: Node, params: ss.ProbeParams) -> str:

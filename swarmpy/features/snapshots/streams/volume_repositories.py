@@ -60,6 +60,18 @@ class VolumeRepositories:
 
         return await self._each(clear, (key for key, item in self._contents.items() if item.locked))
 
+    async def repair(self, progress: Callable[[str], None]) -> list[str]:
+        """Clear away what interrupted writes have left. `progress` gets each volume's name."""
+        if not self._contents:
+            return []
+        try:
+            await self._restic.gateway.repair(
+                self._storage, self._contents, lambda directory: progress(directory.split("/")[-2])
+            )
+        except ResticError as error:
+            return [str(error)]
+        return []
+
     async def forget(self, doomed: Collection[str]) -> list[str]:
         """Remove those of the restic snapshots that are here."""
         own = {key: [one for one in item.snapshots if one in doomed] for key, item in self._contents.items()}

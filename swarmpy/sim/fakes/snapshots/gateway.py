@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from itertools import count
 
@@ -34,6 +34,15 @@ class SimGateway:
 
     async def check(self, _storage: Repository) -> None:
         """Find nothing wrong."""
+
+    async def damaged_indexes(self, _storage: Repository, _directory: str) -> frozenset[str]:
+        """Find none: the simulated storage has no files."""
+        return frozenset()
+
+    async def repair(
+        self, _storage: Repository, _repositories: Mapping[str, Contents], _progress: Callable[[str], None]
+    ) -> None:
+        """Find nothing to repair."""
 
     async def repositories(self, _storage: Repository, _cluster_id: str) -> Mapping[str, Contents]:
         """See `Gateway.repositories`."""

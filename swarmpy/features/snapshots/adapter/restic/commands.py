@@ -359,6 +359,10 @@ class ResticCommands:
         """Remove unused data."""
         await self._when_unlocked(repository, lambda: self._long_command(repository, ["prune"]))
 
+    async def rebuild_index(self, repository: Repository) -> None:
+        """Rebuild the index. The command's new name, `repair index`, exists only since 0.16."""
+        await self._long_command(repository, ["rebuild-index"])
+
     async def check(
         self,
         repository: Repository,

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import hashlib
+import io
 import logging
 import posixpath
+import secrets
 import shutil
 from collections import defaultdict
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass, field
 from datetime import datetime
@@ -15,7 +18,7 @@ from pathlib import Path
 
 import msgspec
 
-from swarmpy.features.snapshots.adapter.restic import rclone
+from swarmpy.features.snapshots.adapter.restic import damage, rclone
 from swarmpy.features.snapshots.adapter.restic.guard import Guard
 from swarmpy.features.snapshots.adapter.restic.keys import MasterKey
 from swarmpy.features.snapshots.adapter.restic.relay import relay
@@ -64,11 +67,65 @@ class RcloneGateway:
         self._opening = asyncio.Semaphore(MAX_OPENING)
         self._extracts: dict[str, int] = {}
         """The sizes of the scratch repositories on this node's disk, by name."""
+        self._scanner = damage.Scanner()
 
     async def check(self, storage: Repository) -> None:
         """Test that rclone finds the main repository where restic does."""
         if b"config" not in (await rclone.output(storage, "", "lsf", "--files-only") or b"").split():
             raise ResticError(f"rclone finds no repository at {storage.location}: check the location")
+
+    async def check_writing(self, storage: Repository, cluster_id: str) -> None:
+        """Store, read and remove a lock. A backup need not be able to remove any other kind of file."""
+        content = secrets.token_bytes()
+        name = hashlib.sha256(content).hexdigest()
+        grant = Grant(storage, f"{cluster_directory(cluster_id)}/.probe-{name[:8]}")  # no volume's name
+        path = f"{grant.directory}/node/locks/{name}"
+        try:
+            async with self._server(storage) as server:
+                await server.write(path, io.BytesIO(content))
+                if await server.read(path) != content:
+                    await rclone.output(storage, path, "cat")  # unlike the server, it reports the reason
+                    raise ResticError(f"{path} was stored but cannot be read back: check the permissions")
+                await server.remove(path)
+        finally:
+            await self._remove(grant)
+
+    async def discard_unfinished(self, storage: Repository) -> None:
+        """Set aside the key of a main repository whose creation was interrupted."""
+        async with self._server(storage) as server:
+            await damage.set_aside_unused_keys(server, "")
+
+    async def damaged_indexes(self, storage: Repository, directory: str) -> frozenset[str]:
+        """Read the index files that are not yet known to be intact."""
+        async with self._server(storage) as server:
+            return frozenset(await self._scanner.damaged(server, f"{directory}/index"))
+
+    async def repair(
+        self, storage: Repository, repositories: Mapping[str, Contents], progress: Callable[[str], None]
+    ) -> None:
+        """Repair one repository after the other, over the same connections."""
+        async with self._server(storage) as server:
+            for directory, contents in sorted(repositories.items()):
+                progress(directory)
+                try:
+                    await self._repair(server, within(storage, directory), directory, contents)
+                except ResticError as error:
+                    logger.warning("repository not repaired: directory=%s error=%r", directory, str(error))
+                    await self.check(storage)  # do not wait for a dead storage once for each volume
+
+    async def _repair(
+        self, server: rclone.Server, repository: Repository, directory: str, contents: Contents
+    ) -> None:
+        """Backups work even while a lock prevents the rebuild. It recovers what the damaged files listed."""
+        await damage.set_aside_damaged(server, self._scanner, directory)
+        if await damage.needs_rebuild(server, directory):
+            await self._restic.rebuild_index(repository)
+            await damage.record_rebuild(server, directory)
+        if not contents.snapshots:
+            try:
+                await self._restic.identify(repository)
+            except ResticError:
+                await damage.set_aside_unused_keys(server, directory)
 
     async def repositories(self, storage: Repository, cluster_id: str) -> Mapping[str, Contents]:
         """List the files of all repositories at once, except their data."""
@@ -184,6 +241,7 @@ class RcloneGateway:
         path = f"{grant.directory}/config"
         repository = within(grant.storage, grant.directory)
         if (config := await server.read(path)) is None and not grant.restore:
+            await damage.set_aside_unused_keys(server, grant.directory)
             await self._create(grant)
             config = await server.read(path)
         if config is None:
@@ -207,10 +265,12 @@ class RcloneGateway:
             await self._restic.init(repository)
 
     async def _remove(self, grant: Grant) -> None:
+        """On S3, `purge` would also delete old versions, which takes further permissions."""
+        command = "delete" if grant.storage.location.startswith("s3:") else "purge"
         try:
             async with asyncio.timeout(REMOVAL_TIMEOUT):
                 if await rclone.output(grant.storage, grant.directory, "lsf"):
-                    await rclone.output(grant.storage, grant.directory, "purge")
+                    await rclone.output(grant.storage, grant.directory, command)
         except (ResticError, TimeoutError) as error:
             logger.warning(
                 "scratch repository not removed: directory=%s error=%r", grant.directory, str(error)

@@ -2,7 +2,7 @@
 
 | Files | To add a snapshot | To restore one |
 |---|---|---|
-| `config`, `index` | Read; add to `index` | Read |
+| `config`, `index` | Read; add to `index` | Read; damaged index files are not listed |
 | `keys` | Only a key for this grant's password shows, which is never stored | The same |
 | `snapshots` | Read and add | Read the one |
 | `data` | Add; read the packs of directory listings, which restic compares the volume with | Read |
@@ -155,6 +155,9 @@ class Guard:
             if not name:
                 return _listing({own: len(self._key_file)})
             return _small(self._key_file) if name == own else NOT_FOUND
+        if kind == "index" and not name and self._grant.hidden_indexes:
+            sizes = await server.sizes(f"{self._grant.directory}/index")
+            return _listing({file: sizes[file] for file in sorted(sizes.keys() - self._grant.hidden_indexes)})
         if wanted and kind == "locks":
             return NOT_FOUND if name else _listing({})
         if wanted and kind == "snapshots" and name != wanted:

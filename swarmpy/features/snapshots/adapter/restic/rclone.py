@@ -11,15 +11,17 @@ import re
 import secrets
 import shutil
 from collections.abc import AsyncIterator, Mapping
-from contextlib import ExitStack, asynccontextmanager, suppress
-from typing import IO
+from contextlib import AbstractAsyncContextManager, ExitStack, asynccontextmanager, nullcontext, suppress
+from typing import IO, Any
 from urllib.parse import unquote
 
 import aiohttp
+import msgspec
 
 from swarmpy.adapters.linux.background import launcher
 from swarmpy.features.snapshots.adapter.restic.process import PATH, memory_file, read_line
 from swarmpy.features.snapshots.port.restic import ResticError
+from swarmpy.model import decoding
 from swarmpy.model.objects import Repository
 from swarmpy.model.restic import sftp_server
 
@@ -29,11 +31,20 @@ TIMEOUT = 600.0
 """Seconds for its start, a command or a reply. At low priority, it may get 1% of a busy manager's CPU."""
 MAX_UPLOADS = 8
 """How many files are on their way to one storage. rclone keeps a part of each in memory."""
+MAX_SFTP_REQUESTS = 4
+"""rclone opens a connection for each request in progress, and some hosted servers allow only 10."""
+MAX_SFTP_LISTINGS = 3
+"""How many directories a command lists at a time, each over a connection of its own."""
+LOG_TIMEOUT = 3.0
+"""Seconds to wait for the log line that explains a failed request. The reply can overtake it."""
+UPLOADS = "uploads"
+"""The directory of a repository that has the files that are still being written."""
 _DIRECTORY_NOT_FOUND = 3
 _MAX_MESSAGE_LENGTH = 400
 _S3 = re.compile(r"s3:(?:(?P<scheme>https?)://|//)?(?P<host>[^/]+)/(?P<path>.*)")
 _AWS = re.compile(r"s3(?:-fips)?(?:[.-](?:dualstack\.)?(?P<region>[a-z0-9-]+))?\.amazonaws\.com(?:\.cn)?")
 _SERVING = re.compile(r"Serving restic REST API on \[?(http://127\.0\.0\.1:\d+/)")
+_CONTROL = re.compile(r"Serving remote control on \[?(http://127\.0\.0\.1:\d+/)")
 _HINTS = {
     "AuthorizationHeaderMalformed|[Rr]egion": "set AWS_DEFAULT_REGION in --env-file",
     "knownhosts:": "give all of the server's keys in --known-hosts, as ssh-keyscan prints them",
@@ -47,6 +58,11 @@ _COMMON = {
     "RCLONE_RETRIES": "1",
     "RCLONE_USE_SERVER_MODTIME": "true",
 }
+
+
+class _File(msgspec.Struct):
+    name: str
+    size: int
 
 
 def _s3(repository: Repository) -> tuple[str, dict[str, str]]:
@@ -67,6 +83,9 @@ def _s3(repository: Repository) -> tuple[str, dict[str, str]]:
         "UPLOAD_CUTOFF": "0",  # only an upload in parts has the checksums that Object Lock demands
         "CHUNK_SIZE": "24M",
         "UPLOAD_CONCURRENCY": "1",
+        # The storage checks each part's Content-MD5. rclone's own checks fail on uploads that succeeded:
+        "NO_HEAD": "true",  # 1.60 asks for the new version, which R2 and restic's usual AWS policy refuse
+        "USE_MULTIPART_ETAG": "false",  # with SSE-KMS, an ETag is no MD5 sum
     }
     path = unquote(found["path"]) if found["scheme"] else found["path"]
     return f":s3:{posixpath.normpath(path)}", {f"RCLONE_S3_{key}": text for key, text in options.items()}
@@ -100,6 +119,7 @@ def configure(files: ExitStack, repository: Repository) -> tuple[str, dict[str, 
         remote, env = _s3(repository)
     elif remote.startswith("sftp:"):
         remote, env = _sftp(files, repository)
+        env["RCLONE_CHECKERS"] = str(MAX_SFTP_LISTINGS)
     if repository.ca_bundle:
         env["RCLONE_CA_CERT"] = memory_file(files, repository.ca_bundle)
     proxies = {name: value for name, value in repository.env.items() if name.endswith("_PROXY")}
@@ -118,17 +138,18 @@ def _error(repository: Repository, log: str) -> ResticError:
 @asynccontextmanager
 async def _started(
     repository: Repository, directory: str, arguments: tuple[str, ...], extra: Mapping[str, str]
-) -> AsyncIterator[asyncio.subprocess.Process]:
-    """Run rclone on a directory of the storage for the duration of the block."""
+) -> AsyncIterator[tuple[asyncio.subprocess.Process, str]]:
+    """Run rclone on a directory of the storage during the block. Also yields its name for that directory."""
     if (program := shutil.which("rclone", path=PATH)) is None:
         raise ResticError("rclone is not installed: install it on every manager")
     pipe = asyncio.subprocess.PIPE
     with ExitStack() as files:
         try:
             remote, env = configure(files, repository)
+            remote = posixpath.join(remote, directory)
             prefix = await asyncio.to_thread(launcher, low=True)
             process = await asyncio.create_subprocess_exec(
-                *(*prefix, program, *arguments, "--", posixpath.join(remote, directory)),
+                *(*prefix, program, *arguments, "--", remote),
                 stdin=asyncio.subprocess.DEVNULL,
                 stdout=pipe,
                 stderr=pipe,
@@ -139,7 +160,7 @@ async def _started(
         except OSError as error:
             raise ResticError(f"cannot start rclone: {error}") from error
         try:
-            yield process
+            yield process, remote
         finally:
             with suppress(ProcessLookupError):
                 process.kill()
@@ -149,7 +170,7 @@ async def _started(
 
 async def output(repository: Repository, directory: str, *arguments: str) -> bytes | None:
     """Run a command on a directory of the storage. Returns None if that does not exist."""
-    async with _started(repository, directory, arguments, {}) as process:
+    async with _started(repository, directory, arguments, {}) as (process, _):
         try:
             printed, log = await asyncio.wait_for(process.communicate(), TIMEOUT)
         except TimeoutError:
@@ -161,55 +182,98 @@ async def output(repository: Repository, directory: str, *arguments: str) -> byt
     return printed
 
 
-class Server:
-    """A running `rclone serve restic`, which only this process has the password for."""
+async def _flush(path: str) -> None:
+    """Have a file or directory written to disk. On a dead mount, a thread would be lost to the daemon."""
+    try:
+        process = await asyncio.create_subprocess_exec(
+            "sync", "--", path, stderr=asyncio.subprocess.PIPE, env={"PATH": PATH}
+        )
+    except OSError as error:
+        raise ResticError(f"cannot start sync: {error}") from error
+    try:
+        _, log = await asyncio.wait_for(process.communicate(), TIMEOUT)
+    except TimeoutError:
+        raise ResticError(f"the storage did not write {path} to disk: check its mount") from None
+    finally:
+        with suppress(ProcessLookupError):
+            process.kill()
+    if process.returncode:
+        raise ResticError(log.decode(errors="replace").strip() or f"cannot write {path} to disk")
 
-    def __init__(self, repository: Repository, session: aiohttp.ClientSession) -> None:
+
+class Server:
+    """A running `rclone serve restic` for `remote`, which only this process has the password for.
+
+    restic's protocol cannot rename, so that goes through the same process's remote control API.
+    """
+
+    def __init__(self, repository: Repository, remote: str, session: aiohttp.ClientSession) -> None:
+        self.location = repository.location
         self._repository = repository
+        self._remote = remote
         self._session = session
         self._uploads = asyncio.Semaphore(MAX_UPLOADS)
+        self._requests: AbstractAsyncContextManager[None] = nullcontext()
+        if sftp_server(self.location):
+            self._requests = asyncio.Semaphore(MAX_SFTP_REQUESTS)
         self._url = ""
+        self._control_url = ""
         self._log = ""
+        self._next_error = asyncio.Event()
         self._known = asyncio.Event()
         self.ended = False
 
     async def follow(self, log: asyncio.StreamReader) -> None:
         """Read rclone's log until it ends."""
         while line := (await read_line(log)).decode(errors="replace"):
-            if found := _SERVING.search(line):
-                self._url = found[1]
+            if found := _CONTROL.search(line):
+                self._control_url = self._control_url or found[1]
+            elif found := _SERVING.search(line):
+                self._url = self._url or found[1]
                 self._known.set()
             elif line[:1].isdigit() and "NOTICE" not in line:
                 self._log = line
+                self._next_error.set()
+                self._next_error = asyncio.Event()
         self.ended = True
+        self._next_error.set()
         self._known.set()
 
     async def wait_ready(self) -> None:
         """Wait until it listens. Raises ResticError."""
         with suppress(TimeoutError):
             await asyncio.wait_for(self._known.wait(), TIMEOUT)
-        if not self._url:
+        if not (self._url and self._control_url):
             raise self.error()
 
     def error(self) -> ResticError:
         """Return the error that it logged last."""
         return _error(self._repository, self._log)
 
-    @asynccontextmanager
-    async def request(
+    def request(
         self, method: str, path: str, *, byte_range: str = "", body: IO[bytes] | None = None
-    ) -> AsyncIterator[aiohttp.ClientResponse]:
+    ) -> AbstractAsyncContextManager[aiohttp.ClientResponse]:
         """Make a request of restic's REST protocol. Raises ResticError, except for a missing file.
 
         Older versions answer 404 to any failure, so a listing with that status has failed.
         """
         headers = {"Accept": LISTING_TYPE} | ({"Range": byte_range} if byte_range else {})
+        return self._exchange(method, self._url + path, headers=headers, data=body)
+
+    @asynccontextmanager
+    async def _exchange(self, method: str, url: str, **options: Any) -> AsyncIterator[aiohttp.ClientResponse]:
+        """A download shares its connection once it has begun, so a slow reader holds up no other request."""
         try:
-            async with self._session.request(method, self._url + path, headers=headers, data=body) as reply:
-                if not reply.ok and (reply.status != 404 or path.endswith("/") or method == "POST"):
-                    raise self.error()
+            async with self._requests:
+                explained = self._next_error
+                reply = await self._session.request(method, url, **options)
+            async with reply:
+                if reply.status != 404 or url.endswith("/") or method == "POST":
+                    reply.raise_for_status()
                 yield reply
         except (aiohttp.ClientError, TimeoutError):
+            with suppress(TimeoutError):
+                await asyncio.wait_for(explained.wait(), LOG_TIMEOUT)
             raise self.error() from None
 
     async def read(self, path: str, byte_range: str = "") -> bytes | None:
@@ -222,10 +286,52 @@ class Server:
         async with self.request("HEAD", path) as reply:
             return reply.content_length if reply.ok else None
 
+    async def sizes(self, directory: str) -> dict[str, int]:
+        """Return the lengths of all files below a directory, which need not exist, by name."""
+        try:
+            files = decoding.from_json(await self.read(f"{directory}/") or b"", list[_File])
+        except msgspec.MsgspecError as error:
+            raise ResticError(f"cannot understand rclone's output: {error}") from None
+        return {file.name: file.size for file in files}
+
     async def write(self, path: str, body: IO[bytes]) -> None:
-        """Store a file."""
-        async with self._uploads, self.request("POST", path, body=body):
+        """Store the file REPOSITORY/KIND/NAME. It gets that name only when all of it is there."""
+        async with self._uploads:
+            if self.location.startswith("s3:"):  # whose uploads are atomic
+                await self._upload(path, body)
+            else:
+                await self._upload_and_rename(path, body)
+
+    async def _upload(self, path: str, body: IO[bytes]) -> None:
+        async with self.request("POST", path, body=body):
             pass
+
+    async def _upload_and_rename(self, path: str, body: IO[bytes]) -> None:
+        directory, kind, name = path.rsplit("/", 2)
+        parent = f"{directory}/{kind}"
+        if kind == "data":
+            parent += f"/{name[:2]}"  # the REST protocol's paths leave this level out
+        temporary = f"{directory}/{UPLOADS}/{secrets.token_hex(16)}"
+        is_mounted = self.location.startswith("/")
+        await self._upload(temporary, body)
+        if is_mounted:
+            await _flush(f"{self.location}/{temporary}")
+        await self.move(temporary, f"{parent}/{name}")
+        if is_mounted:
+            with suppress(ResticError):  # some network file systems cannot flush a directory
+                await _flush(f"{self.location}/{parent}")
+
+    async def move(self, source: str, target: str) -> None:
+        """Rename a file. A target of the same size is kept: rclone would delete it before the rename."""
+        arguments = {
+            "srcFs": self._remote,
+            "srcRemote": source,
+            "dstFs": self._remote,
+            "dstRemote": target,
+            "_config": {"SizeOnly": True, "IgnoreChecksum": True},
+        }
+        async with self._exchange("POST", f"{self._control_url}operations/movefile", json=arguments) as reply:
+            await reply.read()
 
     async def remove(self, path: str) -> None:
         """Remove a file, if it exists."""
@@ -237,11 +343,19 @@ class Server:
 async def serving(repository: Repository) -> AsyncIterator[Server]:
     """Serve the storage on a loopback port. Raises ResticError."""
     password = secrets.token_hex()
-    env = {"RCLONE_USER": USER, "RCLONE_PASS": password}
-    command = ("serve", "restic", "--addr=127.0.0.1:0", "--cache-objects=false")
+    env = {"RCLONE_USER": USER, "RCLONE_PASS": password, "RCLONE_RC_USER": USER, "RCLONE_RC_PASS": password}
+    env["RCLONE_CHECKERS"] = "1"  # so that a listing takes one connection, like any other request
+    command = (
+        "serve",
+        "restic",
+        "--addr=127.0.0.1:0",
+        "--cache-objects=false",
+        "--rc",
+        "--rc-addr=127.0.0.1:0",
+    )
     timeout = aiohttp.ClientTimeout(sock_read=TIMEOUT)
     async with (
-        _started(repository, "", command, env) as process,
+        _started(repository, "", command, env) as (process, remote),
         aiohttp.ClientSession(
             headers={"Authorization": aiohttp.encode_basic_auth(USER, password)},
             timeout=timeout,
@@ -250,7 +364,7 @@ async def serving(repository: Repository) -> AsyncIterator[Server]:
         ) as session,
     ):
         assert process.stderr is not None
-        server = Server(repository, session)
+        server = Server(repository, remote, session)
         following = asyncio.create_task(server.follow(process.stderr), name="rclone-log")
         try:
             await server.wait_ready()

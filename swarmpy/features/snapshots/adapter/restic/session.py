@@ -26,7 +26,7 @@ MAX_REQUESTS = 4
 MAX_FILE_BYTES = 512 << 20
 """restic's packs have about 16 MiB, unless they hold the listing of a huge directory."""
 FINISH_TIMEOUT = 60.0
-"""Seconds for the files being stored when the stream ends. Half of one would damage the repository."""
+"""Seconds for the files being stored when the stream ends. A lock among them must not be left behind."""
 
 
 class Session:
