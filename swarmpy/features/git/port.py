@@ -54,6 +54,7 @@ class LoadOptions(msgspec.Struct, frozen=True, kw_only=True):
     """The names of the last deployment's variables."""
     networks: tuple[dict[str, Any], ...] = ()
     """The name, `Internal` and `Options` of the networks that the stack is granted."""
+    grants: tuple[str, ...] = ()
 
     @classmethod
     def of(cls, state: ClusterState, follow: Follow, settings: FollowSettings, commit: str) -> LoadOptions:
@@ -68,6 +69,7 @@ class LoadOptions(msgspec.Struct, frozen=True, kw_only=True):
             env=env,
             provided={preview_hosts.VARIABLE: follow.host} if follow.parent else {},
             commit=commit,
+            grants=tuple(map(str, owner.grants)),
             parent=follow.parent,
             is_preview=bool(follow.parent),
             deployed=deployment.deployed_specs(state, follow.id),
@@ -80,7 +82,7 @@ class LoadOptions(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Project(msgspec.Struct, frozen=True, kw_only=True):
-    """A loaded commit. `request` has the objects of its stack, unless there is an `error`."""
+    """A loaded commit. `request` has the objects of its stack, which an `error` may leave incomplete."""
 
     author: str = ""
     subject: str = ""
@@ -92,6 +94,9 @@ class Project(msgspec.Struct, frozen=True, kw_only=True):
     names: tuple[str, ...] = ()
     """The names of its objects and env files, which a log does not mask."""
     error: str = ""
+    """A line for each reason why it cannot be deployed."""
+    has_stand_ins: bool = False
+    """Whether `request` has stand-ins for required variables, which `error` names."""
 
 
 @dataclass(frozen=True, slots=True)

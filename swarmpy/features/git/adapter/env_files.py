@@ -13,6 +13,7 @@ from swarmpy import compose
 from swarmpy.compose.context import EnvFile, display_name
 from swarmpy.compose.errors import message
 from swarmpy.compose.precedence import overruled
+from swarmpy.compose.problems import Problems
 from swarmpy.compose.scope import NAME_KEY
 from swarmpy.compose.variables import environment_of, names_referred_to
 from swarmpy.features.git.plan import variables
@@ -85,15 +86,13 @@ class StoredEnvFiles:
         stack = self._options.parent or self._options.stack
         return shlex.join(["swarmpy", "stack", "env", verb, *flags, stack])
 
-    def check_missing(self) -> None:
-        """Raise ComposeError with the commands that store the missing files, if there are any."""
-        problems = []
+    def report_missing(self, problems: Problems) -> None:
+        """Add each missing file, with the command that stores it."""
         for path, where in self.missing.items():
             target = () if path == self._dotenv else ("--path", path)
             command = self.command("set", *target, "--env-file", "FILE")
-            problems.append(f"{where}: env_file {path} is not committed: store it with `{command}`")
-        if problems:
-            raise compose.ComposeError("", "; ".join(problems))
+            text = f"env_file {path} is not committed: store it with `{command}`"
+            problems.add(compose.ComposeError(where, text))
 
     def dropped(self, project: compose.Project) -> set[str]:
         """Return the names that running services got through `.env`, and that are about to be erased."""

@@ -17,11 +17,14 @@ from msgspec.structs import replace
 from swarmpy import compose
 from swarmpy.cli.parser.definitions import CommandError
 from swarmpy.compose import build as sections
+from swarmpy.compose import image_names
 from swarmpy.compose.context import display_name
+from swarmpy.compose.problems import Problems
 from swarmpy.compose.scope import NAME_KEY, Scope, is_external
 from swarmpy.compose.variables import lost_variables
 from swarmpy.features.git.adapter import placeholders
 from swarmpy.features.git.adapter.env_files import StoredEnvFiles
+from swarmpy.features.git.adapter.jail import MAX_DATA_BYTES
 from swarmpy.features.git.plan import preview_hosts, variables
 from swarmpy.features.git.plan.builds import Section
 from swarmpy.features.git.plan.dockerfile import BUILD_ELSEWHERE, MAX_LENGTH
@@ -33,6 +36,7 @@ from swarmpy.model.labels import cron
 
 DIRECTORY = "/checkout"
 MAX_SECTIONS = 30
+MAX_MESSAGES = 100
 Contexts = list[tuple[str, list[dockerignore.Rule]]]
 """The directory of each section's context, and the rules of its `.dockerignore`."""
 EMPTY_FILE = "/empty.env"
@@ -57,37 +61,51 @@ def import_everything() -> None:
 
 
 def load(options: LoadOptions) -> tuple[Project, Contexts]:
-    """Load the project in `DIRECTORY`."""
+    """Load the project in `DIRECTORY`. This goes on after an error where it can, to report them all."""
     os.chdir(DIRECTORY)
     options = _with_preview_hosts(options)
     env_files = StoredEnvFiles(options)
     names: list[str] = []
+    problems = Problems(how_to_set=f"set it with `{env_files.command('set')} NAME=VALUE`")
     try:
-        project = _load_files(options, env_files)
+        project = _load_files(options, env_files, problems)
         names += _names(project, options.stack)
         if options.is_preview:
             _prepare_preview(project)
+        _use_own_image_names(project, options)
         stack = compose.convert(project, options.stack)
-        _check_variables(project, stack, options, env_files)
+        with problems.noted():
+            _check_variables(project, stack, options, env_files)
         external.check_networks(lambda: options.networks, project, options.stack)
         warnings = [
             *env_files.warnings(project),
             *stack.warnings,
             *compose.explain_updates(stack, options.stack, options.deployed),
         ]
-        placeholders.check_files(project)
+        with problems.noted():
+            placeholders.check_files(project)
         builds = sections.builds(project.model, options.stack)
         names += (build.image for build in builds)
         if len(builds) > MAX_SECTIONS:
             raise compose.ComposeError("", f"it builds more than {MAX_SECTIONS} images: split the stack")
-        checked = [_section(build, warnings) for build in builds]
+        checked = []
+        for build in builds:
+            with problems.noted():
+                checked.append(_section(build, warnings))
         contexts = [(build.context, _ignored(build)) for build in builds]
         request = _request(project, stack, options.stack)
     except _BAD_INPUT as error:
-        return Project(error=_explain(error), names=(*names, *env_files.missing)), []
-    return Project(
-        request=request, sections=checked, warnings=tuple(warnings[:100]), names=tuple(names)
-    ), contexts
+        problems.add(_as_compose_error(error))
+        return Project(error=_explain(problems), names=(*names, *env_files.missing)), []
+    loaded = Project(
+        request=request,
+        sections=checked,
+        warnings=_limited(warnings),
+        names=(*names, *env_files.missing),
+        error=_explain(problems),
+        has_stand_ins=bool(problems.required),
+    )
+    return loaded, contexts
 
 
 def _with_preview_hosts(options: LoadOptions) -> LoadOptions:
@@ -97,12 +115,13 @@ def _with_preview_hosts(options: LoadOptions) -> LoadOptions:
         return options
     services = []
     with suppress(*_BAD_INPUT):
-        services = compose.convert(_load_files(options, StoredEnvFiles(options)), options.stack).services
+        project = _load_files(options, StoredEnvFiles(options), Problems())
+        services = compose.convert(project, options.stack).services
     hosts = preview_hosts.variables(own, services, options.deployed.values())
     return replace(options, provided=options.provided | hosts)
 
 
-def _load_files(options: LoadOptions, env_files: StoredEnvFiles) -> compose.Project:
+def _load_files(options: LoadOptions, env_files: StoredEnvFiles, problems: Problems) -> compose.Project:
     reads_dotenv = variables.reads_dotenv(options.variables, options.env, previews=options.is_preview)
     try:
         return compose.load(
@@ -112,9 +131,10 @@ def _load_files(options: LoadOptions, env_files: StoredEnvFiles) -> compose.Proj
             name=options.stack,
             commit=options.commit,
             overlay=env_files,
+            problems=problems,
         )
     finally:
-        env_files.check_missing()  # a missing file may be the cause of another error
+        env_files.report_missing(problems)  # a missing file may be the cause of another error
 
 
 def _names(project: compose.Project, stack: str) -> Iterator[str]:
@@ -127,9 +147,35 @@ def _names(project: compose.Project, stack: str) -> Iterator[str]:
     yield from (display_name(file.path) for file in project.env_files)
 
 
-def _explain(error: Exception) -> str:
-    text = str(error).encode(errors="replace").decode()[:700] or "it is too large"
-    return text + _ONLY_COMMITTED * (os.strerror(errno.ENOENT) in text)
+def _use_own_image_names(project: compose.Project, options: LoadOptions) -> None:
+    def is_wanted(name: str, _own: str) -> bool:
+        return not image_names.may_push(options.stack, options.grants, name)
+
+    image_names.use_own_names(project.model, options.stack, is_wanted)
+
+
+def _as_compose_error(error: Exception) -> compose.ComposeError:
+    if isinstance(error, compose.ComposeError):
+        return error
+    if isinstance(error, MemoryError):
+        return compose.ComposeError("", f"loading it takes over {MAX_DATA_BYTES >> 20} MiB: split the stack")
+    return compose.ComposeError("", str(error).partition("\n")[0] or type(error).__name__)
+
+
+def _explain(problems: Problems) -> str:
+    lines = []
+    for error in _limited(list(problems.errors)):
+        text = error[:700]
+        if os.strerror(errno.ENOENT) in text:
+            text += _ONLY_COMMITTED
+        lines.append(text)
+    return "\n".join(lines)
+
+
+def _limited(messages: list[str]) -> tuple[str, ...]:
+    if len(messages) <= MAX_MESSAGES:
+        return tuple(messages)
+    return (*messages[:MAX_MESSAGES], f"only {MAX_MESSAGES} of {len(messages)} such messages are shown")
 
 
 def _prepare_preview(project: compose.Project) -> None:

@@ -121,6 +121,8 @@ class FollowsApi:
         if not accepted:
             message = f"cannot read {repository.url}: {listing.error}"
             return render.json_response(reply | {"message": message}, 424)
+        if not settings.previews and any(key.startswith("preview_") for key in changes.settings):
+            reply["warnings"] = ["the options for previews have no effect until you give --previews PATTERN"]
         port = state.cluster.api.port if state.cluster and state.cluster.api else 0
         webhook = {"webhook_secret": settings.webhook_secret, "webhook_port": port} if changes.webhook else {}
         return render.json_response(reply | webhook)

@@ -139,6 +139,8 @@ def follow(parsed: ParsedArgs) -> int:
             f"Stack {name} follows {reply['branch']}" + f" of {reply.get('url')}" * ("url" in reply)
         )
     )
+    for warning in reply.get("warnings", ()):
+        warn(f"Warning: {warning}")
     if secret := reply.get("webhook_secret"):
         echo(f"Webhook URL: https://MANAGER:{reply['webhook_port'] or 'PORT'}/swarmpy/v1/hooks/{name}")
         echo(f"Webhook secret: {secret}")
@@ -173,7 +175,10 @@ def wait_for_build(client: Client, name: str, first: int) -> None:
                 _finish(client, name, build["release"])
                 return
             if build["state"] == "failed":
-                raise CommandError(f"commit {build['commit'][:7]} failed: {indented(build['reason'])}")
+                raise CommandError(
+                    f"commit {build['commit'][:7]} failed: {indented(build['reason'])}\n"
+                    f"Push a fix, or try the same commit again with 'swarmpy stack follow {name}'."
+                )
             cause = build["reason"]
         elif time.monotonic() - started > QUIET_WAIT:
             cause = "the leader is asking the repository for its newest commit"

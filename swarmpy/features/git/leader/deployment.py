@@ -28,6 +28,7 @@ from swarmpy.features.git.port import Checkout, GitPorts, LoadOptions, Project
 from swarmpy.features.images.port import BlobStore
 from swarmpy.features.stacks.plan import deploy as stacks
 from swarmpy.features.stacks.plan.deploy.model import optional_key_ids
+from swarmpy.features.stacks.plan.obstacles import Obstacles
 from swarmpy.features.stacks.plan.releases import steps as stored
 from swarmpy.features.stacks.streams import create_directory, inspect_sources
 from swarmpy.manager.leader_loop import LeaderContext
@@ -36,9 +37,10 @@ from swarmpy.model.audit import Caller
 from swarmpy.model.commands import RecordImage, ReviseFile, UpdateBuild
 from swarmpy.model.errors import ClusterError, FailedPrecondition, InvalidArgument, Unavailable
 from swarmpy.model.ids import random_id
-from swarmpy.model.images import canonical_name
+from swarmpy.model.images import canonical_name, repository_of
 from swarmpy.model.objects import Build, Image, Release, User
 from swarmpy.model.specs import SECOND
+from swarmpy.plan.access.ownership import Owner
 from swarmpy.plan.admission.declaration import AdmitStep
 from swarmpy.plan.releases import history
 
@@ -156,7 +158,8 @@ class Deployment:
         await slots.aclose()
         await self._wait_for_release()
         for name, image in built.items():
-            await self._leader.submit_for(_caller(user), RecordImage(image=image, name=name))
+            if Owner(self._leader.state, self._follow.id).may_push(repository_of(name)):
+                await self._leader.submit_for(_caller(user), RecordImage(image=image, name=name))
         await self._release(user, request, await self._plan(user, request))
 
     def _is_stale_preview(self) -> bool:
@@ -166,8 +169,6 @@ class Deployment:
         return is_new and self._project.committed_at > 0 and age > previews.LIFETIME
 
     def _request(self) -> Request:
-        if self._project.error:
-            raise InvalidArgument(self._project.error)
         try:
             request = decoding.convert(self._project.request, Request)
         except msgspec.ValidationError as error:
@@ -189,12 +190,21 @@ class Deployment:
             await self._leader.submit(command)
 
     async def _plan(self, user: User, request: Request) -> list[stacks.Step]:
+        obstacles = Obstacles(self._follow.id, request.locations, self._log.mask)
+        for line in self._project.error.splitlines():
+            obstacles.add_error("stack", self._follow.id, InvalidArgument(line))
+        obstacles.has_stand_ins = self._project.has_stand_ins
+        built = [section.names[0] for section in self._project.sections]
         try:
-            stack = deployment.checked_stack(self._leader.state, user, request, self._logins)
+            stack = deployment.checked_stack(
+                self._leader.state, user, request, self._logins, obstacles, built
+            )
             survey = await inspect_sources(self._leader.open_stream, self._leader.state, stack)
             seed = random_id(self._leader.entropy.token)
             return deployment.plan(self._leader.state, stack, seed, survey, self._site.admit)
         except stacks.StackError as error:
+            if error.kind == "stack":
+                raise error.error from None
             where = request.locations.get(f"{error.kind}/{error.name}")
             raise type(error.error)(f"{where}: {error}" if where else str(error)) from None
 

@@ -10,6 +10,7 @@ from swarmpy.model.errors import ClusterError, PermissionDenied
 
 MAX_LENGTH = 100_000
 """The characters that are kept."""
+_CUT = f"Only the last {MAX_LENGTH:,} characters of this log are kept\n"
 _COLOR = re.compile(r"\x1b\[[0-9;]*m")
 
 
@@ -19,12 +20,14 @@ class BuildLog:
     def __init__(self, mask: Mask) -> None:
         self._mask = mask
         self._text = ""
+        self._is_cut = False
 
     def write(self, text: str) -> None:
         """Append output, which need not end a line."""
         self._text += text
         if len(self._text) > 2 * MAX_LENGTH:
             self._text = self._text[-MAX_LENGTH:].partition("\n")[2]
+            self._is_cut = True
 
     def say(self, line: str) -> None:
         """Append a line."""
@@ -41,4 +44,6 @@ class BuildLog:
     def encode(self) -> bytes:
         """Return the value of `Build.log`: whole lines, so that no secret is cut in two."""
         text = self.mask("".join(self._text.rpartition("\n")[:2]))
-        return zlib.compress(text[-MAX_LENGTH:].encode(errors="replace"))
+        if self._is_cut or len(text) > MAX_LENGTH:
+            text = _CUT + text[len(_CUT) - MAX_LENGTH :]
+        return zlib.compress(text.encode(errors="replace"))

@@ -92,7 +92,7 @@ def order(state: ClusterState, user: User, sections: list[Section], node: Node) 
         graph[index] = []
         for name in section.names:
             check_image(name)
-            commands.pushing_stack(state, user, name)
+        commands.pushing_stack(state, user, section.names[0])  # its other names may stay within the commit
         for base in _parse(section, stack, node).bases:
             check_image(base)
             if own.get(canonical_name(base), index) != index:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import base64
-from collections.abc import Container, Iterator
+from collections.abc import Collection, Container, Iterator
 from dataclasses import replace
 from typing import Any
 
@@ -12,6 +12,7 @@ import msgspec
 from swarmpy.features.stacks.plan import access
 from swarmpy.features.stacks.plan import deploy as stacks
 from swarmpy.features.stacks.plan.deploy.model import File, FileKind, render_step
+from swarmpy.features.stacks.plan.obstacles import Obstacles
 from swarmpy.model import step_report
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.images import LABEL, PUSHED, canonical_name, pinned_id, registry_of
@@ -119,8 +120,18 @@ def _file(kind: FileKind, body: Json) -> File:
     return kind, compact_json(spec), base64.b64decode(body.get("Data", ""))
 
 
-def checked_stack(state: ClusterState, user: User, request: Request, logins: dict[str, str]) -> stacks.Stack:
-    """Return the planner's input. What the files no longer have is pruned. Raises StackError."""
+def checked_stack(
+    state: ClusterState,
+    user: User,
+    request: Request,
+    logins: dict[str, str],
+    obstacles: Obstacles | None = None,
+    built: Collection[str] = (),
+) -> stacks.Stack:
+    """Return the planner's input. What the files no longer have is pruned.
+
+    Raises one StackError for all that is missing; see `access.prepare`.
+    """
     name = user.stacks[0]
     stack = stacks.Stack(
         name,
@@ -142,7 +153,7 @@ def checked_stack(state: ClusterState, user: User, request: Request, logins: dic
     )
     if last := history.last_deployment(state, name):
         stack = replace(stack, known_keys=frozenset(last.optional_keys))
-    return access.prepare(state, user, stack)
+    return access.prepare(state, user, stack, obstacles, built)
 
 
 def plan(
