@@ -30,6 +30,9 @@ _DATE = re.compile(r"[0-9]{4}-(?:0[1-9]|1[0-2])-(?:0[1-9]|[12][0-9]|3[01])")
 class Section(dict[str, Any]):
     """A normalised mapping that remembers its location, its keys' locations and their merge tags."""
 
+    is_relative = False
+    """Of a bind mount, whether the file gives its source as a relative path."""
+
     def __init__(self, where: str = "", /, **values: Any) -> None:
         super().__init__(values)
         self.where = where

@@ -147,6 +147,7 @@ _long_mount = record(
 def _mount(node: Node, path: str, context: Context) -> Any:
     mount = short_or_long(shortforms.volume, _long_mount)(node, path, context)
     if isinstance(mount, Section) and mount.get("type") == "bind" and mount.get("source"):
+        mount.is_relative = not mount["source"].startswith("/")
         mount["source"] = context.path(mount["source"])
     return mount
 

@@ -9,6 +9,8 @@ from collections.abc import Callable
 from typing import Any, NamedTuple
 
 MAX_LENGTH = 300
+CHECKOUT = "/checkout"
+"""Where the commit of every followed stack is loaded, and so where its relative paths lead."""
 _PORTS = re.compile(r"([0-9]{1,5})(?:-([0-9]{1,5}))?(?:/(tcp|udp|sctp))?")
 
 
@@ -197,10 +199,17 @@ def parse(text: str) -> Grant:
     return Grant(name, normal)
 
 
+def is_in_checkout(path: str) -> bool:
+    """Return whether a path is what a relative one of a followed stack expands to."""
+    return f"{path}/".startswith(f"{CHECKOUT}/")
+
+
 def risk_of(grant: Grant) -> str:
     """Return what a stack's deployers can do with the grant that its name does not say, or ""."""
     if grant.covers(Grant("network", "host")):
         return "reach and listen on every address of the nodes"
+    if grant.kind in ("bind", "bind-ro") and is_in_checkout(grant.value):
+        return "reach the files of each stack with the same grant; a relative path needs no grant"
     return KINDS[grant.kind].risk
 
 

@@ -11,6 +11,12 @@ MAX_PORTS = 1000
 MAX_FILE_BYTES = {"secret": 500 * 1024 - 1, "config": 1000 * 1024 - 1}
 """Maximum size of a secret and of a config, in bytes, as in Swarm."""
 
+MAX_PROJECT_BYTES = 12 * 1024 * 1024
+"""The size of all files that a stack mounts from its project. It leaves half of a request to the rest."""
+MAX_BUNDLE_ENTRIES = 10_000
+"""The number of those files, with their folders and links."""
+MAX_BUNDLE_DEPTH = 64
+
 MAX_SPEC_BYTES = 256 * 1024
 """Maximum size of a service spec, in bytes. Every task carries a copy through the Raft log and to its node,
 and the service stores both the current and the previous spec.

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
+from swarmpy.model import project_mounts
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.images import pushed_id, pushed_variants
 from swarmpy.model.labels import ROUTES_LABEL, autoscale, canary, cron, dependencies, replication, volumes
@@ -95,6 +96,7 @@ FORWARDED_HOSTS = FeatureGate("routes that pass on X-Forwarded-Host", 4)
 REGISTRY_ERRORS = FeatureGate("records of a followed tag that cannot be looked up", 4)
 PREVIEW_GRANTS = FeatureGate("grants for all previews", 4)
 STORED_ENV = FeatureGate("stored env files and changes of single variables", 4)
+PROJECT_MOUNTS = FeatureGate("volumes and folders for a project's relative paths", 4)
 
 LABEL_FEATURES = {
     ROUTES_LABEL: ROUTES,
@@ -118,6 +120,7 @@ def used_by_template(template: TaskTemplate) -> list[FeatureGate]:
     container = template.container
     used = (
         (FILES, container.files),
+        (PROJECT_MOUNTS, project_mounts.LABEL in container.labels),
         (DEVICES, request_of(container.labels) != NOTHING),
         (IMAGES, pushed_id(container)),
         (PLATFORMS, pushed_variants(container)),

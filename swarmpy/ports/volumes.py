@@ -7,6 +7,7 @@ from contextlib import AbstractAsyncContextManager
 from typing import Protocol
 
 from swarmpy.model.streams.volumes import ImportParams, LocalVolume, Mark, Pass
+from swarmpy.plan.agent.tasks.mounts import VolumeFolders
 
 
 class VolumeError(Exception):
@@ -76,6 +77,9 @@ class Volumes(Protocol):
 
     async def shipped_paths(self, image: str, paths: tuple[str, ...]) -> frozenset[str]:
         """Return those of `paths` below which the image has a regular file that is not empty."""
+
+    async def create_folders(self, wanted: VolumeFolders) -> None:
+        """Create a volume's missing folders. Any user may write to those, and to a volume that is new."""
 
     async def read_mark(self, volume: LocalVolume) -> Mark | None:
         """Return the volume's mark, or None if it has no readable one."""

@@ -68,7 +68,7 @@ from swarmpy.compose import (
     shortforms,
 )
 from swarmpy.compose.context import Context
-from swarmpy.features.git.plan import dockerfile
+from swarmpy.features.git.plan import dockerfile, path_volumes
 from swarmpy.features.git.plan import settings as git_settings
 from swarmpy.features.images.adapter import overlay2
 from swarmpy.features.images.adapter.archive import unpack
@@ -92,7 +92,18 @@ from swarmpy.host import installation
 from swarmpy.host.changes import InstallError, Write
 from swarmpy.lab import layout
 from swarmpy.lab.errors import LabError
-from swarmpy.model import acme, codec, compression, grants, messages, platforms, restic, user_tokens
+from swarmpy.model import (
+    acme,
+    bundles,
+    codec,
+    compression,
+    grants,
+    messages,
+    platforms,
+    project_mounts,
+    restic,
+    user_tokens,
+)
 from swarmpy.model.audit import format_line
 from swarmpy.model.commands import AnyCommand, decode_command
 from swarmpy.model.errors import ClusterError, FailedPrecondition, InvalidArgument
@@ -1132,6 +1143,39 @@ def credential_files(text: str) -> None:
 def rebalance_opt_outs(text: str) -> None:
     with suppress(ValueError):
         assert str(rebalance.parse_skip(text)).lower() == text
+
+
+_BUNDLE_ENTRIES = st.builds(
+    bundles.Entry,
+    path=st.sampled_from(["", "a", "a/b", "b", "..", "/a", "a/../b"]),
+    kind=st.sampled_from(["file", "directory", "link"]),
+    data=st.binary(max_size=3),
+)
+
+
+@target(st.binary(max_size=40) | st.lists(_BUNDLE_ENTRIES, max_size=4).map(msgspec.msgpack.encode))
+def bundle_parts(part: bytes) -> None:
+    try:
+        entries = bundles.unpack([*bundles.pack([bundles.Entry(kind="directory")]), part])
+    except ValueError:
+        return
+    assert bundles.unpack(bundles.pack(entries)) == entries
+    assert {entry.path for entry in entries} <= {"", "a", "a/b", "b"}
+
+
+@target(_joined("/", "a", "..", '"', "\\", "é"))
+def project_mount_labels(text: str) -> None:
+    for value in (text, f'{{"bundles":{{"{text}":"a"}}}}', f'{{"folders":{{"a":["{text}"]}}}}'):
+        found = project_mounts.from_labels({project_mounts.LABEL: value})
+        assert project_mounts.parse(found.encode()) == found
+
+
+@target(_joined("a", "-", "--2e", ".", "/", "%", "_", "é", " "))
+def path_volume_names(text: str) -> None:
+    path = text.encode(errors="replace").decode()
+    path_volumes.path_of("shop", f"shop_path.{path}")
+    if bundles.is_plain_path(path):
+        assert path_volumes.path_of("shop", path_volumes.volume_name("shop", path)) == path
 
 
 @target(_joined("data", "{{.Task.Slot}}", ",", " "))

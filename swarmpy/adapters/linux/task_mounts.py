@@ -17,6 +17,7 @@ from collections.abc import Callable, Iterable, Iterator, Set
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
+from swarmpy.adapters.linux import bundles
 from swarmpy.plan.agent.tasks.api_socket import CLUSTER, DAEMON, LISTENER_NAME, READ_ONLY
 from swarmpy.plan.agent.tasks.mounts import Mounts, MountSources, TaskFile
 
@@ -76,8 +77,8 @@ class TmpfsMounts:
                     logger.warning("cannot restore a task's API socket: task=%s error=%s", task_id, error)
 
     async def prepare(self, task_id: str, mounts: Mounts) -> MountSources:
-        """Create the task's missing files and socket. Writes to a tmpfs do not block, so no thread is
-        needed.
+        """Create the task's missing files and socket. Writes to a tmpfs do not block, so only bundles,
+        which may have thousands of files, need a thread.
         """
         directory = self._make_directory(task_id)
         self._expired.discard(task_id)
@@ -87,7 +88,12 @@ class TmpfsMounts:
                 _write(path, file)
         api = await self._prepare_socket(task_id, mounts.api) if mounts.api else ""
         daemon = await self._prepare_socket(task_id, DAEMON) if mounts.daemon_targets else ""
-        return MountSources(tuple(map(str, paths)), api, daemon)
+        roots: tuple[str, ...] = ()
+        if mounts.bundles:
+            files = {file.path: str(path) for path, file in zip(paths, mounts.files, strict=True)}
+            with self.placeholders(task_id, ()):  # keeps `retain` from removing the directory meanwhile
+                roots = await asyncio.to_thread(bundles.provide, directory, mounts, files)
+        return MountSources(tuple(map(str, paths)), api, daemon, roots)
 
     async def _prepare_socket(self, task_id: str, access: str) -> str:
         base, cover = self._socket_paths(task_id, access)
@@ -119,7 +125,9 @@ class TmpfsMounts:
                 self._make_directory(task_id)
                 self._expired.add(task_id)
             for path in paths:
-                if not path.exists():
+                if path.suffix == bundles.FOLDER_SUFFIX:
+                    path.mkdir(exist_ok=True)
+                elif not path.exists():
                     path.touch(0o444)
             yield
         finally:

@@ -19,10 +19,11 @@ from typing import Any
 from urllib.parse import quote
 
 from swarmpy.adapters.docker.client import DockerClient
-from swarmpy.adapters.volumes import files, marks, rsync
+from swarmpy.adapters.volumes import files, folders, marks, rsync
 from swarmpy.adapters.volumes.image_files import ImageFiles
 from swarmpy.model.streams.volumes import ImportParams, LocalVolume, Mark, Pass, VolumeContainer
 from swarmpy.plan.agent.tasks.container import TASK_LABEL
+from swarmpy.plan.agent.tasks.mounts import VolumeFolders
 from swarmpy.ports import CopyLink, EngineError, StagedVolume, VolumeError
 
 logger = logging.getLogger(__name__)
@@ -181,6 +182,13 @@ class EngineVolumes:
         """Return those of `paths` below which the image has a regular file that is not empty."""
         with _volume_errors(f"read the volumes of image {image}"):
             return await self._image_files.shipped_paths(image, paths)
+
+    async def create_folders(self, wanted: VolumeFolders) -> None:
+        """Create the volume's missing folders, unless its data is outside the Engine's directory."""
+        volume = await self._client.request("GET", f"/volumes/{quote(wanted.volume, safe='')}")
+        if _is_on_disk(volume):
+            with _volume_errors(f"create the folders of volume {wanted.volume}"):
+                await asyncio.to_thread(folders.create, volume["Mountpoint"], wanted)
 
     async def read_mark(self, volume: LocalVolume) -> Mark | None:
         """Return the volume's mark."""

@@ -107,6 +107,7 @@ class TaskExecutor:
                 async with self._starts.acquire():
                     if action.mounts is not None:
                         await self._prepare_mounts(action.key, action.mounts)
+                        await self._create_folders(action.mounts)
                     await self._engine.start(action.container_id)
             case Stop():
                 await self._engine.stop(action.container_id, action.grace)
@@ -196,6 +197,15 @@ class TaskExecutor:
             return await self._mounts.prepare(task_id, mounts)
         except OSError as error:
             raise EngineError(f"cannot set up the task's secrets, configs or API socket: {error}") from None
+
+    async def _create_folders(self, mounts: Mounts) -> None:
+        if self._volumes is None:
+            return
+        try:
+            for folders in mounts.folders:
+                await self._volumes.create_folders(folders)
+        except VolumeError as error:
+            raise EngineError(str(error)) from None
 
     async def _is_own_container(self, action: Create) -> bool:
         """Return whether the conflicting name belongs to the task's own container.

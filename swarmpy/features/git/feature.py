@@ -35,11 +35,12 @@ class Git(Feature):
     @staticmethod
     def rules() -> Rules:
         """Return the commands of followed stacks, their problems, and their lines in `explain`."""
-        from swarmpy.features.git.plan import admission, status, variables
+        from swarmpy.features.git.plan import admission, shared_paths, status, variables
         from swarmpy.plan.rules import Rules
 
         return Rules(
             commands=admission.COMMANDS,
+            risks=(shared_paths.shared_path_risks,),
             problems=(
                 status.follow_problems,
                 variables.conflict_problems,

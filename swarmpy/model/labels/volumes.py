@@ -10,6 +10,10 @@ SHARED = "shared"
 AFFINITIES = (*DEFAULTS, SHARED)
 IMAGE_PATH_LABEL = "io.swarmpy.image-volume"
 """Label in a task's mount of a volume that only the image declares. Its value is the path."""
+DISPOSABLE_LABEL = "io.swarmpy.disposable"
+"""Label of an anonymous volume that is not kept for the next task."""
+PLACEHOLDER_FILES = frozenset({".gitignore", ".gitkeep", ".keep"})
+"""The files that only keep an empty folder in git."""
 LEAVE_LABEL = "io.swarmpy.leave-volume"
 """Service label: the volumes whose data the tasks may leave."""
 

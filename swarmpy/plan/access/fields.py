@@ -22,6 +22,7 @@ from swarmpy.model.kinds import REGISTRY
 from swarmpy.model.labels import NAMESPACE_LABEL, dependencies, devices, snapshots
 from swarmpy.model.labels.registry import PREFIX
 from swarmpy.model.labels.replication import declared_sizes
+from swarmpy.model.labels.volumes import DISPOSABLE_LABEL
 from swarmpy.model.lifecycle import Role
 from swarmpy.model.specs import base, container, files, network, service, task
 from swarmpy.plan.access.names import contested
@@ -186,7 +187,7 @@ LABELS: dict[str, Rule] = {
     **_prefixed(_privileged_mode, "privileged", "device-cgroup-rules"),
     **_prefixed(free, "docker-socket", "image", "image.platforms"),  # checked with the mount or the image
     **_prefixed(free, "built", "built-over", "drain-delay", "listen-wait", "move-timeout", "skip-rebalance"),
-    **_prefixed(free, "leave-volume"),
+    **_prefixed(free, "leave-volume", "project-mounts"),
     **_prefixed(_replicated_volumes, "replicated-volumes"),
     **_prefixed(free, "schedule", "schedule-catch-up", "schedule-history", "schedule-overlap"),
     **_prefixed(
@@ -194,7 +195,7 @@ LABELS: dict[str, Rule] = {
     ),
 }
 """The rules of swarmpy's labels on services and containers. Any other needs the grant `label`."""
-VOLUME_LABELS = (ANONYMOUS_LABEL, snapshots.VOLUME_LABEL)
+VOLUME_LABELS = (ANONYMOUS_LABEL, DISPOSABLE_LABEL, snapshots.VOLUME_LABEL)
 """Those that are free on a volume."""
 
 

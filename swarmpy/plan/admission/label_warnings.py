@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from difflib import get_close_matches
 
-from swarmpy.model import images
+from swarmpy.model import images, project_mounts
 from swarmpy.model.labels import dependencies, devices
 from swarmpy.model.labels.registry import LABELS, PREFIX
 from swarmpy.model.labels.volumes import LABEL as AFFINITY_LABEL
@@ -22,6 +22,7 @@ KNOWN = {
     **{PREFIX + name: "service" for name in LABELS},
     **dict.fromkeys((*devices.FLAGS, api_socket.LABEL, images.LABEL, images.PLATFORMS_LABEL), "container"),
     **dict.fromkeys((DRAIN_LABEL, TIMEOUT_LABEL, readiness.LABEL, AFFINITY_LABEL), "service"),
+    project_mounts.LABEL: "container",
     dependencies.ORDER_LABEL: "service",
     **dict.fromkeys((f"{PREFIX}built", f"{PREFIX}built-over"), "service"),  # set by `stack deploy --build`
 }

@@ -11,6 +11,7 @@ import re
 from collections.abc import Iterable, Mapping
 from ipaddress import IPv4Address, IPv6Address, ip_address
 
+from swarmpy.model import project_mounts
 from swarmpy.model.errors import InvalidArgument, Unimplemented, Unknown
 from swarmpy.model.labels import devices
 from swarmpy.model.labels import registry as service_labels
@@ -192,6 +193,7 @@ def _check_container(container: ContainerSpec) -> None:
     check_image(container.image)
     check_mounts(container.mounts)
     _check_files(container)
+    _check_project_mounts(container)
     if container.healthcheck is not None:
         _check_healthcheck(container.healthcheck)
     if container.stop_grace_period < 0:
@@ -228,6 +230,14 @@ def _check_files(container: ContainerSpec) -> None:
                 raise InvalidArgument(f"invalid uid or gid {number!r} of {subject}: it must be a number")
         if target.mode > 0o777:
             raise InvalidArgument(f"invalid mode 0{target.mode:o} of {subject}: it must be from 0 to 0777")
+
+
+def _check_project_mounts(container: ContainerSpec) -> None:
+    try:
+        project_mounts.check(container)
+    except ValueError as error:
+        message = f"invalid label {project_mounts.LABEL}: {error}; change the mount in the stack's file"
+        raise InvalidArgument(message) from None
 
 
 def _check_api_socket(spec: ServiceSpec) -> None:

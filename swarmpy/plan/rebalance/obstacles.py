@@ -14,7 +14,7 @@ from swarmpy.plan.orchestrator.slots import is_dirty, new_task
 from swarmpy.plan.orchestrator.update import PAUSED_STATES
 from swarmpy.plan.orchestrator.update_failures import is_updating
 from swarmpy.plan.scheduler.filters import is_ready
-from swarmpy.plan.volumes.mounts import is_local, requested_volume, task_volumes, volume_mounts
+from swarmpy.plan.volumes.mounts import is_disposable, is_local, requested_volume, task_volumes, volume_mounts
 from swarmpy.state.cluster_state import ClusterState
 
 
@@ -76,7 +76,7 @@ def _device_obstacle(request: Request) -> str:
 def _mount_obstacle(service: Service, mount: Mount) -> str:
     if mount.type == "bind":
         return "" if mount.read_only else f"its tasks can write to {mount.source} on their nodes (bind mount)"
-    if mount.type not in ("", "volume"):
+    if mount.type not in ("", "volume") or is_disposable(mount):
         return ""
     if not mount.source:
         return f"each task has an anonymous volume at {mount.target}"

@@ -13,7 +13,13 @@ from zlib import crc32
 from msgspec.structs import replace
 
 from swarmpy.model.specs import Mount, TaskTemplate, VolumeOptions, compact_json, template_view
-from swarmpy.plan.volumes.mounts import ANONYMOUS_LABEL, is_from_image, is_local, requested_volume
+from swarmpy.plan.volumes.mounts import (
+    ANONYMOUS_LABEL,
+    is_disposable,
+    is_from_image,
+    is_local,
+    requested_volume,
+)
 
 MAX_PATH_LENGTH = 40
 """Characters of the mount's path that appear in a name."""
@@ -21,7 +27,7 @@ MAX_PATH_LENGTH = 40
 
 def holds_data(mount: Mount) -> bool:
     """Return whether the mount is an anonymous volume in which a task can store data on its node."""
-    anonymous = mount.type in ("", "volume") and not mount.source
+    anonymous = mount.type in ("", "volume") and not mount.source and not is_disposable(mount)
     return anonymous and not mount.read_only and is_local(requested_volume(mount))
 
 

@@ -9,7 +9,7 @@ from functools import lru_cache
 from swarmpy.gotemplate.errors import TemplateError
 from swarmpy.model.ids import ID_LENGTH, volume_id
 from swarmpy.model.labels import NAMESPACE_LABEL
-from swarmpy.model.labels.volumes import IMAGE_PATH_LABEL
+from swarmpy.model.labels.volumes import DISPOSABLE_LABEL, IMAGE_PATH_LABEL
 from swarmpy.model.lifecycle import holds_resources
 from swarmpy.model.objects import NodeDescription, Service, Task, Volume, VolumeUser
 from swarmpy.model.specs import ContainerSpec, Mount, template_view
@@ -75,6 +75,11 @@ def requested_volume(mount: Mount) -> NamedVolume:
 def is_from_image(mount: Mount) -> bool:
     """Return whether the mount was added to a task for a volume that only the image declares."""
     return mount.volume_options is not None and IMAGE_PATH_LABEL in mount.volume_options.labels
+
+
+def is_disposable(mount: Mount) -> bool:
+    """Return whether the mount is an anonymous volume that is declared to hold no data."""
+    return not mount.source and DISPOSABLE_LABEL in requested_volume(mount).labels
 
 
 def is_plain(volume: NamedVolume | Volume) -> bool:

@@ -24,7 +24,9 @@ class SimMounts:
         self.tasks[task_id] = mounts
         files = tuple(f"/run/tasks/{task_id}/{number}" for number in range(len(mounts.files)))
         api = f"/run/tasks/{task_id}/{mounts.api}.sock" if mounts.api else ""
-        return MountSources(files, api, f"/run/tasks/{task_id}/daemon.sock" if mounts.daemon_targets else "")
+        daemon = f"/run/tasks/{task_id}/daemon.sock" if mounts.daemon_targets else ""
+        bundles = tuple(f"/run/tasks/{task_id}/bundle-{number}" for number in range(len(mounts.bundles)))
+        return MountSources(files, api, daemon, bundles)
 
     async def retain(self, task_ids: Set[str]) -> None:
         """Drop the mounts of tasks not in `task_ids`."""

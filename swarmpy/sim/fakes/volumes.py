@@ -14,6 +14,7 @@ from dataclasses import dataclass, field
 
 from swarmpy.model.streams.volumes import ImportParams, LocalVolume, Mark, Pass, VolumeContainer
 from swarmpy.plan.agent.tasks.container import TASK_LABEL
+from swarmpy.plan.agent.tasks.mounts import VolumeFolders
 from swarmpy.ports import MAX_CHUNK_BYTES, CopyLink, EngineError, StagedVolume, VolumeError
 from swarmpy.sim.fakes.containers import Container
 from swarmpy.sim.fakes.dockerd import Dockerd
@@ -149,6 +150,9 @@ class SimVolumes:
     async def shipped_paths(self, image: str, paths: tuple[str, ...]) -> frozenset[str]:
         """Return nothing, because a simulated image has no files."""
         return frozenset()
+
+    async def create_folders(self, wanted: VolumeFolders) -> None:
+        """Do nothing, because a simulated volume has no folders."""
 
     async def read_mark(self, volume: LocalVolume) -> Mark | None:
         """Return the volume's mark."""

@@ -86,6 +86,15 @@ async def test_loads_a_project(load):
     assert base64.b64decode(found.request["Binds"]["/checkout/a.conf"]["Data"]) == b"text"
 
 
+async def test_describes_relative_sources(load):
+    compose = f"{WEB}    volumes: ['./site:/a', '../beside:/b', '/srv:/c', './.env:/.env']\n"
+    found = await load({"compose.yaml": compose, "site/é": "text", ".env": "A=old"}, variables={"A": "new"})
+    binds = found.request["Binds"]
+    assert [bind.get("RepositoryPath") for bind in binds.values()] == ["site", "../beside", None, ".env"]
+    assert [(one["Path"], one["UID"]) for one in binds["/checkout/site"]["Entries"]] == [("", 0), ("é", 0)]
+    assert any(".env is mounted as it is committed" in text for text in found.warnings)
+
+
 @pytest.mark.parametrize("way", ["absolute", "relative", "link", "directory link"])
 @pytest.mark.parametrize("key", ["include", "secret"])
 async def test_no_path_leads_to_a_file_of_the_manager(load, project, tmp_path, way, key):

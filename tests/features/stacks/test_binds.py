@@ -8,6 +8,7 @@ import re
 import pytest
 
 from swarmpy.features.stacks.plan.deploy import Bind, Stack, StackError
+from swarmpy.model.bundles import Entry
 from swarmpy.model.commands import RemoveService
 from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.streams.bind_sources import Source
@@ -368,3 +369,26 @@ def test_database_never_runs_without_its_data(seed):
             home = home or running
             assert running == home
             stage.sources[home] = {PATH: DATA}
+
+
+def project_folder(data=b"one"):
+    entries = (Entry(kind="directory"), Entry(path="a", data=data))
+    return {PATH: Bind(project_path="x", has_content=True, entries=entries)}
+
+
+def test_folder_that_no_node_has_is_shipped_and_stays_so():
+    stage = cluster(w1=EMPTY)
+    assert actions(stage.deploy(WEB, binds=project_folder())) == [("secret", "create"), ("service", "create")]
+    assert stage.nodes_of("web") == ["m1", "w1", "w2"]
+    stage.sources["m1"] = {PATH: DATA}
+    assert {step.action for step in stage.deploy(WEB, binds=project_folder())} == {"keep"}
+    assert stage.deploy(WEB, binds=project_folder(b"two"))[-1].restarts == 3
+
+
+def test_folder_is_not_shipped_if_a_node_has_it_a_service_writes_it_or_a_manager_is_older():
+    for stage, services in (
+        (cluster(m1=DATA), [WEB]),
+        (cluster(), [WEB, DB]),
+        (cluster(node("m1", 3)), [WEB]),
+    ):
+        assert {step.kind for step in stage.deploy(*services, binds=project_folder())} == {"service"}

@@ -10,7 +10,6 @@ from collections.abc import Iterator
 from contextlib import suppress
 from importlib import import_module
 from pathlib import Path
-from typing import Any
 
 from msgspec.structs import replace
 
@@ -22,7 +21,7 @@ from swarmpy.compose.context import display_name
 from swarmpy.compose.problems import Problems
 from swarmpy.compose.scope import NAME_KEY, Scope, is_external
 from swarmpy.compose.variables import lost_variables
-from swarmpy.features.git.adapter import placeholders
+from swarmpy.features.git.adapter import placeholders, sources
 from swarmpy.features.git.adapter.env_files import StoredEnvFiles
 from swarmpy.features.git.adapter.jail import MAX_DATA_BYTES
 from swarmpy.features.git.plan import preview_hosts, variables
@@ -32,9 +31,10 @@ from swarmpy.features.git.port import LoadOptions, Project
 from swarmpy.features.images.cli import dockerignore
 from swarmpy.features.stacks.cli import external
 from swarmpy.features.stacks.cli.request import describe_stack
+from swarmpy.model.grants import CHECKOUT
 from swarmpy.model.labels import cron
 
-DIRECTORY = "/checkout"
+DIRECTORY = CHECKOUT
 MAX_SECTIONS = 30
 MAX_MESSAGES = 100
 Contexts = list[tuple[str, list[dockerignore.Rule]]]
@@ -79,6 +79,7 @@ def load(options: LoadOptions) -> tuple[Project, Contexts]:
         external.check_networks(lambda: options.networks, project, options.stack)
         warnings = [
             *env_files.warnings(project),
+            *sources.env_warnings(project, options),
             *stack.warnings,
             *compose.explain_updates(stack, options.stack, options.deployed),
         ]
@@ -93,7 +94,7 @@ def load(options: LoadOptions) -> tuple[Project, Contexts]:
             with problems.noted():
                 checked.append(_section(build, warnings))
         contexts = [(build.context, _ignored(build)) for build in builds]
-        request = _request(project, stack, options.stack)
+        request = describe_stack(project, options.stack, stack, sources.describe(project))
     except _BAD_INPUT as error:
         problems.add(_as_compose_error(error))
         return Project(error=_explain(problems), names=(*names, *env_files.missing)), []
@@ -255,13 +256,6 @@ def _ignored(build: sections.Build) -> list[dockerignore.Rule]:
         f"{build.context}/.dockerignore",
     )
     return dockerignore.parse(next(map(_read, filter(os.path.isfile, candidates)), ""))
-
-
-def _request(project: compose.Project, stack: compose.Stack, name: str) -> dict[str, Any]:
-    request = describe_stack(project, name, stack)
-    for bind in request["Binds"].values():
-        bind |= {"UID": 0, "GID": 0}
-    return request
 
 
 def pack(context: str, rules: list[dockerignore.Rule], target: io.RawIOBase) -> None:

@@ -49,11 +49,17 @@ def _needed(context: Path, rules: list[dockerignore.Rule]) -> Iterator[Path]:
     yield from (context / member for member in dockerignore.select(str(context), rules))
 
 
-def _check(paths: Iterable[Path], where: str, advice: str) -> None:
+def find(paths: Iterable[Path]) -> str:
+    """Describe the first of the paths that lacks its content, or return ""."""
     for path in paths:
         if kind := _kind(path):
-            message = f"{display_name(str(path))} is {kind}, which a followed stack does not fetch: {advice}"
-            raise compose.ComposeError(where, message)
+            return f"{display_name(str(path))} is {kind}, which a followed stack does not fetch"
+    return ""
+
+
+def _check(paths: Iterable[Path], where: str, advice: str) -> None:
+    if problem := find(paths):
+        raise compose.ComposeError(where, f"{problem}: {advice}")
 
 
 def _kind(path: Path) -> str:

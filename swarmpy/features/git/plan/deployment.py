@@ -9,6 +9,7 @@ from typing import Any
 
 import msgspec
 
+from swarmpy.features.git.plan import paths, replacements
 from swarmpy.features.stacks.plan import access
 from swarmpy.features.stacks.plan import deploy as stacks
 from swarmpy.features.stacks.plan.deploy.model import File, FileKind, render_step
@@ -153,6 +154,9 @@ def checked_stack(
     )
     if last := history.last_deployment(state, name):
         stack = replace(stack, known_keys=frozenset(last.optional_keys))
+    obstacles = obstacles or Obstacles(name, request.locations)
+    stack = paths.resolve(state, stack, obstacles)
+    stack = replace(stack, replaced_sources=replacements.sources_to_inspect(state, stack))
     return access.prepare(state, user, stack, obstacles, built)
 
 
@@ -160,6 +164,7 @@ def plan(
     state: ClusterState, stack: stacks.Stack, seed: str, survey: stacks.Survey, admit: AdmitStep
 ) -> list[stacks.Step]:
     """Return the steps of the deployment. Raises StackError."""
+    replacements.check(state, stack, survey)
     steps = stacks.plan(state.at, state, stack, seed, survey, admit=admit)
     access.check_directories(state, stack.name, steps)
     return steps

@@ -9,34 +9,50 @@ from pathlib import Path
 from typing import Any
 
 from swarmpy import compose
+from swarmpy.compose.readers import Section
 from swarmpy.compose.shortforms import ShortMount
+from swarmpy.features.stacks.cli import trees
+from swarmpy.model.labels.volumes import PLACEHOLDER_FILES
 from swarmpy.model.limits import MAX_FILE_BYTES
 
-MAX_TOTAL_BYTES = 12 * 1024 * 1024
-"""Limit for all files together, which leaves half of a request to the rest of the stack."""
-_PLACEHOLDERS = {".gitignore", ".gitkeep", ".keep"}
+
+def bind_mounts(project: compose.Project) -> list[Section]:
+    """Return the bind mounts of all services."""
+    mounts = (mount for service in project.model["services"].values() for mount in service.get("volumes", ()))
+    return [mount for mount in mounts if mount.get("type") == "bind"]
 
 
-def describe(project: compose.Project) -> dict[str, dict[str, Any]]:
-    """Return the request's `Binds`. Only small read-only files inside the project's folder are read."""
+def describe(project: compose.Project, repository: Path | None = None) -> dict[str, dict[str, Any]]:
+    """Return the request's `Binds`, with the content of the read-only sources in the project's folder, or
+    with that of all sources in a followed stack's `repository`.
+    """
     binds: dict[str, dict[str, Any]] = {}
-    room = MAX_TOTAL_BYTES
-    for service in project.model["services"].values():
-        for mount in (item for item in service.get("volumes", ()) if item.get("type") == "bind"):
-            path = Path(mount["source"])
-            folder = Path(project.directory)
-            bind = binds.setdefault(mount["source"], {"HasContent": _has_content(path)})
-            if (create := mount.get("bind", {}).get("create_host_path")) is not None:
-                bind["Create"] = create
-            if isinstance(mount, ShortMount):
-                bind["ShortForm"] = True
-            if not _is_inside(path, folder):
-                continue
+    wanted = []
+    folder = Path(project.directory)
+    for mount in sorted(bind_mounts(project), key=lambda mount: not mount.get("read_only")):
+        path = Path(mount["source"])
+        bind = binds.setdefault(mount["source"], {"HasContent": _has_content(path)})
+        if (create := mount.get("bind", {}).get("create_host_path")) is not None:
+            bind["Create"] = create
+        if isinstance(mount, ShortMount):
+            bind["ShortForm"] = True
+        if _is_inside(path, repository or folder):
             bind["ProjectPath"] = os.path.relpath(os.path.realpath(path), os.path.realpath(folder))
-            if mount.get("read_only") and "Data" not in bind:
-                bind |= _read_file(path, min(room, MAX_FILE_BYTES["config"]))
-                room -= len(bind.get("Data", "")) * 3 // 4
+            if repository or (mount.get("read_only") and bind["HasContent"]):
+                wanted.append(mount["source"])
+    _add_content({source: binds[source] for source in wanted if os.path.exists(source)})
     return binds
+
+
+def _add_content(binds: dict[str, dict[str, Any]]) -> None:
+    """Small files come first, so that no folder takes the room of one that is deployed as a config."""
+    room = trees.Room()
+    for source, bind in binds.items():
+        bind.update(_read_file(Path(source), min(room.size, MAX_FILE_BYTES["config"])))
+        room.size -= len(bind.get("Data", "")) * 3 // 4
+    for source, bind in binds.items():
+        if not bind.get("Data"):
+            bind.update(trees.read(Path(source).resolve(), room))
 
 
 def _is_inside(path: Path, folder: Path) -> bool:
@@ -50,13 +66,13 @@ def _is_inside(path: Path, folder: Path) -> bool:
 def _has_content(path: Path) -> bool:
     try:
         with os.scandir(path) as entries:
-            return any(entry.name not in _PLACEHOLDERS for entry in entries)
+            return any(entry.name not in PLACEHOLDER_FILES for entry in entries)
     except (OSError, ValueError):
         return os.path.exists(path)
 
 
 def _read_file(path: Path, limit: int) -> dict[str, Any]:
-    """Return the fields for a regular file of at most `limit` bytes. Any other stays a bind mount."""
+    """Return the fields for a regular file of at most `limit` bytes."""
     try:
         found = path.stat()
         if not stat.S_ISREG(found.st_mode) or found.st_size > limit:

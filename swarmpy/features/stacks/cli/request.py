@@ -10,8 +10,10 @@ from swarmpy.compose.variables import names_in_effect
 from swarmpy.features.stacks.cli import binds
 
 
-def describe_stack(project: compose.Project, name: str, stack: compose.Stack) -> dict[str, Any]:
-    """Return the fields. They share the specs with `stack`."""
+def describe_stack(
+    project: compose.Project, name: str, stack: compose.Stack, sources: dict[str, Any] | None = None
+) -> dict[str, Any]:
+    """Return the fields. They share the specs with `stack`. `sources` replaces the usual `Binds`."""
     scope = Scope(project.model, name)
     return {
         "Networks": stack.networks,
@@ -24,7 +26,7 @@ def describe_stack(project: compose.Project, name: str, stack: compose.Stack) ->
             for key, definition in project.model.get(f"{kind}s", {}).items()
             if kind != "network" or is_external(definition)
         ],
-        "Binds": binds.describe(project),
+        "Binds": sources or binds.describe(project),
         "Locations": stack.locations,
         "Optional": stack.optional,
         "Variables": names_in_effect(project),

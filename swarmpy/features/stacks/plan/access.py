@@ -50,7 +50,7 @@ def prepare(
     obstacles = obstacles or Obstacles(stack.name, {})
     owner = Owner(state, stack.name)
 
-    def may_not_bind(spec: ServiceSpec, mount: Mount, _name: str) -> bool:
+    def may_not_bind(spec: ServiceSpec, mount: Mount) -> bool:
         old = state.service_named(spec.name)
         present = old is not None and mount in old.requested.view.task_template.container.mounts
         return not present and not owner.has_grant(fields.bind_grant(spec.task_template.container, mount))
@@ -70,7 +70,7 @@ def prepare(
             needs, _ = specs.service_needs(state, user, old and old.requested, service, declared)
             if is_routed:
                 needs = list(_with_proxy_ports(state, service, needs))
-            mounts = (one for one in checked_mounts(service) if may_not_bind(service, one, ""))
+            mounts = (one for one in checked_mounts(service) if may_not_bind(service, one))
             obstacles.add_needs("service", service.name, _with_bind_advice(stack, service, mounts, needs))
             for error in _absent_files(owner, service, declared):
                 obstacles.add_error("service", service.name, error)
@@ -129,7 +129,7 @@ def _about_project_paths(stack: Stack, mounts: Iterable[Mount]) -> str:
     if not (path := next(filter(None, paths), "")):
         return ""
     return (
-        f"the project's {path[:150]!r} is not sent to the nodes, as it is no small read-only file: copy it "
+        f"the project's {path[:150]!r} is not sent to the nodes, as it is writable or too large: copy it "
         "into the image, or use a named volume. To bind a node's own path: "
     )
 

@@ -8,6 +8,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 
+from swarmpy.model import project_mounts
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.labels.volumes import LEAVE_LABEL, NONE, parse_leave
 from swarmpy.model.lifecycle import TaskState
@@ -20,6 +21,7 @@ from swarmpy.plan.volumes.affinity import affinity_of
 from swarmpy.plan.volumes.kept import kept_by_service
 from swarmpy.plan.volumes.mounts import (
     ANONYMOUS_LABEL,
+    is_disposable,
     is_from_image,
     is_local,
     requested_volume,
@@ -51,7 +53,9 @@ def check(
     """Reject such a change unless a label of either spec, or among `requested`, names the volume. Raises
     FailedPrecondition.
     """
-    confirmed = set[str]().union(*map(_left, (old.requested.view.labels, new.view.labels, requested or {})))
+    confirmed = set[str]().union(
+        *map(confirmed_by, (old.requested.view.labels, new.view.labels, requested or {}))
+    )
     found = [
         item for item in _departures(state, old, new) if item.successor and confirmed.isdisjoint(item.names)
     ]
@@ -77,7 +81,8 @@ def departure_warnings(state: ClusterState, old: Service | None, new: Service) -
         yield f"the new tasks no longer have volume {name} at {item.path}: its data is kept, but not copied"
 
 
-def _left(labels: Mapping[str, str]) -> frozenset[str]:
+def confirmed_by(labels: Mapping[str, str]) -> frozenset[str]:
+    """Return what a service's labels allow its tasks to leave."""
     with suppress(ValueError):  # an older version stored any value
         return parse_leave(labels.get(LEAVE_LABEL, ""))
     return frozenset()
@@ -112,6 +117,7 @@ def _departures(state: ClusterState, old: Service, new: Service) -> Iterator[_De
         return
     tasks = [task for task in state.tasks_of(old.id) if not task.is_canary]
     declared = {path for task in tasks for path in task.status.covered_volumes}
+    delivered = project_mounts.from_labels(new.view.task_template.container.labels).bundles
     for slot in _slots(state, old, tasks):
         before, after = (new_task(state.at, state, item, slot, origin="volume") for item in (old, new))
         others = {_path(mount): mount for mount in after.view.container.mounts}
@@ -120,6 +126,8 @@ def _departures(state: ClusterState, old: Service, new: Service) -> Iterator[_De
             path = _path(mount)
             named = {_path(item): item for item in task_mounts(state, after, node_id, new)}
             successor = _successor(mount, named.get(path), others.get(path), is_declared=path in declared)
+            if path in delivered:
+                successor = "the project's read-only files"
             is_gone = all(item.source != mount.source for item in named.values())
             if successor or (successor is not None and is_gone and not is_from_image(mount)):
                 yield _Departure(
@@ -164,9 +172,12 @@ def _successor(old: Mount, named: Mount | None, other: Mount | None, *, is_decla
         return None if _subpath(named) == _subpath(old) else "another subpath of it"
     if other is None:
         return "the empty volume that its image declares" if is_declared and not is_from_image(old) else ""
-    if other.type == "tmpfs":
+    if other.type == "tmpfs" or is_disposable(other):
         is_unnamed = is_from_image(old) or ANONYMOUS_LABEL in requested_volume(old).labels
-        return None if is_unnamed else "a tmpfs"
+        if is_unnamed:
+            return None
+    if other.type == "tmpfs":
+        return "a tmpfs"
     return f"the directory {other.source}" if other.type == "bind" else "a new volume for each task"
 
 

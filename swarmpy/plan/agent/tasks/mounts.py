@@ -1,4 +1,4 @@
-"""The mounts that the agent supplies to a task: secrets, configs and the API socket.
+"""The mounts that the agent supplies to a task: secrets, configs, bundles and the API socket.
 
 The files live in a tmpfs directory per task (`ports.TaskMounts`) and are bind-mounted one by one. None of
 this appears in the stored spec.
@@ -6,6 +6,7 @@ this appears in the stored spec.
 
 from __future__ import annotations
 
+import posixpath
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
@@ -13,6 +14,8 @@ from typing import Any
 from swarmpy.gotemplate.errors import TemplateError
 from swarmpy.gotemplate.evaluator import Functions
 from swarmpy.gotemplate.values import from_bytes
+from swarmpy.model import project_mounts
+from swarmpy.model.bundles import MAX_STORED_BYTES
 from swarmpy.model.messages import Payload
 from swarmpy.model.specs import ContainerSpec, FileReference
 from swarmpy.plan import template
@@ -31,6 +34,24 @@ class TaskFile:
 
 
 @dataclass(frozen=True, slots=True)
+class TaskBundle:
+    """A project's file or folder, which the container sees at `path`; see model/bundles.py."""
+
+    path: str
+    parts: tuple[bytes, ...] = field(repr=False)
+
+
+@dataclass(frozen=True, slots=True)
+class VolumeFolders:
+    """The folders that a volume must have, and the owner of those that are new."""
+
+    volume: str
+    paths: tuple[str, ...] = ()
+    uid: int = 0
+    gid: int = 0
+
+
+@dataclass(frozen=True, slots=True)
 class Mounts:
     """What one task needs. `api` is "cluster" or "read-only" if it gets an API socket."""
 
@@ -40,6 +61,10 @@ class Mounts:
     """The paths in the container whose bind mounts are redirected to that socket."""
     daemon_targets: tuple[str, ...] = ()
     """The paths that bind the daemon's own socket. They get one that survives a restart of the daemon."""
+    bundles: tuple[TaskBundle, ...] = ()
+    mount_points: tuple[tuple[str, str], ...] = ()
+    """Further paths that a bundle must have if they are within it, each with its bind source or ""."""
+    folders: tuple[VolumeFolders, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,6 +74,7 @@ class MountSources:
     files: tuple[str, ...] = ()
     api: str = ""
     daemon: str = ""
+    bundles: tuple[str, ...] = ()
 
 
 def build_mounts(
@@ -56,10 +82,12 @@ def build_mounts(
     context: template.TemplateContext,
     payloads: Mapping[str, Payload],
     daemon_paths: Sequence[str] = (),
+    image_volumes: Sequence[str] = (),
 ) -> Mounts | None:
     """Return the task's mounts, or None. Raises ValueError.
 
     `payloads` must hold all its files. `daemon_paths` are the paths of this node's API socket.
+    `image_volumes` are the paths of the volumes that only the image declares, once they are known.
     """
     spec = template.expand_container(spec, context)
     access = api_socket.access_mode(spec)
@@ -71,8 +99,11 @@ def build_mounts(
         for mount in spec.mounts
         if api_socket.binds_any(mount, daemon_paths) and mount.target not in targets
     )
-    if not (spec.files or targets or daemon_targets):
+    project = project_mounts.from_labels(spec.labels)
+    if not (spec.files or targets or daemon_targets or project.folders):
         return None
+    parts = {path: project_mounts.parts_of(spec, name) for path, name in project.bundles.items()}
+    bundled = {part.path for found in parts.values() for part in found}
     files = tuple(
         TaskFile(
             file.path,
@@ -82,8 +113,44 @@ def build_mounts(
             file.target.mode,
         )
         for file in spec.files
+        if file.path not in bundled
     )
-    return Mounts(files, access if targets else "", targets, daemon_targets)
+    return Mounts(
+        files,
+        access if targets else "",
+        targets,
+        daemon_targets,
+        _bundles(parts, payloads),
+        _mount_points(spec, image_volumes) if parts else (),
+        _volume_folders(spec, project.folders),
+    )
+
+
+def _bundles(
+    parts: Mapping[str, list[FileReference]], payloads: Mapping[str, Payload]
+) -> tuple[TaskBundle, ...]:
+    bundles = tuple(
+        TaskBundle(path, tuple(_payload_data(part, payloads) for part in found))
+        for path, found in parts.items()
+    )
+    if sum(len(part) for bundle in bundles for part in bundle.parts) > MAX_STORED_BYTES:
+        raise ValueError(f"it mounts over {MAX_STORED_BYTES >> 20} MiB of the project's files: mount fewer")
+    return bundles
+
+
+def _mount_points(spec: ContainerSpec, image_volumes: Sequence[str]) -> tuple[tuple[str, str], ...]:
+    """The runtime would also create a working directory that is missing."""
+    sources = dict.fromkeys((spec.dir, *image_volumes), "")
+    sources |= {mount.target: mount.source if mount.type == "bind" else "" for mount in spec.mounts}
+    return tuple((posixpath.normpath(path), source) for path, source in sources.items() if path)
+
+
+def _volume_folders(spec: ContainerSpec, folders: Mapping[str, tuple[str, ...]]) -> tuple[VolumeFolders, ...]:
+    """Only the container's own volumes count. Only the image could resolve a user's name."""
+    user, _, group = spec.user.partition(":")
+    uid, gid = (int(text) if text.isdecimal() and len(text) < 10 else 0 for text in (user, group))
+    mounted = {mount.source for mount in spec.mounts if mount.type == "volume" and mount.source}
+    return tuple(VolumeFolders(name, paths, uid, gid) for name, paths in folders.items() if name in mounted)
 
 
 def with_mounts(config: Mapping[str, Any], mounts: Mounts, sources: MountSources) -> dict[str, Any]:
@@ -96,9 +163,10 @@ def with_mounts(config: Mapping[str, Any], mounts: Mounts, sources: MountSources
     }
     host = config["HostConfig"]
     existing = [item | redirected.get(item["Target"], {}) for item in host.get("Mounts", ())]
+    paths = [file.path for file in mounts.files] + [bundle.path for bundle in mounts.bundles]
     files = [
-        {"Type": "bind", "Source": source, "Target": one.path, "ReadOnly": True}
-        for one, source in zip(mounts.files, sources.files, strict=True)
+        {"Type": "bind", "Source": source, "Target": path, "ReadOnly": True}
+        for path, source in zip(paths, sources.files + sources.bundles, strict=True)
     ]
     return {**config, "HostConfig": {**host, "Mounts": [*existing, *files]}}
 

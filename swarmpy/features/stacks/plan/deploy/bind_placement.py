@@ -182,7 +182,8 @@ class ServiceBinds:
             return self.nodes - {key for key in unchecked if not self.allowed_before(key, mount)}
         bind = self._bind(mount)
         digest = hashlib.sha256(bind.data).hexdigest()
-        if bind.data and (other := {key for key in having if self._known(key, mount).digest != digest}):
+        other = {key for key in having if self._known(key, mount).digest != digest}
+        if bind.data and mount.read_only and other:
             self._warnings.append(
                 f"{mount.source} on {self._names(other)} differs from the project's file and is used as it "
                 "is: copy the file there, or remove it there to have it sent"
@@ -294,8 +295,10 @@ class ServiceBinds:
     def _advice(self, mount: Mount, place: str) -> str:
         if elsewhere := {key for key in self._survey.sources if self._known(key, mount).exists}:
             return f"copy it from {self._names(elsewhere)}"
+        if problem := self._bind(mount).problem:
+            return f"copy it to {place} (it is not sent, because {problem})"
         if self._bind(mount).has_content:
-            return f"copy it to {place} (only a small read-only file in the project's folder is sent)"
+            return f"copy it to {place} (only what is in the project's folder and read-only is sent)"
         return f"correct the path, create it on {place}, or set bind.create_host_path to true"
 
     # ------------------------------------------------------------ the nodes for all sources

@@ -1,18 +1,13 @@
 """Bind mounts in a stack: rewrites its services so that every task finds its sources.
 
-A small read-only file of the project that a node lacks becomes a config. For all other sources, the service
-gets a constraint on `node.id` (bind_placement.py).
+A read-only source in the project is sent with the release if nodes lack it (delivery.py). For all others, the
+service gets a constraint on `node.id` (bind_placement.py).
 """
 
 from __future__ import annotations
 
-import hashlib
-import posixpath
-import re
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field, replace
-from functools import partial
-from typing import Any
 
 from swarmpy.features.stacks.plan.deploy.bind_placement import (
     Placement,
@@ -20,11 +15,12 @@ from swarmpy.features.stacks.plan.deploy.bind_placement import (
     checked_mounts,
     may_hold_data,
 )
-from swarmpy.features.stacks.plan.deploy.model import Bind, File, FileKind, OptionalKeys, Stack, Step, Survey
-from swarmpy.model.labels import NAMESPACE_LABEL
-from swarmpy.model.limits import MAX_FILE_BYTES
+from swarmpy.features.stacks.plan.deploy.delivery import Delivery, is_small_file, was_delivered
+from swarmpy.features.stacks.plan.deploy.model import Bind, OptionalKeys, Stack, Step, Survey
+from swarmpy.model.project_mounts import below
 from swarmpy.model.specs import Mount, ServiceSpec, compact_json, parse_spec, service_view
 from swarmpy.model.streams.bind_sources import Source
+from swarmpy.plan import levels
 from swarmpy.state.cluster_state import ClusterState
 
 
@@ -39,7 +35,7 @@ class Resolution:
 
 def paths_to_inspect(stack: Stack) -> dict[str, bool]:
     """Return the sources that `resolve` needs in its survey, each with whether it needs details."""
-    paths: dict[str, bool] = {}
+    paths = dict.fromkeys(sorted(stack.replaced_sources), True)
     for text, _ in stack.services:
         for mount in checked_mounts(service_view(text)):
             bind = stack.binds.get(mount.source, Bind())
@@ -60,14 +56,17 @@ def resolve(state: ClusterState, stack: Stack, survey: Survey) -> Resolution:
         for view in map(service_view, texts.values())
         if any(mount.type == "bind" for mount in view.task_template.container.mounts)
     ]
-    files: dict[str, File] = {}
+    delivery = Delivery(stack.name)
     directories: list[Step] = []
     placements: dict[str, Placement] = {}
     for service in sorted(services, key=ServiceBinds.precedence):
         name = service.spec.name
         spec = parse_spec(texts[name])
-        wanted = partial(_needs_shipping, service)
-        notes = _ship_files(stack, service.mounts, wanted, spec["TaskTemplate"]["ContainerSpec"], files)
+        notes = []
+        for mount, bind in _deliverable(stack, service.spec):
+            if _needs_shipping(state, stack.name, service, mount, bind):
+                service.mounts.remove(mount)
+                notes.append(delivery.replace_mount(spec, mount.target, bind))
         placement = service.place()
         placements[name] = replace(placement, notes=(*notes, *placement.notes))
         if placement.constraints:
@@ -79,66 +78,68 @@ def resolve(state: ClusterState, stack: Stack, survey: Survey) -> Resolution:
             directories.append(Step("directory", path, "create", node_id, notes=(note,)))
         texts[name] = compact_json(spec)
     specs = tuple((texts[service_view(text).name], auth) for text, auth in stack.services)
-    resolved = replace(stack, services=specs, files=(*stack.files, *files.values()))
+    resolved = replace(stack, services=specs, files=(*stack.files, *delivery.files.values()))
     return Resolution(resolved, tuple(directories), placements)
 
 
-def ship(stack: Stack, wanted: Callable[[ServiceSpec, Mount, str], bool]) -> Stack:
-    """Return the stack with the `wanted` files of the project as secrets and configs, whatever nodes have."""
-    files: dict[str, File] = {}
+def ship(stack: Stack, wanted: Callable[[ServiceSpec, Mount], bool]) -> Stack:
+    """Return the stack with the `wanted` sources delivered, whatever nodes have. Raises StackError."""
+    delivery = Delivery(stack.name)
     services = []
     for text, auth in stack.services:
         spec = parse_spec(text)
         view = service_view(text)
-        if mounts := checked_mounts(view):
-            _ship_files(stack, mounts, partial(wanted, view), spec["TaskTemplate"]["ContainerSpec"], files)
+        for mount, bind in _deliverable(stack, view):
+            if wanted(view, mount):
+                delivery.replace_mount(spec, mount.target, bind)
         services.append((compact_json(spec), auth))
-    return replace(stack, services=tuple(services), files=(*stack.files, *files.values()))
+    return replace(stack, services=tuple(services), files=(*stack.files, *delivery.files.values()))
 
 
-def _ship_files(
-    stack: Stack,
-    mounts: list[Mount],
-    wanted: Callable[[Mount, str], bool],
-    container: dict[str, Any],
-    files: dict[str, File],
-) -> list[str]:
-    """Move the `wanted` ones of `mounts` to secrets and configs, in `container` and `files`. Return notes."""
-    notes = []
-    for mount in list(mounts):
+def _deliverable(stack: Stack, spec: ServiceSpec) -> Iterator[tuple[Mount, Bind]]:
+    """Yield the read-only mounts whose content the client has sent."""
+    for mount in checked_mounts(spec):
         bind = stack.binds.get(mount.source, Bind())
-        # Anyone with API access can read a config, so a file that is private stays private.
-        kind: FileKind = "config" if bind.mode & 0o004 else "secret"
-        if not (mount.read_only and bind.project_path and 0 < len(bind.data) <= MAX_FILE_BYTES[kind]):
+        if not mount.read_only or not bind.project_path:
             continue
-        name = _file_name(stack.name, bind.project_path)
-        if not wanted(mount, name):
-            continue
-        mounts.remove(mount)
-        container["Mounts"] = [item for item in container["Mounts"] if item.get("Target") != mount.target]
-        target = {"Name": mount.target, "UID": str(bind.uid), "GID": str(bind.gid), "Mode": bind.mode & 0o777}
-        container.setdefault(f"{kind.title()}s", []).append({"File": target, f"{kind.title()}Name": name})
-        files[name] = (kind, compact_json({"Name": name, "Labels": {NAMESPACE_LABEL: stack.name}}), bind.data)
-        notes.append(f"{bind.project_path} is sent to the nodes as {kind} {name}, in place of a bind mount")
-    return notes
+        if is_small_file(bind) or (bind.entries and not _is_written(stack, spec, mount)):
+            yield mount, bind
 
 
-def _needs_shipping(service: ServiceBinds, mount: Mount, name: str) -> bool:
-    """Return whether a node may lack the file. Once shipped it stays so, or losing a node would restart the
-    service.
+def _is_written(stack: Stack, reader: ServiceSpec, mount: Mount) -> bool:
+    """Return whether a service writes to the mount's source where a copy would hide that from `reader`."""
+    own = {other.source for other in checked_mounts(reader)}
+    for text, _ in stack.services:
+        for other in checked_mounts(service_view(text)):
+            if other.read_only or not stack.binds.get(other.source, Bind()).project_path:
+                continue
+            if other.source == mount.source or below(mount.source, other.source):
+                return True
+            is_whole = stack.binds[mount.source].project_path == "."
+            if below(other.source, mount.source) and other.source not in own and not is_whole:
+                return True
+    return False
+
+
+def _needs_shipping(state: ClusterState, stack: str, service: ServiceBinds, mount: Mount, bind: Bind) -> bool:
+    """Return whether a node may lack a small file, or all lack another source. Once shipped it stays so, or
+    losing a node would restart the service.
     """
-    if service.old and any(file.name == name for file in service.old.view.task_template.container.files):
+    if service.old and was_delivered(stack, bind, service.old.view.task_template.container):
         return True
-    return not service.nodes or any(
-        found.kind != "file"
-        if (found := service.source(key, mount))
-        else not service.allowed_before(key, mount)
-        for key in service.nodes
-    )
+    having = {key for key in service.nodes if _has_source(service, key, mount, bind)}
+    if is_small_file(bind):
+        return not service.nodes or having != service.nodes
+    return not having and levels.is_available(state, levels.PROJECT_MOUNTS)
 
 
-def _file_name(stack: str, path: str) -> str:
-    """Return a valid name that is the same in every checkout of the project."""
-    digest = hashlib.sha256(f"{stack}/{path}".encode()).hexdigest()[:8]
-    readable = re.sub(r"[^a-zA-Z0-9_.-]", "-", f"{stack}_{posixpath.basename(path)}")
-    return f"{readable[:55]}-{digest}"
+def _has_source(service: ServiceBinds, node_id: str, mount: Mount, bind: Bind) -> bool:
+    """The Engine leaves an empty directory where it missed a source. That counts only if it is in use."""
+    found = service.source(node_id, mount)
+    if found is None:
+        return service.allowed_before(node_id, mount)
+    if is_small_file(bind):
+        return found.kind == "file"
+    if found.kind == "directory" and found.empty:
+        return service.allowed_before(node_id, mount)
+    return found.exists

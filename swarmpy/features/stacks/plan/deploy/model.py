@@ -11,6 +11,7 @@ import msgspec
 
 from swarmpy.model import commands as c
 from swarmpy.model import platforms
+from swarmpy.model.bundles import Entry
 from swarmpy.model.errors import ClusterError
 from swarmpy.model.labels.dependencies import MAX_DEPENDENCIES
 from swarmpy.model.limits import MAX_ALIASES
@@ -39,6 +40,12 @@ class Bind(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
     uid: UInt32 = msgspec.field(default=0, name="UID")
     gid: UInt32 = msgspec.field(default=0, name="GID")
     mode: UInt32 = 0o444
+    entries: tuple[Entry, ...] = ()
+    """The content of a folder, or of a file that is empty or too large for `data`."""
+    problem: str = ""
+    """Why the content cannot be sent."""
+    repository_path: str = ""
+    """For a relative source of a followed stack, its path from the repository's root."""
 
 
 class Alias(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
@@ -60,6 +67,14 @@ class OptionalKeys(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
     def is_native(self, architecture: str) -> bool:
         """Return whether `platform` is that of a node with this architecture."""
         return platforms.architecture(architecture) == platforms.split(self.platform)[1]
+
+
+@dataclass(frozen=True, slots=True)
+class Remarks:
+    """Additions to a service's step, about what was made of its spec before the plan."""
+
+    notes: tuple[str, ...] = ()
+    warnings: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,6 +101,10 @@ class Stack:
     """Whether services keep the revisions of secrets and configs that they name by ID, as in a rollback."""
     user: User | None = None
     """The user whose permissions apply; None for a local socket."""
+    remarks: Mapping[str, Remarks] = field(default_factory=dict)
+    """By service name."""
+    replaced_sources: frozenset[str] = frozenset()
+    """Bind sources that the stack no longer has, but that the survey must include."""
 
 
 @dataclass(frozen=True, slots=True)

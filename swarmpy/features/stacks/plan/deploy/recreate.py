@@ -20,7 +20,7 @@ from swarmpy.model.objects import Network, Service, Task
 from swarmpy.model.specs import network_view, service_view
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.volumes.kept import mounted_paths
-from swarmpy.plan.volumes.mounts import node_name
+from swarmpy.plan.volumes.mounts import is_disposable, node_name
 from swarmpy.state.changes import Delete
 
 
@@ -77,7 +77,8 @@ def _check_removable(draft: Draft, service: Service, survey: Survey) -> None:
         node = node_name(draft.state, task.node_id)
         problem = ""
         mounts = task.view.container.mounts
-        declared = [mount.target for mount in mounts if mount.type in ("", "volume") and not mount.source]
+        kept = (mount for mount in mounts if not is_disposable(mount))
+        declared = [mount.target for mount in kept if mount.type in ("", "volume") and not mount.source]
         from_image = sorted(set(survey.image_volumes.get(task.id, ())) - mounted_paths(task.template))
         if _is_stranded(draft, task):
             problem = f"node {node} is down and may still run its task; bring the node back, or remove it"

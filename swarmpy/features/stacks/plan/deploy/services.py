@@ -116,6 +116,8 @@ def _deploy_service(draft: Draft, text: str, auth: str, placement: Placement | N
     draft.amend(warnings=tuple(databases.warnings(old and old.requested.view, stored.requested.view)))
     if note := _canary_note(draft, old, stored):
         draft.amend(notes=(note,))
+    if remarks := draft.stack.remarks.get(name):
+        draft.amend(notes=remarks.notes, warnings=remarks.warnings)
     if placement is not None:
         draft.amend(notes=placement.notes, warnings=placement.warnings)
 

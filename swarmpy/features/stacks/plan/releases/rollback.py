@@ -20,6 +20,7 @@ from swarmpy.plan.canary.status import wants_canary
 from swarmpy.plan.lookup.stacks import owned
 from swarmpy.plan.releases import history, specs
 from swarmpy.plan.volumes.image_volumes import unkept_paths
+from swarmpy.plan.volumes.mounts import is_disposable
 from swarmpy.state.cluster_state import ClusterState
 
 
@@ -97,7 +98,7 @@ def _auth(state: ClusterState, kept: ReleaseSpec) -> str:
 
 def _remove(draft: Draft, service: Service, *, run_jobs: bool) -> None:
     """Remove a service that was added later, unless that would delete data or interrupt a migration."""
-    mounts = service.view.task_template.container.mounts
+    mounts = [mount for mount in service.view.task_template.container.mounts if not is_disposable(mount)]
     anonymous = any(mount.type in ("", "volume") and not mount.source for mount in mounts)
     if _runs_once(service.view) and not run_jobs:
         note = "the job was added later, and is left as it is"

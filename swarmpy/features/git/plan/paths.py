@@ -1,0 +1,244 @@
+"""Gives each relative bind source of a commit to its stack: as a volume, or as files of the release.
+
+No node has the checkout, and its path is the same for all stacks. So such a source stays a bind mount only if
+the stack has the grant for it, which 0.4.0 asked for.
+"""
+
+from __future__ import annotations
+
+import posixpath
+import re
+from collections.abc import Iterator
+from dataclasses import dataclass, replace
+from typing import Any
+
+from swarmpy.features.git.plan import path_volumes
+from swarmpy.features.stacks.plan.deploy import Bind, Stack, StackError
+from swarmpy.features.stacks.plan.deploy.delivery import Delivery, was_delivered
+from swarmpy.features.stacks.plan.deploy.model import Remarks
+from swarmpy.features.stacks.plan.obstacles import Obstacles
+from swarmpy.model import project_mounts
+from swarmpy.model.errors import InvalidArgument
+from swarmpy.model.labels import NAMESPACE_LABEL, snapshots
+from swarmpy.model.labels.volumes import PLACEHOLDER_FILES
+from swarmpy.model.project_mounts import ProjectMounts, below
+from swarmpy.model.specs import ContainerSpec, Mount, ServiceSpec, compact_json, parse_spec, service_view
+from swarmpy.plan.access.fields import bind_grant
+from swarmpy.plan.access.ownership import Owner
+from swarmpy.state.cluster_state import ClusterState
+
+MAX_MOUNTS = 500
+_FILE_NAME = re.compile(r".+\.(?!d$)[A-Za-z]\w*|\.env.*|\.ht\w+|\.\w+rc|[A-Z]\w+file")
+"""The names by which a missing source counts as a file."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Use:
+    """A service's mount of a path, which is relative to the repository."""
+
+    service: str
+    mount: Mount
+    bind: Bind
+
+    @property
+    def path(self) -> str:
+        return self.bind.repository_path
+
+    @property
+    def target(self) -> str:
+        return posixpath.normpath(self.mount.target)
+
+    @property
+    def is_outside(self) -> bool:
+        """The sandbox has no home directory, so ~ stays in the path."""
+        return not self.bind.project_path or self.bind.project_path.split("/")[0] == "~"
+
+    @property
+    def is_missing(self) -> bool:
+        return not (self.bind.entries or self.bind.data or self.bind.problem)
+
+    @property
+    def has_files(self) -> bool:
+        names = {posixpath.basename(one.path) for one in self.bind.entries if one.kind != "directory"}
+        return bool(self.bind.data or self.bind.problem or names - PLACEHOLDER_FILES)
+
+
+def resolve(state: ClusterState, stack: Stack, obstacles: Obstacles) -> Stack:
+    """Return the stack without bind mounts of relative paths. One that can be neither a volume nor delivered
+    is added to `obstacles` and left out, so that no later check advises a grant for it. Raises StackError.
+    """
+    paths = _Paths(Owner(state, stack.name), stack, obstacles)
+    services = tuple((paths.rewrite(text), auth) for text, auth in stack.services)
+    files = (*stack.files, *paths.delivery.files.values())
+    return replace(stack, services=services, files=files, remarks=paths.remarks)
+
+
+def _uses(owner: Owner, stack: Stack) -> list[_Use]:
+    """Return the mounts of the relative paths that the stack has no grant for. Raises StackError."""
+    found = []
+    ungranted = set()
+    for spec in (service_view(text) for text, _ in stack.services):
+        container = spec.task_template.container
+        for mount in container.mounts:
+            bind = stack.binds.get(mount.source, Bind())
+            if mount.type == "bind" and bind.repository_path:
+                found.append(_Use(spec.name, mount, bind))
+                if not owner.has_grant(bind_grant(container, mount)):
+                    ungranted.add(mount.source)
+    if len(found) > MAX_MOUNTS:
+        message = f"it has more than {MAX_MOUNTS} mounts of relative paths: mount their folders instead"
+        raise StackError("stack", stack.name, InvalidArgument(message))
+    return [use for use in found if use.mount.source in ungranted]
+
+
+class _Paths:
+    """Decides for all services together, because they must agree on what a path is."""
+
+    def __init__(self, owner: Owner, stack: Stack, obstacles: Obstacles) -> None:
+        self._obstacles = obstacles
+        self._owner = owner
+        self._uses = _uses(owner, stack)
+        self._existing = path_volumes.existing(owner)
+        empty = [use for use in self._uses if use.path in self._existing or not use.has_files]
+        written = {use.path for use in empty if not (use.mount.read_only or use.is_outside)}
+        self._volumes = self._existing | written
+        for use in empty:
+            if any(below(use.path, path) or below(path, use.path) for path in written):
+                self._volumes.add(use.path)
+        self._reported: set[str] = set()
+        self.delivery = Delivery(stack.name)
+        self.remarks: dict[str, Remarks] = {}
+
+    def _problem(self, use: _Use) -> str:
+        if use.is_outside:
+            advice = use.bind.problem or "move it there, or use a named volume"
+            return f"is outside the repository: {advice}"
+        if "{{" in use.mount.source or "{{" in use.target:
+            return "is a relative path, and cannot be used with a template: use a named volume"
+        if use.path in self._existing:
+            return ""
+        if use.bind.problem:
+            return (
+                f"cannot be sent to the nodes, because {use.bind.problem}: copy what it needs of "
+                f"{_shown(use.path)} into the image and remove the mount, or mount less"
+            )
+        if not use.is_missing:
+            return ""
+        missing = f"is {_shown(use.path)}, which is not in the commit"
+        if _FILE_NAME.fullmatch(posixpath.basename(use.path)) and not use.bind.create:
+            return (
+                f"{missing}: commit the file, use a secret, or for a file that tasks write, mount its "
+                f"folder; if it is a folder, commit {use.path}/.gitkeep"
+            )
+        if use.path not in self._volumes:
+            return f"{missing}, and which no service writes to: commit it, or correct the path"
+        if use.bind.create is False:
+            return f"{missing}, and create_host_path is false: commit {use.path}/.gitkeep"
+        return ""
+
+    def rewrite(self, text: str) -> str:
+        """Return a service's spec with its volumes and files. Raises StackError."""
+        view = service_view(text)
+        uses = [use for use in self._uses if use.service == view.name]
+        if not uses:
+            return text
+        spec = parse_spec(text)
+        container = spec["TaskTemplate"]["ContainerSpec"]
+        for use in list(uses):
+            if problem := self._problem(use):
+                error = InvalidArgument(f"the source of {use.target} {problem}")
+                self._obstacles.add_error("service", view.name, error)
+                container["Mounts"] = [
+                    one for one in container["Mounts"] if one["Target"] != use.mount.target
+                ]
+                uses.remove(use)
+        notes = self._mount_volumes(view, container, uses)
+        for use in uses:
+            if use.path not in self._volumes:
+                note = self.delivery.replace_mount(spec, use.mount.target, use.bind)
+                if not was_delivered(self._owner.stack, use.bind, self._deployed(use.service)):
+                    notes.append(note)
+        self.remarks[view.name] = Remarks(tuple(notes), tuple(filter(None, map(self._warning, uses))))
+        return compact_json(spec)
+
+    def _mount_volumes(self, view: ServiceSpec, container: dict[str, Any], uses: list[_Use]) -> list[str]:
+        """Put the volumes in `container`, and return a note for each that is new to it."""
+        wanted = [(use.mount.target, use.path, use) for use in uses if use.path in self._volumes]
+        wanted += self._nested(view.task_template.container, uses)
+        if not wanted:
+            return []
+        mounts = {mount["Target"]: mount for mount in container["Mounts"]}
+        for target, path, use in wanted:
+            mounts[target] = self._volume_mount(path, target, read_only=use.mount.read_only)
+        container["Mounts"] = list(mounts.values())
+        paths = {path_volumes.volume_name(self._owner.stack, path): path for _, path, _ in wanted}
+        folders = {name: self._folders(path) for name, path in paths.items()}
+        container.setdefault("Labels", {})[project_mounts.LABEL] = ProjectMounts(folders=folders).encode()
+        before = {mount.source for mount in self._deployed(view.name).mounts}
+        return [f"{_shown(path)} is the volume {name}" for name, path in paths.items() if name not in before]
+
+    def _nested(self, container: ContainerSpec, uses: list[_Use]) -> Iterator[tuple[str, str, _Use]]:
+        """Yield (target, path, use) for the volumes within the folders that a container mounts.
+
+        A mount of the whole project is there for its code. It gets no volume that only other services mount,
+        which would tie it to the database's node.
+        """
+        taken = {posixpath.normpath(mount.target) for mount in container.mounts}
+        taken.update(file.path for file in container.files)
+        own = {use.path for use in uses}
+        for use in uses:
+            is_whole = "." in (use.path, use.bind.project_path)
+            for path in sorted(self._volumes & own if is_whole else self._volumes):
+                if relative := below(path, use.path):
+                    target = f"{use.target}/{relative}"
+                    inner = (other for other in taken if below(other, use.target))
+                    if not any(target == other or below(target, other) for other in inner):
+                        yield target, path, use
+
+    def _volume_mount(self, path: str, target: str, *, read_only: bool) -> dict[str, Any]:
+        """Like a bind mount, it hides the image's files."""
+        stack = self._owner.stack
+        labels = {NAMESPACE_LABEL: stack}
+        if (follow := self._owner.state.follows.get(stack)) and follow.parent:
+            labels[snapshots.VOLUME_LABEL] = "false"
+        return {
+            "Type": "volume",
+            "Source": path_volumes.volume_name(stack, path),
+            "Target": target,
+            "ReadOnly": read_only,
+            "VolumeOptions": {"NoCopy": True, "Labels": labels},
+        }
+
+    def _folders(self, path: str) -> tuple[str, ...]:
+        """Return the committed folders of a volume, and the mount points of the volumes within it."""
+        entries = next((use.bind.entries for use in self._uses if use.path == path), ())
+        folders = {entry.path for entry in entries if entry.kind == "directory"}
+        folders.update(below(other, path) for other in self._volumes)
+        return tuple(sorted(folders - {""}))
+
+    def _warning(self, use: _Use) -> str:
+        if use.path in self._reported:
+            return ""
+        if use.path in self._volumes:
+            if not use.has_files:
+                return ""
+            self._reported.add(use.path)
+            return (
+                f"{_shown(use.path)} stays a volume, so tasks do not get the files that are committed there: "
+                "move those to a folder with another name, and mount that"
+            )
+        if use.mount.read_only or was_delivered(self._owner.stack, use.bind, self._deployed(use.service)):
+            return ""
+        self._reported.add(use.path)
+        return (
+            f"{use.target} is read-only, because {_shown(use.path)} comes from the commit: add :ro, and "
+            "mount a volume wherever tasks must write"
+        )
+
+    def _deployed(self, name: str) -> ContainerSpec:
+        service = self._owner.state.service_named(name)
+        return service.requested.view.task_template.container if service else ContainerSpec()
+
+
+def _shown(path: str) -> str:
+    return "the repository" if path == "." else f"./{path}"

@@ -1,0 +1,252 @@
+"""What the relative bind sources of a commit become, from the Compose file to the stored specs."""
+
+import json
+import shutil
+
+import pytest
+from msgspec.structs import replace
+
+from swarmpy import compose
+from swarmpy.features.git.adapter import sources
+from swarmpy.features.git.plan import deployment, replacements
+from swarmpy.features.git.plan.shared_paths import shared_path_risks
+from swarmpy.features.stacks.cli.request import describe_stack
+from swarmpy.features.stacks.plan.deploy import StackError, Survey
+from swarmpy.model import bundles, decoding, project_mounts
+from swarmpy.model import commands as c
+from swarmpy.model.labels.volumes import LEAVE_LABEL
+from swarmpy.model.objects import StackGrants, User
+from swarmpy.model.streams.bind_sources import Source
+from swarmpy.plan.problems.model import Facts
+from swarmpy.plan.volumes.mounts import new_volume
+from swarmpy.state.changes import Put
+from tests.features.stacks.harness import StackHarness, node, service
+from tests.plan.volumes.harness import VolumeHarness
+
+USER = User(id="git", name="git@s", role="deployer", stacks=("s",))
+DATA = Source(kind="directory", digest="rows")
+
+
+class Followed(StackHarness):
+    def __init__(self, folder, *nodes):
+        super().__init__(*nodes)
+        self.folder = folder
+        self.disks = {}
+        self.put(Put(USER), Put(replace(self.state.cluster, volume_affinity="auto", feature_level=2)))
+
+    def run_agents(self, **options):
+        VolumeHarness.survey(self)
+        super().run_agents(**options)
+
+    def commit(self, files=None, *, compose_file="compose.yaml", **mounts):
+        """Deploy a repository with these files, and a service with each list of mounts."""
+        shutil.rmtree(self.folder, ignore_errors=True)
+        services = {name: {"image": f"image-{name}", "volumes": listed} for name, listed in mounts.items()}
+        for name, text in {compose_file: json.dumps({"services": services}), **(files or {})}.items():
+            path = self.folder / name
+            path.parent.mkdir(parents=True, exist_ok=True)
+            if text.startswith("-> "):
+                path.symlink_to(text[3:])
+            else:
+                path.write_text(text)
+        project = compose.load([str(self.folder / compose_file)], environ={})
+        body = describe_stack(project, "s", compose.convert(project, "s"), sources.describe(project))
+        stack = deployment.checked_stack(self.state, USER, decoding.convert(body, deployment.Request), {})
+        found = {
+            one.id: dict.fromkeys(stack.replaced_sources, Source()) | self.sources.get(one.hostname, {})
+            for one in self.state.nodes
+        }
+        replacements.check(self.state, stack, Survey(found))
+        fields = ("networks", "files", "binds", "remarks", "user", "prune")
+        return self.deploy(*stack.services, **{name: getattr(stack, name) for name in fields})
+
+    def container(self, name):
+        return self.state.service_named(f"s_{name}").view.task_template.container
+
+    def mounts(self, name):
+        return {mount.target: mount.source for mount in self.container(name).mounts}
+
+    def files(self, name, target):
+        container = self.container(name)
+        parts = project_mounts.parts_of(
+            container, project_mounts.from_labels(container.labels).bundles[target]
+        )
+        entries = bundles.unpack(self.state.secrets[part.id].data for part in parts)
+        return {entry.path: entry.data.decode() for entry in entries if entry.kind != "directory"}
+
+    def by_hand(self, replicas=1, source="/srv/app/data", target="/data", **fields):
+        mount = {"Type": "bind", "Source": source, "Target": target}
+        self.sources.setdefault("w1", {source: DATA})
+        self.deploy(service("s_db", replicas, mounts=[mount], **fields))
+
+    def import_volume(self, name, hostname="w1"):
+        self.put(Put(replace(new_volume(self.state, name, f"node-{hostname}"), unclaimed=True)))
+
+
+@pytest.fixture
+def stack(tmp_path, monkeypatch):
+    monkeypatch.setattr(sources, "CHECKOUT", str(tmp_path / "checkout"))
+    return Followed(tmp_path / "checkout")
+
+
+def warnings(steps):
+    return "\n".join(text for step in steps for text in step.warnings)
+
+
+def test_a_folder_without_files_is_a_volume_for_good(stack):
+    stack.commit({"data/a/b/.gitkeep": "", "data/.gitignore": "*"}, db=["./data:/data", "./new:/new"])
+    assert stack.mounts("db") == {"/data": "s_path.data", "/new": "s_path.new"}
+    assert project_mounts.from_labels(stack.container("db").labels).folders["s_path.data"] == ("a", "a/b")
+    stack.submit(c.RemoveService(service=stack.state.service_named("s_db").id))
+    stack.settle()
+    assert "./data stays a volume" in warnings(stack.commit({"data/seed": "x"}, db=["./data:/data"]))
+    assert stack.mounts("db") == {"/data": "s_path.data"}
+
+
+def test_committed_files_are_delivered_and_only_a_change_restarts(stack):
+    files = {"site/a": "one", "site/link": "-> a", "empty": "", "small": "x", "large": "x" * 2**21}
+    mounts = ["./site:/site", "./site:/again/", "./empty:/empty:ro", "./small:/small:ro", "./large:/large:ro"]
+    steps = stack.commit(files, web=mounts, other=["./site:/site"])
+    assert warnings(steps).count("is read-only") == 1
+    assert stack.mounts("web") == {}
+    assert stack.files("web", "/again") == stack.files("other", "/site") == {"a": "one", "link": "a"}
+    assert (stack.files("web", "/empty"), stack.files("web", "/large")) == ({"": ""}, {"": files["large"]})
+    steps = stack.commit(files | {"README": "x"}, web=mounts, other=["./site:/site"])
+    assert ({step.action for step in steps}, warnings(steps)) == ({"keep"}, "")
+    steps = stack.commit(files | {"site/a": "two"}, web=mounts, other=["./site:/site"])
+    assert [step.kind for step in steps if step.command] == ["secret", "service", "service"]
+
+
+def test_an_empty_folder_that_nothing_writes_gets_its_later_files(stack):
+    stack.commit({"initdb/.gitkeep": ""}, db=["./initdb:/init:ro"])
+    stack.commit({"initdb/1.sql": "x"}, db=["./initdb:/init:ro"])
+    assert stack.files("db", "/init") == {"1.sql": "x"}
+
+
+def test_a_path_may_leave_the_folder_of_the_compose_file(stack):
+    stack.commit({"site/a": "x"}, compose_file="deploy/c.yaml", web=["../site:/site", "./data:/data"])
+    assert (stack.files("web", "/site"), stack.mounts("web")) == ({"a": "x"}, {"/data": "s_path.deploy.data"})
+
+
+def test_nested_sources_are_one_tree_except_in_a_mount_of_the_whole_project(stack):
+    others = {"backup": ["./data:/all:ro"], "web": [".:/app", "/app/node_modules"]}
+    stack.commit(db=["./data/db:/db"], **others)
+    tree = {"/all": "s_path.data", "/all/db": "s_path.data.db"}
+    assert (stack.mounts("backup"), stack.mounts("web")) == (tree, {"/app/node_modules": ""})
+    assert all(mount.read_only for mount in stack.container("backup").mounts)
+    assert stack.nodes_of("s_backup") == stack.nodes_of("s_db") != []
+    stack.commit(**others)
+    assert stack.mounts("backup") == tree
+
+
+def test_a_folder_of_a_volume_becomes_its_own_only_with_its_data(stack):
+    stack.commit(web=["./data:/data"])
+    with pytest.raises(StackError, match=r"hide what volume s_path\.data has there"):
+        stack.commit(web=["./data:/data"], db=["./data/db:/db"])
+    stack.import_volume("s_path.data.db", *stack.nodes_of("s_web"))
+    stack.commit(web=["./data:/data"], db=["./data/db:/db"])
+    assert stack.mounts("web")["/data/db"] == stack.mounts("db")["/db"]
+
+
+@pytest.mark.parametrize(
+    ("mount", "message"),
+    [
+        ("./nginx.conf:/x", "commit the file"),
+        ("./Caddyfile:/x", "commit the file"),
+        ("./typo:/x:ro", "no service writes"),
+        ("../beside:/x", "outside the repository"),
+        ("~/data:/x", "outside the repository"),
+        ("${PWD}/data:/x", r"write \. in its place"),
+        ("./link:/x", "outside the repository"),
+        ("./{{.Task.Slot}}:/x", "template"),
+        ("./large:/x", "limited to 12 MiB"),
+        ("./lfs:/x", "Git LFS"),
+        ("./site:/", "no absolute path below /"),
+        ({"type": "bind", "source": "./x", "target": "/x", "bind": {"create_host_path": False}}, "gitkeep"),
+    ],
+)
+def test_errors_advise_no_grant(stack, mount, message):
+    pointer = "version https://git-lfs.github.com/spec/v1\noid sha256:"
+    files = {"link": "-> ../beside", "large/a": "x" * (13 << 20), "lfs/a": pointer, "site/a": "x"}
+    with pytest.raises(StackError, match=message) as raised:
+        stack.commit(files, web=[mount])
+    assert "grant add" not in str(raised.value)
+
+
+def test_an_absolute_path_still_needs_its_grant(stack):
+    with pytest.raises(StackError, match=r"(?s)commit the file.*grant add s bind=/srv/data$"):
+        stack.commit(web=["/srv/data:/data", "./a.conf:/a.conf"])
+
+
+def test_older_nodes_get_no_such_task_and_older_managers_no_such_spec(stack):
+    mixed = Followed(stack.folder, node("m1", availability="drain"), node("w1", level=3), node("w2"))
+    mixed.commit({"site/a": "x"}, web=["./site:/site"], db=["./data:/data"])
+    assert mixed.nodes_of("s_web") == mixed.nodes_of("s_db") == ["w2"]
+    with pytest.raises(StackError, match=r"need swarmpy 0\.5\.0"):
+        Followed(stack.folder, node("m1", level=3)).commit(db=["./data:/data"])
+
+
+def test_a_granted_path_keeps_its_data_where_it_is(stack):
+    path = f"{stack.folder}/data"
+    stack.put(Put(StackGrants(id="s", grants=(f"bind={path}",))))
+    stack.sources = {"w2": {path: DATA}}
+    stack.commit(db=["./data:/data"])
+    assert (stack.mounts("db"), stack.nodes_of("s_db")) == ({"/data": path}, ["w2"])
+    assert project_mounts.LABEL not in stack.container("db").labels
+    stack.put(Put(StackGrants(id="s", grants=())))
+    with pytest.raises(StackError, match=r"volume import --node w2 s_path\.data "):
+        stack.commit(db=["./data:/data"])
+
+
+def test_doctor_reports_a_path_that_two_stacks_are_granted(stack):
+    granted = {
+        "live": "bind=/checkout/data",
+        "staging": "bind-ro=/checkout/data/db",
+        "blog": "bind=/checkout/d",
+    }
+    stack.put(*(Put(StackGrants(id=name, grants=(text, "bind=/srv"))) for name, text in granted.items()))
+    risks = list(shared_path_risks(Facts(0, 0, stack.state, None, frozenset(), {})))
+    assert [risk.stack for risk in risks] == ["live", "staging"]
+    assert "'swarmpy grant rm live bind=/checkout/data'" in risks[0].fix
+
+
+@pytest.mark.parametrize("mounts", [{"db": ["./data:/data"]}, {"renamed": ["./data:/other"]}])
+def test_data_on_a_node_is_replaced_only_once_it_is_stopped_and_imported(stack, mounts):
+    stack.by_hand()
+    with pytest.raises(StackError, match="/srv/app/data on node w1"):
+        stack.commit(**mounts)
+    stack.import_volume("s_path.data")
+    with pytest.raises(StackError, match="scale s_db=0"):
+        stack.commit(**mounts)
+    stack.by_hand(replicas=0)
+    stack.commit(**mounts)
+    assert stack.nodes_of(f"s_{min(mounts)}") == ["w1"]
+
+
+def test_a_volume_around_a_written_file_is_refused(stack):
+    stack.by_hand(source="/srv/app/db.sqlite", target="/data/db.sqlite")
+    with pytest.raises(StackError, match=r"written to /srv/app/db\.sqlite"):
+        stack.commit(db=["./data:/data"])
+
+
+def test_an_empty_directory_is_replaced_at_once(stack):
+    stack.sources = {"w1": {"/srv/app/data": Source(kind="directory", empty=True)}}
+    stack.by_hand()
+    stack.commit(db=["./data:/data"])
+    assert stack.mounts("db") == {"/data": "s_path.data"}
+
+
+def test_committed_files_replace_a_written_directory_only_if_confirmed(stack):
+    stack.by_hand()
+    with pytest.raises(StackError, match=f"{LEAVE_LABEL}=/srv/app/data"):
+        stack.commit({"data/a": "x"}, db=["./data:/data"])
+    stack.by_hand(labels={LEAVE_LABEL: "/srv/app/data"})
+    stack.commit({"data/a": "x"}, db=["./data:/data"])
+    assert stack.files("db", "/data") == {"a": "x"}
+
+
+@pytest.mark.parametrize("source", ["./renamed", "./site"])
+def test_a_volume_with_data_is_not_replaced(stack, source):
+    stack.commit(db=["./data:/data"])
+    with pytest.raises(StackError, match=r"has its data at /data in volume s_path\.data"):
+        stack.commit({"site/a": "x"}, db=[f"{source}:/data"])
