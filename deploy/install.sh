@@ -16,6 +16,9 @@ RELEASES=/opt/swarmpy/releases
 COMMAND=/usr/local/bin/swarmpy
 OS_RELEASE=/etc/os-release
 OLDEST_KERNEL=5.10
+BUILDKIT_ENGINE=26.1
+# Seconds to wait for another apt, as cloud-init runs on a new machine.
+APT_TIMEOUT=600
 # The files of a checkout that the installed program is built from.
 SOURCE_FILES=(pyproject.toml README.md LICENSE requirements.lock swarmpy)
 
@@ -136,15 +139,44 @@ missing_packages() {
 apt_install() {
     say "Installing $*"
     DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1 apt-get install -y --no-install-recommends \
-        -o DPkg::Lock::Timeout=600 "$@" </dev/null || fail "apt-get could not install $*; its message is above."
+        -o DPkg::Lock::Timeout="$APT_TIMEOUT" -o DPkg::Options::=--force-confdef -o DPkg::Options::=--force-confold \
+        "$@" </dev/null || fail "apt-get could not install $*; its message is above."
 }
+
+# `apt-get update` has no option to wait for its lock, and the same exit status for every failure.
+update_lists() {
+    local errors deadline=$((SECONDS + APT_TIMEOUT))
+    [ -z "${lists_updated:-}" ] || return 0
+    lists_updated=1
+    say "Updating the package lists"
+    until { errors=$(LC_ALL=C apt-get update -q </dev/null 2>&1 >&3); } 3>&1; do
+        if [[ $errors != *"Could not get lock"* ]] || ((SECONDS >= deadline)); then
+            say "Going on with the lists that are there"
+            break
+        fi
+        say "Waiting for another apt to finish"
+        sleep 5
+    done
+    [ -z "$errors" ] || printf '%s\n' "$errors" >&2
+}
+
+# Installs an optional package. Fails if the distribution lacks it, or if apt would upgrade or remove anything, or set up
+# an Engine, which restarts it.
+add_package() {
+    local steps
+    steps=$(LC_ALL=C apt-get install --simulate --no-install-recommends --no-remove "$1" 2>/dev/null) || return 1
+    if grep -qE '^Inst [^ ]* \[|^Conf (docker\.io|docker-ce|moby-engine|(moby-)?containerd(\.io)?) ' <<<"$steps"; then return 1; fi
+    (apt_install "$1")
+}
+
+# Prints the installed packages that match a pattern.
+installed() { { dpkg-query --show --showformat '${db:Status-Status} ${Package}\n' "$1" 2>/dev/null || true; } | sed -n 's/^installed //p'; }
 
 install_packages() {
     local wanted
     wanted=$(missing_packages)
     [ -n "$wanted" ] || return 0
-    say "Updating the package lists"
-    apt-get update -q </dev/null || say "Going on with the lists that are there"
+    update_lists
     # shellcheck disable=SC2086 # one word for each package
     apt_install $wanted
     # The package starts a proxy of its own. The daemon runs its own, and only once there is a route.
@@ -153,22 +185,38 @@ install_packages() {
     python=${python:-/usr/bin/python3}
 }
 
-# `stack deploy --build` works without buildx, so its absence stops nothing. It must come from the CLI's vendor.
+engine_version() { dockerd --version 2>/dev/null | sed -nE 's/^Docker version ([0-9]+\.[0-9]+).*/\1/p'; }
+
+# Builds work without buildx, so its absence stops nothing. It must come from the CLI's vendor. The daemon needs it from
+# $BUILDKIT_ENGINE on, and sees no plugin in a home directory. With an older Engine, only `stack deploy --build` uses it.
 install_buildx() {
-    local package=docker-buildx
-    if docker buildx version >/dev/null 2>&1; then return 0; fi
+    local package=
+    if DOCKER_CONFIG=/nonexistent docker buildx version >/dev/null 2>&1; then return 0; fi
     case $(dpkg-query --search /usr/bin/docker 2>/dev/null) in
     docker-ce-cli:*) package=docker-buildx-plugin ;;
-    docker.io:* | docker-cli:*) ;;
-    *) return 0 ;;
+    docker.io:* | docker-cli:*) package=docker-buildx ;;
     esac
-    # The simulation fails if the distribution lacks the package. Nothing that is installed may change.
-    local steps
-    if steps=$(LC_ALL=C apt-get install --simulate --no-install-recommends --no-remove "$package" 2>/dev/null) &&
-        ! grep -q '^Inst [^ ]* \[' <<<"$steps"; then
-        (apt_install "$package") && return 0
+    if [ -n "$package" ]; then
+        if at_least "$(engine_version)" "$BUILDKIT_ENGINE"; then update_lists; fi
+        if add_package "$package"; then return 0; fi
     fi
-    say "Going on without $package: builds will use the Engine's classic builder"
+    say "Going on without ${package:-buildx}: builds will use the Engine's classic builder"
+}
+
+# Ubuntu has DRBD in linux-modules-extra-RELEASE, and only a metapackage brings that for the next kernel too. It is
+# large, so it is added only where somebody has installed those modules.
+keep_extra_modules() {
+    local image package
+    [ -n "$(installed 'linux-modules-extra-[0-9]*')" ] || return 0
+    for image in $(installed 'linux-image-[a-z]*'); do
+        case $image in
+        linux-image-virtual*) package=linux-image-extra-${image#linux-image-} ;;
+        *) package=linux-modules-extra-${image#linux-image-} ;;
+        esac
+        if [ -n "$(installed "$package")" ] || ! apt-cache show "$package" >/dev/null 2>&1; then continue; fi
+        update_lists
+        add_package "$package" || say "Going on without $package: install it, or the next kernel will have no DRBD"
+    done
 }
 
 # ---------------------------------------------------------------- the program
@@ -266,6 +314,7 @@ prepare_release() {
     trap 'rm -rf "$work" /run/swarmpy-install.lock' EXIT
     install_packages 9>&-
     install_buildx 9>&-
+    keep_extra_modules 9>&-
     stage_source
     release=$RELEASES/$(source_digest)
     build_release

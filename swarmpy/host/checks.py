@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Any, Literal
 
-from swarmpy.host import versions
+from swarmpy.host import kernels, versions
+from swarmpy.host.processes import Outdated
 from swarmpy.model import haproxy, restic, rsync
 
 PORTS = ((2377, "tcp"), (4789, "udp"), (7946, "udp"))
@@ -59,6 +60,8 @@ class Observed:
     """Whether the kernel has WireGuard, or wireguard-go is installed."""
     drbd_utils: bool = True
     drbd_module: bool = True
+    next_kernel_without_drbd: str = ""
+    """The release of the newest installed kernel, if that has no DRBD."""
     buildx: bool | None = None
     """Whether the docker CLI has its buildx plugin. None if that was not checked."""
     engine: Json | None = None
@@ -76,6 +79,7 @@ class Observed:
     lacks_shutdown_unit: bool = False
     """Whether swarmpy.service is active without swarmpy-shutdown.service."""
     needs_reboot: bool = False
+    outdated: Sequence[Outdated] = ()
 
     @property
     def node(self) -> Json:
@@ -90,6 +94,7 @@ def findings(seen: Observed) -> list[Finding]:
         _daemon,
         _shutdown,
         _reboot,
+        _updates,
         _engine,
         _docker_swarm,
         _kernel,
@@ -143,6 +148,21 @@ def _reboot(seen: Observed) -> Iterator[Finding]:
     if seen.needs_reboot:
         fix = "Run `swarmpy node reboot --all --if-required`."
         yield Finding("reboot", "warning", "installed updates need a reboot", fix)
+
+
+def _updates(seen: Observed) -> Iterator[Finding]:
+    restart = (
+        "Run `systemctl restart swarmpy`, which stops no container, on one node at a time. With autolock, "
+        "run `swarmpy swarm unlock` on each manager before you restart the next."
+    )
+    fixes = {
+        "haproxy": "The daemon reloads it within a minute. If not, `journalctl -u swarmpy` says why.",
+        "wireguard-go": "Run `swarmpy node reboot NODE`, since the tunnel is down while it restarts.",
+    }
+    for name, files in seen.outdated:
+        more = f" and {len(files) - 1} more" if len(files) > 1 else ""
+        message = f"{name} still runs files that an update has replaced: {min(files)}{more}"
+        yield Finding("updates", "warning", message, fixes.get(name, restart))
 
 
 def _engine(seen: Observed) -> Iterator[Finding]:
@@ -200,7 +220,7 @@ def _kernel_problems(seen: Observed) -> Iterator[Finding]:
         yield Finding(
             "kernel", "error", "libnftables is not installed", "Run `apt-get install libnftables1`."
         )
-    fix = "Install the distribution's standard kernel with its modules (Ubuntu: linux-modules-extra)."
+    fix = kernels.modules_fix(seen.kernel)
     if seen.missing_modules is None:
         message = f"Linux {seen.kernel} has neither a module index nor a configuration to check"
         yield Finding("kernel", "warning", message, "Reboot if the kernel was upgraded. Otherwise: " + fix)
@@ -242,11 +262,14 @@ def _wireguard(seen: Observed) -> Iterator[Finding]:
 def _drbd(seen: Observed) -> Iterator[Finding]:
     consequence = "so this node can hold no copy of a replicated volume"
     if not seen.drbd_module:
-        fix = "Install the distribution's standard kernel with its modules (Ubuntu: linux-modules-extra)."
+        fix = kernels.modules_fix(seen.kernel)
         yield Finding("drbd", "warning", f"the kernel has no DRBD, {consequence}", fix)
     elif not seen.drbd_utils:
         message = f"drbd-utils is not installed, {consequence}"
         yield Finding("drbd", "warning", message, "Install the package drbd-utils.")
+    elif release := seen.next_kernel_without_drbd:
+        message = f"the newest kernel, {release}, has no DRBD, {consequence} after a reboot"
+        yield Finding("drbd", "warning", message, kernels.modules_fix(release))
 
 
 def _rsync(seen: Observed) -> Iterator[Finding]:

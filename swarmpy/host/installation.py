@@ -19,9 +19,10 @@ UNIT = Path("/etc/systemd/system/swarmpy.service")
 SHUTDOWN_UNIT = UNIT.with_name("swarmpy-shutdown.service")
 MODULES = Path("/etc/modules-load.d/swarmpy.conf")
 KERNEL_HOOK = Path("/etc/kernel/postinst.d/swarmpy")
+NEEDRESTART = Path("/etc/needrestart/conf.d/swarmpy.conf")
 DAEMON_JSON = Path("/etc/docker/daemon.json")
 RECORD = Path("/etc/swarmpy/install.json")
-FILES = (UNIT, SHUTDOWN_UNIT, MODULES, KERNEL_HOOK, DAEMON_JSON, RECORD)
+FILES = (UNIT, SHUTDOWN_UNIT, MODULES, KERNEL_HOOK, NEEDRESTART, DAEMON_JSON, RECORD)
 REBOOT_REQUIRED = "/run/reboot-required"
 """Created by the packages whose upgrade needs a reboot."""
 STATE_DIR = Path("/var/lib/swarmpy")
@@ -38,6 +39,10 @@ _LIVE_RESTORE = "live-restore"
 _KERNEL_HOOK = f"""#!/bin/sh
 # Written by `swarmpy install`. Debian's kernel packages do not ask for a reboot by themselves.
 touch {REBOOT_REQUIRED} || true
+"""
+_NEEDRESTART = r"""# Written by `swarmpy install`. With autolock, a manager that restarts is locked, so one
+# night's updates would cost the quorum. `swarmpy doctor` says when the daemon needs a restart.
+$nrconf{override_rc}{qr(^swarmpy(-shutdown)?\.service$)} = 0;
 """
 
 
@@ -101,6 +106,7 @@ def install(machine: Machine, packaged: Mapping[Path, str]) -> list[Change]:
         *_write(machine, MODULES, modules),
         *([Run(("modprobe", "-a", *machine.modules), optional=True)] if machine.modules else []),
         *_write(machine, KERNEL_HOOK, _KERNEL_HOOK, mode=0o755),
+        *_write(machine, NEEDRESTART, _NEEDRESTART),
         *_write(machine, SHUTDOWN_UNIT, packaged[SHUTDOWN_UNIT]),
         *_write(machine, UNIT, unit),
         _systemctl("daemon-reload"),
@@ -133,7 +139,7 @@ def uninstall(machine: Machine, *, force: bool) -> list[Change]:
             _systemctl("daemon-reload"),
         ]
         changes += [] if machine.in_cluster else [Remove(STATE_DIR), Remove(RUNTIME_DIR)]
-    changes += [Remove(path) for path in (MODULES, KERNEL_HOOK) if path in machine.files]
+    changes += [Remove(path) for path in (MODULES, KERNEL_HOOK, NEEDRESTART) if path in machine.files]
     changes += _restore_live_restore(machine, record.live_restore_was)
     if RECORD in machine.files:
         changes += [Remove(RECORD), Remove(RECORD.parent)]

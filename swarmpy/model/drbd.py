@@ -10,7 +10,9 @@ PORTS = range(11000, 15000)
 """The TCP ports of replicated volumes, one for each."""
 PACKAGES = {"drbdsetup": "drbd-utils", "drbdmeta": "drbd-utils", "mkfs.ext4": "e2fsprogs", "rsync": "rsync"}
 """The programs that a node needs to hold a copy, with their packages."""
-MODULE_ADVICE = "install linux-modules-extra-$(uname -r) on Ubuntu, or use Debian's kernel"
+MODULE_ADVICE = (
+    "'swarmpy doctor' on that node names the packages, such as linux-image-extra-virtual on Ubuntu"
+)
 
 
 class DiskState(enum.StrEnum):

@@ -90,6 +90,7 @@ from swarmpy.features.wireguard.adapter import userspace as wireguard_go
 from swarmpy.gotemplate.errors import TemplateError
 from swarmpy.host import installation
 from swarmpy.host.changes import InstallError, Write
+from swarmpy.host.processes import parse_replaced
 from swarmpy.lab import layout
 from swarmpy.lab.errors import LabError
 from swarmpy.model import (
@@ -1020,6 +1021,13 @@ def canary_steps(text: str) -> None:
         assert shares == sorted(set(shares))
         assert 0 <= shares[0] <= shares[-1] <= 100
         assert all(step.duration == 0 or step.duration >= canary.MIN_DURATION for step in steps)
+
+
+@target(_joined("0-1 r-xp 0 0:0 1 ", "0-1 r-xs 0 0:0 1 ", "/lib/a", "/memfd:b", " ", " (deleted)", "\n"))
+def process_maps(text: str) -> None:
+    for path in parse_replaced(text):
+        assert f"{path} (deleted)" in text
+        assert not path.startswith("/memfd:")
 
 
 @target(_joined("0a", ",", "5", "active", "pause", "drain", "-", "\n"))

@@ -107,6 +107,18 @@ def test_healthy_host_passes_before_and_after_joining() -> None:
         (replace(NOT_IN_CLUSTER, wireguard=False), "wireguard", "warning", "package wireguard-go"),
         (replace(NOT_IN_CLUSTER, drbd_utils=False), "drbd", "warning", "Install the package drbd-utils"),
         (replace(NOT_IN_CLUSTER, drbd_module=False), "drbd", "warning", "linux-modules-extra"),
+        (
+            replace(NOT_IN_CLUSTER, drbd_module=False, kernel="6.8.0-9-generic"),
+            "drbd",
+            "warning",
+            "linux-image-extra-virtual",
+        ),
+        (
+            replace(NOT_IN_CLUSTER, next_kernel_without_drbd="6.8.0-1021-aws"),
+            "drbd",
+            "warning",
+            "linux-modules-extra-aws",
+        ),
         (replace(NOT_IN_CLUSTER, restic=False), "restic", "warning", "Install the package restic"),
         (replace(NOT_IN_CLUSTER, rclone=False), "rclone", "warning", "Install the package rclone"),
         (replace(manager(), git=False), "git", "warning", "Install the package git"),

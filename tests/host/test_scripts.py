@@ -176,7 +176,8 @@ def test_the_wheel_has_the_unit_and_works_with_the_oldest_dependencies_it_allows
 )
 def test_buildx_is_installed_where_it_is_packaged(owner: str, simulation: str, installed: list[str]) -> None:
     script = f"""source "{INSTALL}"
-        docker() {{ false; }}; dpkg-query() {{ echo {owner}: /usr/bin/docker; }}; apt-get() {{ {simulation}; }}
+        docker() {{ false; }}; dockerd() {{ echo Docker version 24.0.7; }}
+        dpkg-query() {{ echo {owner}: /usr/bin/docker; }}; apt-get() {{ {simulation}; }}
         say() {{ :; }}; apt_install() {{ echo "$@"; exit 1; }}
         install_buildx"""
     assert subprocess.check_output(["bash", "-c", script], text=True).split() == installed

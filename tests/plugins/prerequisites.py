@@ -19,7 +19,7 @@ import pytest
 
 from swarmpy.lab import preflight
 from swarmpy.lab.errors import LabError
-from tests import docker_cli, engines, postgres, restic_servers
+from tests import docker_cli, engines, needrestart, postgres, restic_servers
 from tests.applications import base_images
 from tests.qemu import stock_kernel
 from tests.uml import machine as uml
@@ -131,6 +131,10 @@ CHECKS: dict[str, Callable[[], str]] = {
     "root": _root,
     "docker_cli": _docker_cli,
     "debian13": _debian13,
+    "apt": lambda: "" if shutil.which("apt-get") else "needs Debian or Ubuntu",
+    "needrestart": lambda: (
+        "" if needrestart.UNPACKED.is_dir() else "needs needrestart (`make test` unpacks it)"
+    ),
     "shellcheck": lambda: missing_programs(shellcheck="shellcheck"),
     "vagrant": _vagrant,
     "traefik": _traefik,

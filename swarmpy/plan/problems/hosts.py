@@ -70,7 +70,7 @@ def host_problems(state: ClusterState, answers: Answers) -> Iterator[Problem]:
 def _severity(finding: HostFinding) -> Severity:
     if finding.status == "error":
         return "critical"
-    return "note" if finding.check == "reboot" else "warning"
+    return "note" if finding.check in ("reboot", "updates") else "warning"
 
 
 def _skew(state: ClusterState, offsets: Mapping[str, Offset]) -> Iterator[Problem]:

@@ -16,7 +16,7 @@ from swarmpy.cli.format.output import echo
 from swarmpy.cli.parser.definitions import ParsedArgs
 from swarmpy.client.api import DEFAULT_HOST, Client, is_remote, is_tcp, resolve_host, socket_path
 from swarmpy.client.errors import CommandError, DaemonUnreachableError
-from swarmpy.host import checks, probe
+from swarmpy.host import checks, kernels, probe, processes
 from swarmpy.host.changes import InstallError
 from swarmpy.host.installation import (
     DAEMON_JSON,
@@ -144,6 +144,7 @@ def _observe(parsed: ParsedArgs) -> checks.Observed:
         haproxy=haproxy.is_suitable(probe.output(_haproxy_path(), "-v") or ""),
         wireguard=probe.has_wireguard(),
         drbd_module=probe.has_drbd_module(),
+        next_kernel_without_drbd=probe.output("sh", "-c", kernels.NEWEST_WITHOUT_DRBD) or "",
         drbd_utils=probe.has_drbd_utils(),
         buildx=probe.output("docker", "buildx", "version") is not None,
         engine=engine,
@@ -156,6 +157,7 @@ def _observe(parsed: ParsedArgs) -> checks.Observed:
         free_bytes={directory: probe.free_bytes(Path(directory)) for directory in directories if directory},
         clock_synchronized=probe.clock_synchronized(),
         needs_reboot=os.path.exists(REBOOT_REQUIRED),
+        outdated=processes.outdated(socket_path(resolve_host(parsed.host)), UNIT.name) if status else (),
         lacks_shutdown_unit=probe.is_active(UNIT.name) and not probe.is_active(SHUTDOWN_UNIT.name),
     )
 
