@@ -11,7 +11,6 @@ import logging
 import os
 import signal
 import socket
-import struct
 import subprocess
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -21,6 +20,7 @@ from swarmpy.adapters.dns import handover
 from swarmpy.adapters.dns.handover import Binding, Reply, Request
 from swarmpy.adapters.dns.sockets import ListenSockets
 from swarmpy.adapters.linux.descriptors import wait_readable
+from swarmpy.host.processes import peer_pid, replaced_files
 from swarmpy.model import codec
 
 T = TypeVar("T")
@@ -134,7 +134,7 @@ class StandbySupervisor:
         return result
 
     def _connect_existing(self) -> socket.socket | None:
-        """Connect to a running standby server, if any, replacing it if its version differs."""
+        """Connect to a running standby server, if any, replacing it if its version or files are outdated."""
         sock = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         sock.settimeout(handover.REPLY_TIMEOUT)
         try:
@@ -148,7 +148,9 @@ class StandbySupervisor:
             _shut_down(sock)
             logger.warning("killed unresponsive standby DNS server: error=%s", error)
             return None
-        return sock if reply.version == self._version else self._replace_standby(sock, reply)
+        if reply.version != self._version or replaced_files(peer_pid(sock)):
+            return self._replace_standby(sock, reply)
+        return sock
 
     def _spawn_standby(self) -> socket.socket:
         ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
@@ -260,7 +262,7 @@ class StandbySupervisor:
 def _shut_down(connection: socket.socket) -> None:
     """Kill the peer process, which holds sockets that the daemon needs, and wait for it to exit."""
     with connection:
-        pid = struct.unpack("3i", connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12))[0]
+        pid = peer_pid(connection)
     if pid <= 1:
         return  # not a standby server
     with suppress(OSError):

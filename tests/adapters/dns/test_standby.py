@@ -7,6 +7,7 @@ daemon.
 from __future__ import annotations
 
 import asyncio
+import mmap
 import os
 import signal
 import socket
@@ -276,6 +277,29 @@ async def test_standby_of_other_version_is_replaced_without_gap(world: StandbyHa
         await wait_for_address(one, "10.0.0.9")
     await world.daemon(version="2").wipe()
     await asyncio.wait_for(world.running[1], 5)
+
+
+async def test_standby_that_runs_a_replaced_library_is_replaced(
+    world: StandbyHarness, tmp_path: Path
+) -> None:
+    where = address()
+    first = world.daemon()
+    await first.serve("net1", OWN_NETNS, [where])
+    await settled(first)
+    await first.stop()
+    library = tmp_path / "library.so"
+    library.write_bytes(b"code")
+    # The harness runs the standby server in this process.
+    with (
+        library.open() as file,
+        mmap.mmap(file.fileno(), 0, mmap.MAP_PRIVATE, mmap.PROT_READ | mmap.PROT_EXEC),
+    ):
+        library.unlink()
+        second = world.daemon(LATER)
+        await second.serve("net1", OWN_NETNS, [where])
+    assert len(world.running) == 2
+    await world.running[0]
+    await second.wipe()
 
 
 async def test_standby_is_restarted_after_exit_or_failed_start(

@@ -2,7 +2,8 @@
 
 Servers and canaries' shares change through the runtime API. Any other change is a reload, after which the old
 worker only finishes its requests. The files always hold the whole state, and the running process is compared
-with them, so a restarted daemon adopts it without a reload.
+with them, so a restarted daemon adopts it without a reload. A reload also executes the program again, which
+is how an update of HAProxy or of its libraries takes effect.
 """
 
 from __future__ import annotations
@@ -25,6 +26,7 @@ from swarmpy.features.routes.adapter.proxy.servers import read_servers
 from swarmpy.features.routes.adapter.proxy.sessions import Sessions
 from swarmpy.features.routes.adapter.proxy.syntax import word
 from swarmpy.features.routes.port.proxy import ProxyError
+from swarmpy.host.processes import replaced_files
 from swarmpy.model.routes import NO_REQUESTS, Backend, ProxyConfig, Server
 from swarmpy.model.streams.access_log import AccessEntry
 from swarmpy.model.streams.traffic import TaskTraffic, Versions
@@ -36,6 +38,9 @@ LOAD_TIMEOUT = 30.0
 POLL_INTERVAL = 0.02
 MAX_SILENCE = 20.0
 """Seconds for which a running process may fail to answer before it is replaced."""
+UPDATE_INTERVAL = 5.0
+"""Seconds between checks for a replaced program or library."""
+UPDATE_RETRY_INTERVAL = 60.0
 KEPT_LOG_LINES = 2000
 """Lines of the access log that are carried over a reload."""
 _SHOW_LOG = f"show events {access_log.RING}"
@@ -59,6 +64,8 @@ class HAProxy:
         self._silent_since: float | None = None
         self._totals = RequestTotals(directory)
         self._earlier_log = deque[str](maxlen=KEPT_LOG_LINES)
+        self._replaced = frozenset[str]()
+        self._next_update_check = 0.0
 
     async def apply(self, namespace: str, config: ProxyConfig) -> Mapping[str, str]:
         """See `Proxy.apply`."""
@@ -76,6 +83,7 @@ class HAProxy:
                 with suppress(ProxyError):  # a refused configuration must not keep stopped tasks in use
                     await self._sync_servers(config)
                 raise
+            await self._follow_updates(generation)
             await self._sync_servers(config)
             if just_lost := config.lost - self._lost:
                 await _in_thread(lambda: abort_connections(namespace, just_lost))
@@ -129,24 +137,49 @@ class HAProxy:
         self._silent_since = None
         return False
 
+    async def _follow_updates(self, generation: str) -> None:
+        """Reload once the worker runs replaced files, and no more of them than at the previous check.
+
+        A failure is only logged: the old worker still serves, and an error would hold up every rollout.
+        """
+        now = asyncio.get_running_loop().time()
+        if now < self._next_update_check:
+            return
+        self._next_update_check = now + UPDATE_INTERVAL
+        previous = self._replaced
+        self._replaced = replaced_files((await self._identify())[0])
+        if not self._replaced or self._replaced != previous:
+            return
+        try:
+            await self._reload(generation)
+            logger.info("reloaded HAProxy after an update: files=%s", ",".join(sorted(previous)))
+        except ProxyError as error:
+            self._next_update_check = now + UPDATE_RETRY_INTERVAL
+            logger.warning("cannot reload HAProxy after an update: error=%s", error)
+
     async def _reload(self, generation: str) -> None:
-        """The files are checked only after a failure, because that loads all certificates once more."""
+        """Replace the worker. A check loads all certificates once more, so it comes first only after an
+        update: the master would not survive executing a program that cannot start.
+        """
+        old_worker, _ = await self._identify()
+        if replaced_files(old_worker):
+            await _in_thread(self._process.check)
         log = await runtime.ask(self._worker_socket, _SHOW_LOG)
         await self._count()
         await self._count_tasks()
         reloads, _ = runtime.parse_reloads(await runtime.ask(self._process.socket, "show proc"))
         await _in_thread(self._process.reload)
-        await self._wait_loaded(generation, reloads)
+        await self._wait_loaded(generation, reloads, old_worker)
         self._earlier_log += log
 
-    async def _wait_loaded(self, generation: str, reloads: int = 0) -> None:
+    async def _wait_loaded(self, generation: str, reloads: int = 0, old_worker: int = 0) -> None:
         """Wait until the new worker and the master answer. The master ignores signals until then.
 
-        `reloads` is the number of its reloads before this one.
+        `reloads` is the number of its reloads before this one, and `old_worker` the PID to be replaced.
         """
         try:
             async with asyncio.timeout(LOAD_TIMEOUT):
-                while not await self._has_loaded(generation):
+                while not await self._has_loaded(generation, old_worker):
                     if await self._has_failed(reloads):
                         await _in_thread(self._process.check)
                         raise ProxyError("HAProxy could not start a worker with the new configuration")
@@ -154,10 +187,10 @@ class HAProxy:
         except TimeoutError:
             raise ProxyError(f"HAProxy did not load its configuration within {LOAD_TIMEOUT:g} s") from None
 
-    async def _has_loaded(self, generation: str) -> bool:
+    async def _has_loaded(self, generation: str, old_worker: int) -> bool:
         with suppress(ProxyError):
             pid, loaded = await self._identify()
-            return loaded == generation and pid in await self._workers()
+            return loaded == generation and pid != old_worker and pid in await self._workers()
         return False
 
     async def _has_failed(self, reloads: int) -> bool:
