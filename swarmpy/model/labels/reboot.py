@@ -6,6 +6,10 @@ import re
 from typing import NamedTuple
 
 LABEL = "io.swarmpy.reboot"
+LEASE_CONFIG = "swarmpy-maintenance"
+"""The config that exists while `node reboot` or `node upgrade` runs."""
+LEASE_EXPIRY = "expires"
+"""That config's label with the cluster time (ns) from which its command counts as dead."""
 _VALUE = re.compile(r"([0-9a-f]{1,64}),([0-9]{1,19})(?:,(active|pause))?")
 
 
@@ -13,7 +17,7 @@ class Reboot(NamedTuple):
     """A planned reboot of one node."""
 
     run: str
-    """Identifies the set of nodes that the command was given."""
+    """Identifies the nodes and options that the command was given."""
     until: int
     """When the node should be back (cluster time, ns)."""
     restore: str = ""

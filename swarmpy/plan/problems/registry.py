@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from swarmpy.plan.problems import certificates, nodes, services, traffic, volumes
+from swarmpy.plan.problems import certificates, nodes, reboots, services, traffic, volumes
 from swarmpy.plan.problems.model import SEVERITIES, Facts, Problem, Source
 from swarmpy.plan.rules import Rules
 
 PROBLEMS: tuple[Source, ...] = (
     nodes.quorum_problems,
     nodes.node_problems,
+    reboots.reboot_problems,
     services.service_problems,
     services.job_problems,
     services.canary_problems,

@@ -38,7 +38,8 @@ class Machines:
         self.ssh = Ssh(folder / "ssh")
         self.events: list[str] = []
         self._stop = threading.Event()
-        self._build_wheels()
+        if release:  # only an upgrade needs them
+            self._build_wheels()
         program = f"{' '.join(release)} {sys.executable} -m swarmpy"
         for node in cluster.lab.members:
             own, etc = folder / node.name, cluster.lab.node_dir(node) / "etc"

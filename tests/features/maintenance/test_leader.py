@@ -1,9 +1,13 @@
 """What the leader does about a node whose reboot is planned."""
 
+import json
+
 import pytest
 
 from swarmpy.model.labels import reboot
 from swarmpy.model.lifecycle import NodeState
+from swarmpy.model.objects import Config
+from swarmpy.state.changes import Put
 from tests.features.notifications.test_plan import Watched
 from tests.plan.harness import SECOND, spec
 from tests.plan.volumes.harness import VolumeHarness, stateful
@@ -55,3 +59,18 @@ def test_a_planned_reboot_raises_no_alarm_until_the_node_is_overdue():
     assert cluster.node("ready", 100) + cluster.node("down", 490) == []
     [title] = cluster.wait(20)
     assert "node w1" in title
+
+
+def test_a_node_that_a_killed_command_has_left_paused_is_notified_once_the_lease_has_expired():
+    cluster = Watched()
+    lease = {"Name": "swarmpy-maintenance", "Labels": {"expires": str(cluster.now + 300 * SECOND)}}
+    cluster.put(Put(Config(id="lease", name=lease["Name"], spec=json.dumps(lease))))
+    cluster.set_node("w1", availability="pause", labels=label(cluster))
+    cluster.set_node("w2", availability="pause", labels=label(cluster, ""))
+    assert cluster.wait(400) == []
+    [title] = cluster.wait(40)
+    assert ("node w1" in title, "w2" in cluster.bodies[0]) == (True, False)
+    assert "swarmpy node update --availability active --label-rm io.swarmpy.reboot w1" in cluster.bodies[0]
+    cluster.set_node("w1", availability="active", labels={})
+    [title] = cluster.wait(120)
+    assert "recovered" in title.lower()

@@ -53,13 +53,16 @@ def test_a_service_must_be_only_as_healthy_as_before(running, total, is_short):
     assert bool(order.shortfalls(before, after)) == is_short
 
 
-def test_only_a_recent_run_with_the_same_nodes_is_continued():
-    run = order.run_id("abc")
-    nodes = [Node("a", "a"), Node("b", "b", reboot=Reboot(run, 0, "active")), Node("c", "c")]
-    assert order.left_to_reboot(1, nodes, {"c": run}) == {"b": False, "c": True}
-    assert order.left_to_reboot(1, nodes, {"b": run}) == {"b": True}
-    assert order.left_to_reboot(1, nodes[1:], {"c": run}) == {}
-    assert order.left_to_reboot(order.RESUME_TIME, nodes, {}) == {}
+def test_a_continued_run_waits_only_for_copies_that_can_catch_up():
+    cluster = cluster_of("leader", "")
+    cluster.nodes["n2"] = Node("n2", "n2", state="down")
+    others = {"paired": ("n1", "primary"), "peer-down": ("n2", "primary"), "retired": ("n1", "")}
+    rows = [
+        {"name": name, "node": {"id": key}, "replica": {"role": role}}
+        for name, other in others.items()
+        for key, role in (("n0", "secondary"), other)
+    ]
+    assert downtime.paired_with(rows, cluster, "n0") == {"paired"}
 
 
 @pytest.mark.parametrize(

@@ -79,9 +79,13 @@ class Api:
         running = [task for task in tasks if task["Status"]["State"] == "running"]
         return Workload(running, specs, self.findings(node_id), self.replicated_volumes())
 
+    def volumes(self) -> list[Json]:
+        """Return a row for each copy of each volume."""
+        return list(self.get("/swarmpy/v1/volumes")["volumes"])
+
     def replicated_volumes(self) -> set[str]:
         """Return the names of the volumes that have two current copies."""
-        return with_two_copies(self.get("/swarmpy/v1/volumes")["volumes"])
+        return with_two_copies(self.volumes())
 
     def announce(self, node_id: str, availability: str, planned: reboot.Reboot | None) -> None:
         """Set a node's availability, and set or remove the label of a planned reboot."""

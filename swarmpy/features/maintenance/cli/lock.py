@@ -18,11 +18,10 @@ from typing import Any
 from swarmpy.cli.parser.definitions import CommandError
 from swarmpy.client.api import ApiError, filter_query
 from swarmpy.features.maintenance.cli.api import Api, patiently
+from swarmpy.model.labels.reboot import LEASE_CONFIG, LEASE_EXPIRY
 
-NAME = "swarmpy-maintenance"
-LEASE = 120.0
+LEASE = 60.0
 """Seconds for which a command that was killed keeps others out."""
-_EXPIRY = "expires"
 _SECOND = 10**9
 
 
@@ -42,11 +41,13 @@ class Lock:
         except ApiError as error:
             if error.status != 404:
                 raise
-            raise CommandError(f"the lock {NAME} was removed, so another command may be running") from None
+            raise CommandError(
+                f"the lock {LEASE_CONFIG} was removed, so another command may be running"
+            ) from None
 
     def _write(self) -> None:
         config = self._api.client.get(self._path)
-        config["Spec"]["Labels"][_EXPIRY] = _expiry(self._api.poll().now, LEASE + self.extra)
+        config["Spec"]["Labels"][LEASE_EXPIRY] = _expiry(self._api.poll().now, LEASE + self.extra)
         query = {"version": str(config["Version"]["Index"])}
         self._api.client.call("POST", f"{self._path}/update", config["Spec"], query=query)
 
@@ -68,15 +69,17 @@ def _expiry(now: int, seconds: float) -> str:
 
 def require_free(api: Api) -> Any:
     """Raise CommandError if another command runs. Return the expired lease, if there is one."""
-    for config in api.get("/configs", **filter_query([("names", NAME)])):
-        expiry = config["Spec"]["Labels"].get(_EXPIRY, "")
+    for config in api.get("/configs", **filter_query([("names", LEASE_CONFIG)])):
+        expiry = config["Spec"]["Labels"].get(LEASE_EXPIRY, "")
         if not expiry.isdecimal():
-            raise CommandError(f"the config {NAME} is not a lock, but its name is needed for one: remove it")
+            raise CommandError(
+                f"the config {LEASE_CONFIG} is not a lock, but its name is needed for one: remove it"
+            )
         if (left := (int(expiry) - api.cluster().now) // _SECOND) > 0:
             holder = base64.b64decode(config["Spec"]["Data"]).decode(errors="replace")
             raise CommandError(
                 f"another command is running: {holder}. If it was killed, wait {left} s or run `swarmpy "
-                f"config rm {NAME}`"
+                f"config rm {LEASE_CONFIG}`"
             )
         return config
     return None
@@ -88,8 +91,8 @@ def locked(api: Api, command: str) -> Iterator[Lock]:
     if expired := require_free(api):
         api.client.call("DELETE", f"/configs/{expired['ID']}")
     holder = f"{command} by {getpass.getuser()} on {socket.gethostname()}, process {os.getpid()}"
-    labels = {_EXPIRY: _expiry(api.cluster().now, LEASE)}
-    spec = {"Name": NAME, "Labels": labels, "Data": base64.b64encode(holder.encode()).decode()}
+    labels = {LEASE_EXPIRY: _expiry(api.cluster().now, LEASE)}
+    spec = {"Name": LEASE_CONFIG, "Labels": labels, "Data": base64.b64encode(holder.encode()).decode()}
     try:
         key = api.client.call("POST", "/configs/create", spec)["ID"]
     except ApiError:

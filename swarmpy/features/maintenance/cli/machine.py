@@ -14,8 +14,19 @@ from swarmpy.cli.format.output import echo_lines
 from swarmpy.cli.parser.definitions import CommandError
 from swarmpy.cli.ssh.shell import RemoteShell, local_root_shell, root_shell
 from swarmpy.client.ssh.address import SshAddress
+from swarmpy.features.maintenance.cli.api import wait_until
 
 _BOOT_ID = "/proc/sys/kernel/random/boot_id"
+_STEP_LOCK = "/run/swarmpy-maintenance.lock"
+_STEP = f'set -o pipefail; flock --close {_STEP_LOCK} "$@" 2>&1 | {{ cat; cat >/dev/null; }}'
+"""A daemon that the step starts does not inherit the lock. The second `cat` outlasts the output's reader."""
+_WHY_BUSY = f"""
+if [ -e {_STEP_LOCK} ] && ! flock --nonblock {_STEP_LOCK} true; then
+    echo "a command that was started earlier is still running"
+elif [ "$(systemctl is-system-running 2>&1)" = stopping ]; then
+    echo "it is shutting down"
+fi
+"""
 
 
 class Machine:
@@ -60,6 +71,24 @@ class Machine:
             lines = "".join(f"\n    {line}" for line in result.output.splitlines())
             raise CommandError(f"{what} failed with exit status {result.status}{lines}")
         return result.output
+
+    def run_step(self, what: str, words: Sequence[str], on_line: Callable[[str], None] | None = None) -> str:
+        """Like `run`, for a program that changes the machine and must not stop halfway.
+
+        It runs to its end even if this process does not, and `await_idle` waits for it. Its own session keeps
+        the terminal's signals away if the machine is this one.
+        """
+        return self.run(what, ["setsid", "--wait", "bash", "-c", _STEP, "bash", *words], on_line)
+
+    def await_idle(self, seconds: float) -> None:
+        """Wait for a step or a shutdown that this or an earlier run has started."""
+
+        def why_busy() -> str:
+            return self.run("looking for running commands", ["sh", "-c", _WHY_BUSY])
+
+        if reason := why_busy():
+            self.say(f"Waiting, because {reason}")
+            wait_until(why_busy, seconds, f"{self.name} did not become idle")
 
     def has_file(self, path: str) -> bool:
         """Return whether the file exists."""

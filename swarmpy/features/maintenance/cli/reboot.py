@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -12,16 +13,16 @@ from swarmpy.cli.commands.service.rebalance import rebalance
 from swarmpy.cli.commands.volumes.transfer import move_all
 from swarmpy.cli.format.output import echo, warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
+from swarmpy.features.maintenance.cli import marks
 from swarmpy.features.maintenance.cli.api import wait_until
 from swarmpy.features.maintenance.cli.machine import Machine
 from swarmpy.features.maintenance.cli.rollout import Rollout, rollout
-from swarmpy.features.maintenance.plan import downtime, order
+from swarmpy.features.maintenance.plan import downtime, order, resume
 from swarmpy.features.maintenance.plan.cluster import Cluster, Node
+from swarmpy.host import kernels
 from swarmpy.host.installation import REBOOT_REQUIRED
 from swarmpy.model.labels.reboot import Reboot
 
-MARKER = "/run/swarmpy-reboot.pending"
-"""Has the run for which the machine is yet to be rebooted. The reboot itself removes it."""
 NOTICE_TIME = 5.0
 """Seconds for a load balancer outside the cluster to notice that the node's health path answers 503."""
 _ANONYMOUS = (
@@ -29,56 +30,99 @@ _ANONYMOUS = (
     """'{{.Label "com.docker.swarm.task.id"}} {{.Mounts}}' | grep -E '[ ,][0-9a-f]{64}(,|$)'"""
     " | cut -d' ' -f1 | xargs"
 )
+_USER_COMMAND = """
+export DEBIAN_FRONTEND=noninteractive APT_CONFIG=/run/swarmpy-apt.conf
+echo 'DPkg::Options { "--force-confold"; }; DPkg::Lock::Timeout "600";' >"$APT_CONFIG" &&
+    sh -c "$1" && rm -f "$2"
+"""
+"""Nobody can answer dpkg, so it keeps edited files. --force-confdef would overrule a --force-confnew."""
 
 
 def reboot(parsed: ParsedArgs) -> int:
-    """Reboot the nodes, or continue an interrupted run."""
+    """Return to service what an earlier run has left, and then reboot the nodes that are due."""
     with rollout(parsed) as run:
-        cluster = run.connect()
-        left = _left_to_do(run, cluster)
-        own = next((key for key in left if left[key] and run.machines[key].is_this_one()), "")
-        if not left:
+        work = _find_work(run, run.connect())
+        _finish_earlier_run(run, work)
+        if not (work.due or work.unfinished):
             echo("No node needs a reboot.")
-        elif _confirm(run, cluster, left, own):
-            for key in filter(left.get, left):
-                words = ["sh", "-c", f'echo "$0" >{MARKER}', order.run_id(run.machines)]
-                run.machines[key].run("marking the machine", words)
-            run.each(left, partial(_take, run, left, own), own)
-            if own and run.states[own] == "emptied":
-                return _reboot_this_machine(run, own)
-            _rebalance(run)
-            echo("Done.")
+            return 0
+        own = next((key for key in work.due if run.machines[key].is_this_one()), "")
+        if not _confirm(run, run.api.cluster(), work, own):
+            return 0
+        for key in run.machines.keys() - work.due:
+            run.states.setdefault(key, "nothing left to do")
+        marks.write(run.machines, work, _request(run).run)
+        run.each(work.due, partial(_take, run, own), own)
+        if own and run.states[own] == "emptied":
+            return _reboot_this_machine(run, own)
+        _rebalance(run)
+        if not work.due:
+            advice = (
+                "Run the command again for a new run." if work.is_continued else "No node needs a reboot."
+            )
+            echo(f"This only finished the earlier run. {advice}")
+        echo("Done.")
     return 0
 
 
-def _left_to_do(run: Rollout, cluster: Cluster) -> dict[str, bool]:
-    """Return the IDs of the nodes to take, each with whether it has yet to reboot."""
-    read = ["find", MARKER, "-mmin", f"-{order.RESUME_TIME // (60 * 10**9)}", "-exec", "cat", "{}", "+"]
-    markers = {key: machine.shell().run(read).output for key, machine in run.machines.items()}
-    nodes = [cluster.nodes[key] for key in run.machines]
-    if left := order.left_to_reboot(cluster.now, nodes, markers):
+def _request(run: Rollout) -> resume.Request:
+    parsed = run.parsed
+    return resume.Request(frozenset(run.machines), parsed.get_str("run"), parsed.get_bool("if-required"))
+
+
+def _find_work(run: Rollout, cluster: Cluster) -> resume.Work:
+    request = _request(run)
+    found = {key: marks.read(machine, request.run) for key, machine in run.machines.items()}
+    work = resume.plan(request, cluster, found)
+    if work.is_continued:
         echo("Continuing an earlier run.")
-    elif run.parsed.get_bool("if-required") and not run.parsed.get_str("run"):
-        left = {key: True for key, machine in run.machines.items() if machine.has_file(REBOOT_REQUIRED)}
-    else:
-        left = dict.fromkeys(run.machines, True)
-    run.states |= dict.fromkeys(run.machines.keys() - left.keys(), "nothing left to do")
-    return left
+    if work.passed_over:
+        names = _listed(cluster.nodes[key].name for key in work.passed_over)
+        echo(
+            f"A run with other nodes or options did not get to reboot {names}. This one follows only its own."
+        )
+    return work
 
 
-def _confirm(run: Rollout, cluster: Cluster, left: dict[str, bool], own: str) -> bool:
-    nodes = order.in_order((cluster.nodes[key] for key in left), own)
+def _listed(names: Iterable[str]) -> str:
+    return ", ".join(sorted(names))
+
+
+def _finish_earlier_run(run: Rollout, work: resume.Work) -> None:
+    """This takes nothing down, so it needs no consent, and the new work is planned on a whole cluster."""
+    for key in sorted(work.unfinished):
+        machine = run.machines[key]
+        state = "was left before its reboot" if machine.has_file(marks.MARKER) else "has rebooted"
+        machine.say(f"{state}; return it to service")
+        if run.parsed.get_bool("plan"):
+            continue
+        cluster = run.api.cluster()
+        node = cluster.nodes[key]
+        # The earlier run's count of tasks is lost, and these services may be waiting for the node.
+        waiting = {
+            one.id: replace(one, running=one.total) for one in cluster.services.values() if one.volume_wait
+        }
+        before = replace(cluster, services={**cluster.services, **waiting})
+        _await_node(run, node, state)
+        replicated = downtime.paired_with(run.api.volumes(), cluster, key)
+        original = resume.original_availability(cluster, node)
+        _return_to_service(run, before, replace(node, availability=original), replicated)
+        run.states[key] = "returned to service"
+
+
+def _confirm(run: Rollout, cluster: Cluster, work: resume.Work, own: str) -> bool:
+    nodes = order.in_order((cluster.nodes[key] for key in work.due), own)
     action = "run the command, and reboot" if run.parsed.get_str("run") else "reboot"
     action += " if required" if run.parsed.get_bool("if-required") else ""
     steps, outages = [], []
     for number, node in enumerate(nodes, 1):
-        if not left[node.id]:
-            steps.append(f"{number}. {node.name}: has rebooted; return it to service")
-            continue
-        if node.fault:
+        if node.fault and node.id not in work.unfinished:
             raise order.Refusal(f"{node.name} is not Ready: {node.fault}. Repair it, or name the other nodes")
+        if not run.parsed.get_str("run"):  # which may install the module
+            _require_drbd(run, node)
         steps.append(f"{number}. {node.name}: move its tasks away, {action}")
-        outages.append(order.quorum_outage(cluster, node, [item.id for item in nodes[: number - 1]]))
+        repaired = work.unfinished | {item.id for item in nodes[: number - 1]}
+        outages.append(order.quorum_outage(cluster, node, repaired))
         outages += _outages(run, cluster, node, run.api.workload(node.id))
     if own and run.unlock_key and cluster.nodes[own].manager:
         raise order.Refusal(
@@ -102,56 +146,78 @@ def _outages(run: Rollout, cluster: Cluster, node: Node, workload: downtime.Work
     return [f"service {name}, with {node.name}: {reason}" for name, reason in sorted(found.items())]
 
 
-def _take(run: Rollout, left: dict[str, bool], own: str, before: Cluster, node: Node) -> str:
+def _require_drbd(run: Rollout, node: Node) -> None:
+    """Refuse a reboot after which the node could not attach its copies of replicated volumes."""
+    release = run.machines[node.id].run("checking the kernel", ["sh", "-c", kernels.NEWEST_WITHOUT_DRBD])
+    if release and (names := downtime.copies_on(run.api.volumes(), node.id)):
+        raise order.Refusal(
+            f"{node.name} would boot Linux {release}, which has no DRBD, and could not use its copy of "
+            f"{_listed(names)}. Remove that kernel there, or add the module. {kernels.modules_fix(release)}"
+        )
+
+
+def _take(run: Rollout, own: str, before: Cluster, node: Node) -> str:
     """Take one node through all steps, and return its state."""
     machine = run.machines[node.id]
-    is_changed = node.reboot and node.reboot.restore and node.availability != "active"
-    original = node.reboot.restore if node.reboot and is_changed else node.availability
-    state = "rebooted"
     replicated = run.api.replicated_volumes()
-    if left[node.id]:
-        try:
-            is_needed = _prepare(run, before, node, original)
-            if is_needed and node.id == own:
-                return "emptied"
-            if is_needed:
-                _start_reboot(run, node, original)
-        except (CommandError, KeyboardInterrupt):
-            with suppress(CommandError):
-                run.api.announce(node.id, original, None)
-            run.states[node.id] = "failed before its reboot"
-            raise
+    try:
+        is_needed = _prepare(run, before, node)
         if is_needed:
-            run.states[node.id] = "did not come back from its reboot"
-            wait_until(partial(_why_not_rebooted, machine), run.timeout, f"{node.name} did not come back")
-        else:
-            state = "needs no reboot"
-            machine.run("marking the machine", ["rm", "-f", MARKER])
-    else:  # the earlier run's count is lost, and these may be waiting for the node
-        waiting = {
-            key: replace(one, running=one.total) for key, one in before.services.items() if one.volume_wait
-        }
-        before = replace(before, services={**before.services, **waiting})
-    run.states[node.id] = f"{state}, but is not Ready"
-    machine.say("Waiting until the node is Ready")
-    run.await_ready(node, run.timeout)
-    run.states[node.id] = f"{state}, but the cluster has not recovered"
-    if original != "drain":  # the tasks that have waited cannot start on a paused node
-        run.api.announce(node.id, "active", _planned(run, original))
-    run.await_services(before, node)
-    wait_until(partial(_why_not_in_sync, run, replicated), run.timeout, "the volumes did not catch up")
-    wait_for_nodes(run.api.client)
-    run.api.announce(node.id, original, None)
+            _announce_reboot(run, node)
+    except BaseException:  # also an interrupt, or a failed write to a terminal that is gone
+        _call_off(run, node)
+        raise
+    if is_needed and node.id == own:
+        return "emptied"
+    if is_needed:
+        run.states[node.id] = "did not come back from its reboot"
+        try:
+            _systemctl_reboot(machine)
+        except CommandError:  # after an interrupt it may be rebooting, and its tasks must go on waiting
+            _call_off(run, node)
+            raise
+        wait_until(partial(_why_not_rebooted, machine), run.timeout, f"{node.name} did not come back")
+    else:
+        machine.run("marking the machine", ["rm", "-f", marks.MARKER])
+    state = "rebooted" if is_needed else "needs no reboot"
+    _await_node(run, node, state)
+    _return_to_service(run, before, replace(node, reboot=None), replicated)
     machine.say(state.capitalize())
     return state
 
 
+def _call_off(run: Rollout, node: Node) -> None:
+    run.states[node.id] = "failed before its reboot"
+    with run.interrupts.deferred(), suppress(CommandError):
+        run.api.announce(node.id, node.availability, None)
+
+
+def _await_node(run: Rollout, node: Node, state: str) -> None:
+    run.states[node.id] = f"{state}, but is not Ready"
+    run.machines[node.id].say("Waiting until the node is Ready")
+    run.await_ready(node, run.timeout)
+    run.states[node.id] = f"{state}, but the cluster has not recovered"
+
+
+def _return_to_service(run: Rollout, before: Cluster, node: Node, replicated: set[str]) -> None:
+    """Give the node back `node.availability`, once the services and these volumes have recovered."""
+    if node.availability != "drain":  # the tasks that have waited cannot start on a paused node
+        planned = _planned(run, node.availability)
+        if node.reboot:  # with this run's ID, the next run would take this one's work for done
+            planned = planned._replace(run=node.reboot.run)
+        run.api.announce(node.id, "active", planned)
+    run.await_services(before, node)
+    wait_until(partial(_why_not_in_sync, run, replicated), run.timeout, "the volumes did not catch up")
+    wait_for_nodes(run.api.client)
+    run.api.announce(node.id, node.availability, None)
+
+
 def _planned(run: Rollout, restore: str) -> Reboot:
     until = run.api.cluster().now + int(run.timeout * 10**9)
-    return Reboot(order.run_id(run.machines), until, "" if restore == "drain" else restore)
+    return Reboot(_request(run).run, until, "" if restore == "drain" else restore)
 
 
-def _prepare(run: Rollout, cluster: Cluster, node: Node, original: str) -> bool:
+def _prepare(run: Rollout, cluster: Cluster, node: Node) -> bool:
     """Empty the node and run the user's command. Returns whether the machine is to be rebooted."""
     machine = run.machines[node.id]
     workload = run.api.workload(node.id)
@@ -166,17 +232,28 @@ def _prepare(run: Rollout, cluster: Cluster, node: Node, original: str) -> bool:
         affinity = run.api.get("/swarmpy/v1/status")["cluster"].get("volume_affinity", "preferred")
         downtime.require_safe_data(node, workload, affinity, ())
     machine.say("Moving its tasks away")
-    run.api.announce(node.id, downtime.availability_for(cluster, node, workload), _planned(run, original))
+    availability = downtime.availability_for(cluster, node, workload)
+    run.api.announce(node.id, availability, _planned(run, node.availability))
     noticed_at = time.monotonic() + NOTICE_TIME
     wait_until(partial(_why_not_empty, run, node), run.timeout, f"the tasks did not leave {node.name}")
     wait_for_nodes(run.api.client)
-    if command := run.parsed.get_str("run"):
-        machine.say(f"Running {command}")
-        words = ["env", "DEBIAN_FRONTEND=noninteractive", "sh", "-c", command]
-        machine.run("the command", words, lambda line: machine.say(f"  {line}"))
-        machine.unlock(run.unlock_key if node.manager else "")  # needrestart may have restarted the daemon
+    run_command(machine, _request(run))
+    machine.unlock(run.unlock_key if node.manager else "")  # the command may have restarted the daemon
     time.sleep(max(0.0, noticed_at - time.monotonic()))
     return not run.parsed.get_bool("if-required") or machine.has_file(REBOOT_REQUIRED)
+
+
+def run_command(machine: Machine, request: resume.Request) -> None:
+    """Run the user's command, unless it has already succeeded there in this run."""
+    pending = marks.command_file(request.run)
+    if not request.command:
+        machine.run("marking the machine", ["rm", "-f", pending])
+    elif machine.has_file(pending):
+        machine.say(f"Running {request.command}")
+        words = ["sh", "-c", _USER_COMMAND, "sh", request.command, pending]
+        machine.run_step("the command", words, lambda line: machine.say(f"  {line}"))
+    else:
+        machine.say("The command has already succeeded")
 
 
 def _why_not_empty(run: Rollout, node: Node) -> str:
@@ -195,14 +272,13 @@ def _why_not_in_sync(run: Rollout, replicated: set[str]) -> str:
     return f"volume {min(behind)} has only one current copy" if behind else ""
 
 
-def _start_reboot(run: Rollout, node: Node, original: str) -> None:
+def _announce_reboot(run: Rollout, node: Node) -> None:
+    """Check again, since the user's command may have taken long or installed a kernel."""
+    _require_drbd(run, node)
     cluster = run.api.cluster()
-    try:
-        order.quorum_outage(cluster, cluster.nodes[node.id])  # the user's command may have taken long
-    except order.Refusal as refusal:
-        raise CommandError(str(refusal)) from None
-    run.api.announce(node.id, cluster.nodes[node.id].availability, _planned(run, original))
-    _systemctl_reboot(run.machines[node.id])
+    order.quorum_outage(cluster, cluster.nodes[node.id])
+    run.hold_lock_through_restart(node)
+    run.api.announce(node.id, cluster.nodes[node.id].availability, _planned(run, node.availability))
 
 
 def _systemctl_reboot(machine: Machine) -> None:
@@ -217,7 +293,7 @@ def _systemctl_reboot(machine: Machine) -> None:
 
 
 def _why_not_rebooted(machine: Machine) -> str:
-    result = machine.shell(quiet=True).run(["sh", "-c", f"test -e {MARKER} || echo rebooted"])
+    result = machine.shell(quiet=True).run(["sh", "-c", f"test -e {marks.MARKER} || echo rebooted"])
     return "" if result.output == "rebooted" else "it has not shut down"
 
 
@@ -225,18 +301,20 @@ def _rebalance(run: Rollout) -> None:
     echo("Rebalancing")
     parsed = ParsedArgs("swarmpy service rebalance", run.parsed.host)
     parsed.values["all"] = True
-    with suppress(CommandError):  # running the whole command again would reboot every node again
-        if not rebalance(parsed):
-            return
-    warn("Warning: the rebalance did not finish; run `swarmpy service rebalance --all`")
+    run.states.clear()  # so that nothing advises a second run, which would reboot every node again
+    is_done = False
+    try:
+        with suppress(CommandError):
+            is_done = not rebalance(parsed)
+    finally:
+        if not is_done:
+            warn("Warning: the rebalance did not finish; run `swarmpy service rebalance --all`")
 
 
 def _reboot_this_machine(run: Rollout, key: str) -> int:
     """Nobody will restore the availability afterwards, so that comes first."""
-    cluster = run.api.cluster()
-    node = cluster.nodes[key]
+    node = run.api.cluster().nodes[key]
     run.api.announce(key, (node.reboot and node.reboot.restore) or node.availability, _planned(run, ""))
-    order.quorum_outage(cluster, node)  # raises if a manager has failed meanwhile
     echo(f"The others are done. Once {node.name} is back, repeat the command within a day to rebalance.")
     assert run.lock
     run.lock.release()

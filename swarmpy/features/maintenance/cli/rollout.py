@@ -2,17 +2,16 @@
 
 from __future__ import annotations
 
-import signal
 import socket
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
-from types import FrameType
 
 from swarmpy.cli.format.output import align_columns, echo_lines, warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.client.api import is_remote, path_segment
 from swarmpy.client.ssh.address import SCHEME, SshAddress, parse_address
 from swarmpy.features.maintenance.cli.api import Api, wait_until
+from swarmpy.features.maintenance.cli.interrupts import Interrupts
 from swarmpy.features.maintenance.cli.lock import Lock, locked, require_free
 from swarmpy.features.maintenance.cli.machine import Machine
 from swarmpy.features.maintenance.plan import order
@@ -34,10 +33,14 @@ class Rollout:
         """How far each node has come, by ID."""
         self.unlock_key = ""
         self.lock: Lock | None = None
+        self.interrupts = Interrupts(stack)
         self._stack = stack
 
     def connect(self) -> Cluster:
-        """Take the lock, log in to every machine and get the unlock key. Returns the cluster."""
+        """Take the lock, log in to every machine and get the unlock key. Returns the cluster.
+
+        It waits for what an interrupted run has left running, so that the plan starts from the result.
+        """
         cluster = self.api.poll()
         if self.parsed.get_bool("plan"):
             require_free(self.api)
@@ -52,6 +55,9 @@ class Rollout:
                 self._log_in(cluster, cluster.nodes[key].name, self._address(cluster.nodes[key]), key)
         if any(cluster.nodes[key].manager for key in self.machines):
             self.unlock_key = self.api.get("/swarm/unlockkey")["UnlockKey"]
+        if not self.parsed.get_bool("plan"):
+            for machine in self.machines.values():
+                machine.await_idle(self.timeout)
         return self.api.cluster()
 
     def _address(self, node: Node) -> SshAddress | None:
@@ -109,11 +115,17 @@ class Rollout:
                 raise order.Refusal(f"node {self.machines[min(gone)].name} was removed meanwhile")
             node = order.in_order((cluster.nodes[key] for key in left), last)[0]
             self.require_consent(list(filter(None, [order.quorum_outage(cluster, node)])))
-            self.lock.extra = self.timeout if node.manager else 0.0
+            self.lock.extra = 0.0
             self.lock.renew()
             self.states[node.id] = "failed before it was changed"
             self.states[node.id] = step(cluster, node)
             left.remove(node.id)
+
+    def hold_lock_through_restart(self, node: Node) -> None:
+        """Renew the lease, for longer if the node is a manager, whose restart may prevent renewals."""
+        assert self.lock
+        self.lock.extra = self.timeout if node.manager else 0.0
+        self.lock.renew()
 
     def await_ready(self, node: Node, seconds: float, version: str = "") -> None:
         """Wait until the node is Ready, with `version` if that is given. Unlocks a manager."""
@@ -159,17 +171,12 @@ class Rollout:
         warn("\n".join(["", *align_columns(rows), ""]))
 
 
-def _interrupt(_signum: int, _frame: FrameType | None) -> None:
-    raise KeyboardInterrupt
-
-
 @contextmanager
 def rollout(parsed: ParsedArgs) -> Iterator[Rollout]:
     """Run a command. If it fails or is interrupted, say in what state each node is."""
     if not parsed.args and not parsed.get_bool("all"):
         raise CommandError("specify the nodes or --all")
     with ExitStack() as stack:
-        stack.callback(signal.signal, signal.SIGTERM, signal.signal(signal.SIGTERM, _interrupt))
         run = Rollout(parsed, stack)
         try:
             yield run
@@ -182,5 +189,5 @@ def rollout(parsed: ParsedArgs) -> Iterator[Rollout]:
         except KeyboardInterrupt:
             if run.states:
                 run.report()
-                warn("Interrupted: a step may still finish. Run the command again to continue.")
+                warn("Interrupted. Run the command again to continue: it waits for a step that still runs.")
             raise

@@ -40,7 +40,7 @@ COMMANDS = (
         ),
         examples={
             "Patch every machine": "swarmpy node reboot --all --if-required "
-            "--run 'apt update && apt -y upgrade'"
+            "--run 'apt-get update && apt-get -y upgrade --with-new-pkgs'"
         },
     ),
 )

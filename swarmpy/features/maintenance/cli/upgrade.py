@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
+from typing import NamedTuple
 
 from swarmpy import __version__
 from swarmpy.cli.format.output import echo, echo_lines
@@ -21,15 +22,20 @@ MIN_START_TIME = 20.0
 PARALLEL_INSTALLS = 8
 _COMMAND = "/usr/local/bin/swarmpy"
 _SAVED = "/opt/swarmpy/previous.tar"
+_PENDING = "/run/swarmpy-upgrade.pending"
+"""Has the new version and its directory, until its daemon was seen Ready or the previous one is back."""
 _PREPARE = """
 source "$1"
 prepare_release "$2"
 "$release/bin/python" -P -c 'import swarmpy.daemon, swarmpy.cli.commands.system.install'
 echo "$release"
 """
-_REVERT = f"tar -C / -xf {_SAVED} && systemctl daemon-reload && systemctl restart {UNIT.name}"
+_REVERT = f"""
+tar -C / -xf {_SAVED} && rm -f {_PENDING} && systemctl daemon-reload && systemctl restart {UNIT.name}
+"""
 _SWITCH = f"""
 tar -C / --ignore-failed-read -cf {_SAVED} .{UNIT} .{SHUTDOWN_UNIT} .{_COMMAND} || exit
+echo "{__version__} $1" >{_PENDING} || exit
 timeout "$2" "$1/bin/swarmpy" install && ln -sfn "$1/bin/swarmpy" {_COMMAND} && exit
 echo "Returning to the previous version"
 {_REVERT}
@@ -40,16 +46,22 @@ _REMOVE_OLDER = f"""
 for folder in /opt/swarmpy/releases/*; do
     [ "$folder" = "$1" ] || grep -qaF "$folder/" {_SAVED} || rm -rf "$folder"
 done
-rm {_SAVED}
+rm -f {_PENDING} {_SAVED}
 """
+
+
+class _Release(NamedTuple):
+    version: str
+    directory: str
 
 
 def upgrade(parsed: ParsedArgs) -> int:
     """Upgrade the nodes that run an older version."""
     with rollout(parsed) as run:
-        cluster = run.connect()
-        nodes = _outdated(run, cluster)
-        if nodes and not _confirm(run, cluster, nodes):
+        unfinished = _finish_earlier_run(run, run.connect())
+        cluster = run.api.cluster()
+        nodes = _outdated(run, cluster, unfinished)
+        if (nodes or unfinished) and not _confirm(run, cluster, nodes):
             return 0
         if nodes:
             releases = _install(run, nodes)
@@ -60,8 +72,39 @@ def upgrade(parsed: ParsedArgs) -> int:
     return 0
 
 
-def _outdated(run: Rollout, cluster: Cluster) -> list[Node]:
-    nodes = order.in_order(cluster.nodes[key] for key in run.machines)
+def _finish_earlier_run(run: Rollout, cluster: Cluster) -> set[str]:
+    """Keep or revert each daemon that a killed run has started. With --plan, return those nodes' IDs."""
+    unfinished = set()
+    for key, machine in run.machines.items():
+        switched = _switched_to(machine)
+        if switched is None:
+            continue
+        node = cluster.nodes[key]
+        machine.say(f"was left in its upgrade to {switched.version}; finish that")
+        if run.parsed.get_bool("plan"):
+            unfinished.add(key)
+            continue
+        run.states[key] = "upgraded, but is not Ready"
+        if node.version == switched.version:  # its features may be in use by now, so there is no way back
+            run.await_ready(node, run.timeout)
+        else:
+            _await_or_revert(run, node, switched.version, _start_time(run))
+        run.states[key] = _complete(run, cluster, node, switched)
+    return unfinished
+
+
+def _switched_to(machine: Machine) -> _Release | None:
+    """Return the release that the machine has switched to, if nobody has confirmed or replaced it since."""
+    if not machine.has_file(_PENDING):
+        return None
+    version, _, directory = machine.run("reading the upgrade's state", ["cat", _PENDING]).partition(" ")
+    if machine.shell().run(["readlink", _COMMAND]).output != f"{directory}/bin/swarmpy":
+        return None
+    return _Release(version, directory)
+
+
+def _outdated(run: Rollout, cluster: Cluster, unfinished: set[str]) -> list[Node]:
+    nodes = order.in_order(cluster.nodes[key] for key in run.machines.keys() - unfinished)
     for node in nodes:
         if version_key(node.version) > version_key(__version__):
             raise order.Refusal(f"{node.name} runs {node.version}, which is newer. Use that version's CLI")
@@ -93,7 +136,7 @@ def _install(run: Rollout, nodes: list[Node]) -> dict[str, str]:
         machine.say(f"Installing swarmpy {__version__}")
         directory = machine.shell().upload(files)
         words = ["bash", "-c", _PREPARE, "bash", *(f"{directory}/{name}" for name in files)]
-        output = machine.run(f"the installation on {node.name}", words)
+        output = machine.run_step(f"the installation on {node.name}", words)
         run.states[node.id] = "not started"
         return output.splitlines()[-1]
 
@@ -101,38 +144,60 @@ def _install(run: Rollout, nodes: list[Node]) -> dict[str, str]:
         return dict(zip((node.id for node in nodes), pool.map(install, nodes), strict=True))
 
 
+def _start_time(run: Rollout) -> float:
+    heartbeat: int = (run.api.get("/swarm")["Spec"].get("Dispatcher") or {}).get("HeartbeatPeriod", 0)
+    return max(MIN_START_TIME, 0.75 * heartbeat / 10**9)
+
+
 def _switch(run: Rollout, releases: dict[str, str], before: Cluster, node: Node) -> str:
     machine = run.machines[node.id]
-    heartbeat = (run.api.get("/swarm")["Spec"].get("Dispatcher") or {}).get("HeartbeatPeriod", 0)
-    seconds = max(MIN_START_TIME, 0.75 * heartbeat / 10**9)
-    machine.say("Restarting the daemon")
-    run.states[node.id] = "restarting"
-    has_switched = False
+    seconds = _start_time(run)
+    run.hold_lock_through_restart(node)
+    with run.interrupts.deferred():  # or a manager would stay locked, and a broken daemon in place
+        machine.say("Restarting the daemon")
+        run.states[node.id] = "restarting"
+        words = ["bash", "-c", _SWITCH, "bash", releases[node.id], f"{2 * seconds:g}"]
+        try:
+            machine.run_step("starting it", words)
+        except CommandError as error:
+            machine.await_idle(run.timeout)  # perhaps only ssh has ended, as it does at Ctrl-C
+            if _switched_to(machine) is None:
+                raise _await_previous(run, node, error) from None
+        _await_or_revert(run, node, __version__, seconds)
+        run.states[node.id] = "upgraded"
+    return _complete(run, before, node, _Release(__version__, releases[node.id]))
+
+
+def _await_or_revert(run: Rollout, node: Node, version: str, seconds: float) -> None:
+    machine = run.machines[node.id]
     try:
-        machine.run("starting it", ["bash", "-c", _SWITCH, "bash", releases[node.id], f"{2 * seconds:g}"])
-        has_switched = True
-        run.await_ready(node, seconds, __version__)
+        run.await_ready(node, seconds, version)
     except CommandError as error:
-        _revert(run, machine, node, is_needed=has_switched)
-        raise CommandError(
-            f"{node.name} is back on {node.version}, because the new daemon failed: {error.message}\nSee "
-            "`journalctl -u swarmpy` there. A slow machine gets more time with a longer `swarm update "
-            "--dispatcher-heartbeat`."
-        ) from None
-    run.states[node.id] = "upgraded, but the cluster has not recovered"
-    machine.run("removing older versions", ["bash", "-c", _REMOVE_OLDER, "bash", releases[node.id]])
-    run.await_services(before, node)
-    machine.say(f"Ready with swarmpy {__version__}")
-    return "upgraded"
-
-
-def _revert(run: Rollout, machine: Machine, node: Node, *, is_needed: bool) -> None:
-    run.states[node.id] = "failed, and did not return to its previous version"
-    if is_needed:
+        run.states[node.id] = "failed, and did not return to its previous version"
         machine.say(f"Returning to swarmpy {node.version}")
-        machine.run("returning to the previous version", ["bash", "-c", _REVERT])
+        machine.run_step("returning to the previous version", ["bash", "-c", _REVERT])
+        raise _await_previous(run, node, error) from None
+
+
+def _await_previous(run: Rollout, node: Node, cause: CommandError) -> CommandError:
+    """Wait until the previous version is Ready again, and return the error that ends the run."""
+    run.states[node.id] = "failed, and did not return to its previous version"
     run.await_ready(node, run.timeout, node.version)
     run.states[node.id] = "failed, and returned to its previous version"
+    return CommandError(
+        f"{node.name} is back on {node.version}, because the new daemon failed: {cause.message}\nSee "
+        "`journalctl -u swarmpy` there. A slow machine gets more time with a longer `swarm update "
+        "--dispatcher-heartbeat`."
+    )
+
+
+def _complete(run: Rollout, before: Cluster, node: Node, release: _Release) -> str:
+    machine = run.machines[node.id]
+    run.states[node.id] = "upgraded, but the cluster has not recovered"
+    machine.run_step("removing older versions", ["bash", "-c", _REMOVE_OLDER, "bash", release.directory])
+    run.await_services(before, node)
+    machine.say(f"Ready with swarmpy {release.version}")
+    return "upgraded"
 
 
 def _print_new_defaults(run: Rollout) -> None:

@@ -41,6 +41,18 @@ def with_two_copies(volumes: Iterable[Json]) -> set[str]:
     return {name for name, count in counts.items() if count > 1}
 
 
+def copies_on(volumes: Iterable[Json], node_id: str) -> set[str]:
+    """Return the names of the replicated volumes that have a copy on the node."""
+    in_use = (row for row in volumes if (row.get("replica") or {}).get("role"))
+    return {row["name"] for row in in_use if row["node"]["id"] == node_id}
+
+
+def paired_with(volumes: Sequence[Json], cluster: Cluster, node_id: str) -> set[str]:
+    """Return the node's replicated volumes that can catch up, because their other node is Ready."""
+    others = [key for key, node in cluster.nodes.items() if key != node_id and not node.fault]
+    return copies_on(volumes, node_id) & {name for key in others for name in copies_on(volumes, key)}
+
+
 def _mounts(template: Json) -> list[Json]:
     return list(template["ContainerSpec"].get("Mounts") or ())
 

@@ -2,13 +2,10 @@
 
 from __future__ import annotations
 
-import hashlib
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable
 
 from swarmpy.features.maintenance.plan.cluster import Cluster, Node
 
-RESUME_TIME = 24 * 3600 * 10**9
-"""How long (ns) an interrupted reboot is continued. After that, the same command starts again."""
 _RANKS = {"": 0, "unreachable": 1, "reachable": 2, "leader": 3}
 
 
@@ -55,23 +52,3 @@ def shortfalls(before: Cluster, after: Cluster) -> list[str]:
         for key, service in after.services.items()
         if (old := before.services.get(key)) and service.running < min(old.running, service.total)
     ]
-
-
-def run_id(node_ids: Iterable[str]) -> str:
-    """Return what identifies a reboot of these nodes."""
-    return hashlib.sha256(" ".join(sorted(node_ids)).encode()).hexdigest()[:12]
-
-
-def left_to_reboot(now: int, nodes: Collection[Node], markers: Mapping[str, str]) -> dict[str, bool]:
-    """Return the IDs of the nodes that an earlier run with the same nodes left unfinished, each with
-    whether it has yet to reboot. Empty if there is no such run.
-
-    `markers` has the run that each machine was marked for since it last booted.
-    """
-    run = run_id(node.id for node in nodes)
-    return {
-        node.id: markers.get(node.id) == run
-        for node in nodes
-        if markers.get(node.id) == run
-        or (node.reboot and node.reboot.run == run and now < node.reboot.until + RESUME_TIME)
-    }
