@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from swarmpy.compose import convert
+from swarmpy.compose import load as load_project
 from swarmpy.compose.variables import environment_of
 from swarmpy.features.git.adapter import loader
 from swarmpy.features.git.port import LoadOptions
@@ -144,3 +146,19 @@ def test_the_commit_is_interpolated_and_does_not_replace_the_dotenv(load):
         ".env": "A=1\nSWARMPY_COMMIT=dev",
     }
     assert env(load(files, commit="abc")) == {"V": "1-abc"}
+
+
+@pytest.mark.parametrize("dotenv", [None, "", "KEY=changethis", "KEY=", "KEY", "KEY=real\nURL=$EXTRA"])
+@pytest.mark.parametrize("order", ["a.env, {}", "{}, a.env"])
+def test_an_upgraded_stack_gets_what_it_would_without_the_overlay(load, dotenv, order):
+    def without_overlay():
+        project = load_project([], environ=STORED, env_files=[loader.EMPTY_FILE])
+        return {spec["Name"]: spec for spec in convert(project, "shop").services}
+
+    entries = order.format("{path: .env, required: false}")
+    load({"compose.yaml": f"{WEB}    env_file: [{entries}]\n", "a.env": "KEY=first"})
+    if dotenv is not None:
+        load({".env": dotenv})
+    deployed = without_overlay()
+    for commit in ({}, {"a.env": "KEY=second"}):
+        assert specs(load(commit, variables=STORED, deployed=deployed)) == without_overlay()

@@ -66,9 +66,9 @@ class StoredEnvFiles:
             if committed and name in committed:
                 if self._may_depend_on_other_value(name, value):
                     values[name] = committed[name]
-            elif running and name in running:
-                values[name] = running[name]
-            elif running is not None and (committed is not None or not file.is_required):
+            elif committed is None and file.is_required:
+                values[name] = (running or {}).get(name, value)
+            elif running is not None:
                 del values[name]
             if values.get(name) != value:
                 self._kept.add(name)
