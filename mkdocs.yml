@@ -45,6 +45,7 @@ nav:
           - docs/how-to/stacks.md
           - docs/how-to/deploy-from-source.md
           - docs/how-to/deploy-on-push.md
+          - docs/how-to/variables.md
           - docs/how-to/routes.md
           - docs/how-to/certificates.md
           - docs/how-to/stateful-services.md
