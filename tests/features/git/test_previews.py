@@ -5,7 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from swarmpy.features.git.plan import preview_grants, preview_hosts, preview_specs, previews
+from swarmpy.features.git.plan import deployment, preview_grants, preview_hosts, preview_specs, previews
 from swarmpy.features.git.plan.builds import Section
 from swarmpy.features.stacks.plan.deploy import StackError
 from swarmpy.model import commands as c
@@ -143,3 +143,15 @@ def test_previews_get_no_grant_that_shares_anything(h, grant):
 def test_grants_for_all_previews_need_upgraded_managers():
     with pytest.raises(FailedPrecondition, match=r"0\.5\.0"):
         give_all(Harness(), "ulimit=memlock")
+
+
+def test_a_refusal_advises_only_grants_that_share_nothing(h):
+    preview = h.state.follows[CART]
+    mounts = [{"Type": "bind", "Source": "/srv/shop", "Target": "/data"}]
+    request = deployment.Request(services=[service(CART, CapabilityAdd=["IPC_LOCK"], Mounts=mounts)])
+    obstacles = preview_grants.PreviewObstacles(preview, ["managers"], {}, str)
+    with pytest.raises(StackError) as caught:
+        deployment.checked_stack(h.state, deployment.deployer(h.state, preview), request, {}, obstacles)
+    message = caught.value.error.message
+    assert "bind=/srv/shop, which a preview would share" in message
+    assert message.endswith("follow --preview-grant capability=IPC_LOCK --preview-grant managers shop")

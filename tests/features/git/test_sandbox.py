@@ -198,12 +198,21 @@ async def test_a_preview_names_nothing(load, text):
     assert "shares nothing" in (await load({"compose.yaml": WEB + text}, is_preview=True)).error
 
 
-async def test_a_preview_builds_under_its_own_name(load):
-    compose = (
-        "services: {web: {build: {context: ., tags: [app]}, image: acme/app}, worker: {image: acme/app}}"
-    )
-    found = await load({"compose.yaml": compose, "Dockerfile": "FROM web"}, is_preview=True)
-    assert [section.names for section in found.sections] == [("shop-web",), ("shop-worker",)]
+async def test_a_preview_runs_its_own_images_by_whatever_name_production_knows_them(load):
+    compose = """services:
+      web: {build: {context: ., tags: [app]}, image: acme/app}
+      worker: {image: acme/app}
+      tagged: {image: app}
+      base: {build: .}
+      cron: {image: live-base}
+    """
+    found = await load({"compose.yaml": compose, "Dockerfile": "FROM web"}, is_preview=True, parent="live")
+    assert {section.names for section in found.sections} == {
+        ("shop-web", "app", "acme/app:latest"),
+        ("shop-base", "live-base:latest"),
+    }
+    images = [spec["TaskTemplate"]["ContainerSpec"]["Image"] for spec in found.request["Services"]]
+    assert images == ["shop-base"] * 2 + ["shop-web"] * 3
 
 
 @pytest.mark.full

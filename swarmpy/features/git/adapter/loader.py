@@ -19,6 +19,7 @@ from swarmpy.compose import build as sections
 from swarmpy.compose import image_names
 from swarmpy.compose.context import display_name
 from swarmpy.compose.problems import Problems
+from swarmpy.compose.readers import Section as Definition
 from swarmpy.compose.scope import NAME_KEY, Scope, is_external
 from swarmpy.compose.variables import lost_variables
 from swarmpy.features.git.adapter import placeholders, sources
@@ -71,7 +72,7 @@ def load(options: LoadOptions) -> tuple[Project, Contexts]:
         project = _load_files(options, env_files, problems)
         names += _names(project, options.stack)
         if options.is_preview:
-            _prepare_preview(project)
+            _prepare_preview(project, options.parent, problems)
         _use_own_image_names(project, options)
         stack = compose.convert(project, options.stack)
         with problems.noted():
@@ -179,25 +180,28 @@ def _limited(messages: list[str]) -> tuple[str, ...]:
     return (*messages[:MAX_MESSAGES], f"only {MAX_MESSAGES} of {len(messages)} such messages are shown")
 
 
-def _prepare_preview(project: compose.Project) -> None:
-    """Refuse the names that could be production's, and give the images that are built the preview's own."""
-    model = project.model
+def _prepare_preview(project: compose.Project, parent: str, problems: Problems) -> None:
+    """Refuse the names that could be production's.
+
+    A built image first gets its name in production. `_use_own_image_names` then redirects whatever names it.
+    """
+
+    def refuse(definition: Definition, key: str) -> None:
+        message = f"a preview shares nothing with other stacks: remove `{key}`"
+        problems.add(compose.ComposeError(definition.at(key), message))
+        del definition[key]  # so that no grant is advised for it
+
     for kind in ("networks", "volumes", "secrets", "configs"):
-        for definition in model.get(kind, {}).values():
-            if key := "external" if is_external(definition) else "name" * ("name" in definition):
-                raise compose.ComposeError(
-                    definition.at(key), f"a preview shares nothing with other stacks: remove `{key}`"
-                )
-    services = model["services"].values()
-    built = {service["image"]: service["build"] for service in services if {"image", "build"} <= {*service}}
-    for service in services:
+        for definition in project.model.get(kind, {}).values():
+            if is_external(definition):
+                refuse(definition, "external")
+            if "name" in definition:
+                refuse(definition, "name")
+    for key, service in project.model["services"].items():
         if NAME_KEY in service:
-            raise compose.ComposeError(
-                service.at(NAME_KEY), f"a preview shares nothing with other stacks: remove `{NAME_KEY}`"
-            )
-        if service.get("image") in built:
-            service.setdefault("build", built[service.pop("image")])
-        service.get("build", {}).pop("tags", None)
+            refuse(service, NAME_KEY)
+        if "build" in service:
+            service["image"] = sections.image_name(key, service, parent)
 
 
 def _check_variables(

@@ -191,6 +191,10 @@ class Deployment:
 
     async def _plan(self, user: User, request: Request) -> list[stacks.Step]:
         obstacles = Obstacles(self._follow.id, request.locations, self._log.mask)
+        if self._follow.parent:
+            obstacles = preview_grants.PreviewObstacles(
+                self._follow, self._settings.preview_grants, request.locations, self._log.mask
+            )
         for line in self._project.error.splitlines():
             obstacles.add_error("stack", self._follow.id, InvalidArgument(line))
         obstacles.has_stand_ins = self._project.has_stand_ins

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+import shlex
+from collections.abc import Callable, Iterable, Mapping
 
 from swarmpy.features.git.plan import preview_hosts
+from swarmpy.features.stacks.plan.obstacles import Obstacles
 from swarmpy.model import grants
 from swarmpy.model.commands import UpdateGrants
 from swarmpy.model.errors import InvalidArgument
 from swarmpy.model.objects import Follow, StackGrants
+from swarmpy.plan.access.fields import Need
 from swarmpy.plan.access.ownership import granted_to
 from swarmpy.state.cluster_state import ClusterState
 
@@ -53,3 +56,33 @@ def for_hosts(state: ClusterState, preview: Follow, hosts: set[str]) -> UpdateGr
         add=tuple(f"host={host}" for host in changed if host in hosts),
         remove=tuple(f"host={host}" for host in changed if host not in hosts),
     )
+
+
+class PreviewObstacles(Obstacles):
+    """Advises grants for all previews, and never one by which a branch would reach production's data."""
+
+    def __init__(
+        self, preview: Follow, common: Iterable[str], locations: Mapping[str, str], mask: Callable[[str], str]
+    ) -> None:
+        super().__init__(preview.id, locations, mask)
+        self._parent = preview.parent
+        self._common = set(common)
+
+    def add_needs(self, kind: str, name: str, needs: Iterable[Need]) -> None:
+        """Note the grants that an object lacks, with an objection to each that shares something."""
+        super().add_needs(kind, name, map(_with_objection, needs))
+
+    def remedy(self, needs: list[Need]) -> str:
+        """Return the command, which repeats the present grants because the flag replaces them."""
+        advised = {str(need.grant)[: grants.MAX_LENGTH] for need in needs[:MAX_COMMON] if not need.objection}
+        if not advised:
+            return ""
+        flags = [word for grant in sorted(advised | self._common) for word in ("--preview-grant", grant)]
+        command = shlex.join(["swarmpy", "stack", "follow", *flags, self._parent])
+        return f"An admin can give all previews the grants that share nothing with: {command}"
+
+
+def _with_objection(need: Need) -> Need:
+    if need.grant.kind in COMMON_KINDS:
+        return need
+    return need._replace(objection="a preview would share with other stacks: remove that from the branch")

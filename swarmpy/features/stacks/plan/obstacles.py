@@ -62,9 +62,14 @@ class Obstacles:
             kind = PermissionDenied if is_denied else InvalidArgument
             raise StackError("stack", self._stack, kind(self._listing(needs)))
         if needs:
-            raise StackError(*self._needs[needs[0]], specs.refusal(self._stack, needs))
+            sentences = filter(None, (specs.describe(needs[0]), self.remedy(needs)))
+            raise StackError(*self._needs[needs[0]], PermissionDenied(". ".join(sentences)))
         if self._errors:
             raise self._errors[0]
+
+    def remedy(self, needs: list[Need]) -> str:
+        """Return the sentence with the command that gives the grants, or "" if none is advisable."""
+        return specs.grant_command(self._stack, needs)
 
     def _listing(self, needs: list[Need]) -> str:
         errors = [self._line(one.kind, one.name, one.error.message) for one in self._errors]
@@ -73,7 +78,7 @@ class Obstacles:
             f"{len(errors) + len(grants)} things are missing or refused",
             *specs.limited(errors),
             *specs.limited(grants),
-            specs.grant_command(self._stack, needs),
+            self.remedy(needs),
         ]
         return "\n".join(line.replace("\n", "\\n") for line in lines if line)
 
