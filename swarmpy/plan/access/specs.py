@@ -156,7 +156,7 @@ def check_service(state: ClusterState, user: User, old: Service | None, spec: Se
     PermissionDenied.
     """
     needed = check_additions(state, user, old, spec)
-    powerful = [need for need in needed if _is_powerful(need)]
+    powerful = [need for need in needed if is_powerful(need)]
     if old and spec.labels.get(COMMAND_LABEL) not in (None, old.view.labels.get(COMMAND_LABEL)):
         # The command also runs in the tasks of earlier specs, for as long as the update leaves any.
         live = (task for task in state.tasks_of(old.id) if task.status.state not in TERMINAL)
@@ -175,7 +175,7 @@ def _includes(present: Need, need: Need) -> bool:
     return is_same or (need.grant.kind == "replicas" and present.grant.covers(need.grant))
 
 
-def _is_powerful(need: Need) -> bool:
+def is_powerful(need: Need) -> bool:
     """Return whether the container's processes can use the setting. A route's secret goes to the proxies."""
     return need.grant.kind not in KEPT_KINDS and not (need.grant.kind == "secret" and need.detail)
 
@@ -236,4 +236,4 @@ def _powers(owner: Owner, service: Service, tasks: Iterable[Task]) -> list[Need]
     templates = {task.template: without_names(task.view) for task in tasks}.values()
     running = (ServiceSpec(name=service.name, task_template=template) for template in templates)
     needed = (need for spec in (*running, *specs_of(service)) for need in fields.needs(owner, spec))
-    return [need for need in needed if _is_powerful(need)]
+    return [need for need in needed if is_powerful(need)]

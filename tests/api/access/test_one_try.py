@@ -98,3 +98,20 @@ secrets: {a: {file: a.txt}, b: {environment: NO_KEY}}
     names = ("NO_IMAGE", "NO_DOMAIN", "NO_PORT", "one.env", "two.env", "a.txt", "NO_KEY")
     assert all(name in line for name, line in zip(names, output.splitlines(), strict=True))
     assert (code, team.state is before) == (1, True)
+
+
+async def test_taking_over_an_admins_stack_names_the_grants_of_the_services_that_change(team: Team) -> None:
+    text = """
+services:
+  a: {image: "app:1", cap_add: [SYS_NICE]}
+  b: {image: "app:1", cap_add: [IPC_LOCK]}
+  unchanged: {image: tool, cap_add: [SYS_ADMIN]}
+"""
+    await team.deploy_file("swarmpy", team.admin, text)
+    _, output = await team.deploy_file("swarmpy", team.ci, text.replace("app:1", "app:2"))
+    assert "grant add shop capability=SYS_NICE capability=IPC_LOCK\n" in output
+
+
+async def test_the_saved_logs_of_another_stack_are_hidden(team: Team) -> None:
+    status, _ = await team.ci.call("GET", "/swarmpy/v1/stacks/billing/releases/1/logs")
+    assert status == 403

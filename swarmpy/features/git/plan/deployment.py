@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 from collections.abc import Collection, Container, Iterator
 from dataclasses import replace
+from functools import partial
 from typing import Any
 
 import msgspec
@@ -165,9 +166,8 @@ def plan(
 ) -> list[stacks.Step]:
     """Return the steps of the deployment. Raises StackError."""
     replacements.check(state, stack, survey)
-    steps = stacks.plan(state.at, state, stack, seed, survey, admit=admit)
-    access.check_directories(state, stack.name, steps)
-    return steps
+    planner = partial(stacks.plan, state.at, state, seed=seed, survey=survey, admit=admit)
+    return access.checked_plan(state, stack, planner)
 
 
 def report(stack: str, request: Request, steps: list[stacks.Step]) -> Iterator[str]:

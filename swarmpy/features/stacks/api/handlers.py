@@ -142,17 +142,10 @@ class StacksApi:
         if last := history.last_deployment(state, stack.name):
             stack = replace(stack, known_keys=frozenset(last.optional_keys))
         applied: list[stacks.Step] = []
+        admit = partial(admit_step, self._context.rules())
+        plan = partial(stacks.plan, state.at, state, seed=self._context.new_id(), survey=survey, admit=admit)
         try:
-            steps = stacks.plan(
-                state.at,
-                state,
-                stack,
-                self._context.new_id(),
-                survey,
-                admit=partial(admit_step, self._context.rules()),
-            )
-            if user is not None:
-                access.check_directories(state, stack.name, steps)
+            steps = plan(stack) if user is None else access.checked_plan(state, stack, plan)
             steps = list(await asyncio.gather(*map(self._with_volume_warnings, steps)))
             for step in steps:
                 if isinstance(step.command, CreateNetwork) and not step.differences:  # not a recreated one

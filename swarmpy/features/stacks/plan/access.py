@@ -1,4 +1,4 @@
-"""The checks of a deployer's stack that come before its plan.
+"""The checks of a deployer's stack around its plan.
 
 Planning asks the nodes about bind sources and compares the content of secrets. Neither may happen for what
 the stack has no right to. The plan's commands are then checked like any others.
@@ -6,7 +6,8 @@ the stack has no right to. The plan's commands are then checked like any others.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
+from dataclasses import replace
 
 from swarmpy.features.stacks.plan.deploy import Stack, StackError, Step, binds
 from swarmpy.features.stacks.plan.deploy.bind_placement import checked_mounts
@@ -33,6 +34,8 @@ from swarmpy.plan.allocator.ports import has_routes
 from swarmpy.plan.http_routes.admission import check_own_ports
 from swarmpy.plan.http_routes.catalog import cluster_settings
 from swarmpy.state.cluster_state import ClusterState
+
+MAX_REPLANS = 10
 
 
 def prepare(
@@ -144,9 +147,45 @@ def _check_member(state: ClusterState, stack: str, kind: str, name: str, label: 
         )
 
 
-def check_directories(state: ClusterState, stack: str, steps: list[Step]) -> None:
-    """Check the steps that create a directory on a node, which are no commands. Raises StackError."""
-    owner = Owner(state, stack)
-    for step in (step for step in steps if step.kind == "directory"):
-        if not owner.has_grant(needed := Grant("bind", step.name)):
-            raise StackError(step.kind, step.name, specs.refusal(stack, [fields.Need("creating it", needed)]))
+def checked_plan(state: ClusterState, stack: Stack, plan: Callable[[Stack], list[Step]]) -> list[Step]:
+    """Return the steps of `plan`. Raises one StackError for all the grants that only planning reveals."""
+    owner = Owner(state, stack.name)
+    obstacles = Obstacles(stack.name, {})
+    try:
+        steps = plan(stack)
+    except StackError as error:
+        refused = dict(_refused_changes(owner, stack, plan, error))
+        if len(refused) > 1:
+            for name, needs in refused.items():
+                obstacles.add_needs("service", name, needs)
+            obstacles.check()
+        raise
+    for step in steps:  # creating a directory on a node is no command, so admission has not seen it
+        needed = Grant("bind", step.name)
+        if step.kind == "directory" and not owner.has_grant(needed):
+            obstacles.add_needs(step.kind, step.name, [fields.Need("creating it", needed)])
+    obstacles.check()
+    return steps
+
+
+def _refused_changes(
+    owner: Owner, stack: Stack, plan: Callable[[Stack], list[Step]], error: StackError
+) -> Iterator[tuple[str, list[fields.Need]]]:
+    """Yield the services that may not change because of what an admin has given them, with those needs.
+
+    Planning stops at the first, so it is repeated without each one.
+    """
+    remaining = {service_view(text).name: (text, auth) for text, auth in stack.services}
+    for _ in range(MAX_REPLANS):
+        old = owner.state.service_named(error.name)
+        if old is None or error.name not in remaining or not isinstance(error.error, PermissionDenied):
+            return
+        wanted = {need.grant for need in fields.needs(owner, service_view(remaining.pop(error.name)[0]))}
+        kept = (need for need in fields.needs(owner, old.requested.view) if need.grant in wanted)
+        yield old.name, list(filter(specs.is_powerful, kept))
+        try:
+            plan(replace(stack, services=tuple(remaining.values()), prune=False, prune_files=False))
+        except StackError as later:
+            error = later
+        else:
+            return
