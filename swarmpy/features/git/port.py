@@ -46,6 +46,7 @@ class LoadOptions(msgspec.Struct, frozen=True, kw_only=True):
     erased: dict[str, str] = {}
     """While new variables are tried, the stored ones that they leave out."""
     commit: str = ""
+    branch: str = ""
     parent: str = ""
     is_preview: bool = False
     deployed: dict[str, Any] = {}
@@ -69,6 +70,7 @@ class LoadOptions(msgspec.Struct, frozen=True, kw_only=True):
             env=env,
             provided={preview_hosts.VARIABLE: follow.host} if follow.parent else {},
             commit=commit,
+            branch=follow.branch,
             grants=tuple(map(str, owner.grants)),
             parent=follow.parent,
             is_preview=bool(follow.parent),

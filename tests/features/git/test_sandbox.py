@@ -73,6 +73,19 @@ async def test_a_commit_that_is_gone_is_tried_again(server):
             pass
 
 
+async def test_an_earlier_commit_is_found_although_the_server_offers_only_tips(server, project):
+    commit = project.push("Earlier", {"compose.yaml": WEB})
+    for _ in range(12):
+        project.git("commit", "-q", "--allow-empty", "-m", "Between")
+    project.push("Newest", {"compose.yaml": "broken"})
+    options = LoadOptions(stack="shop", branch="main")
+    async with GIT.check_out(server[1], commit, options) as checkout:
+        assert (checkout.project.subject, checkout.project.error) == ("Earlier", "")
+    with pytest.raises(Unavailable, match="not among the last"):
+        async with GIT.check_out(server[1], "1" * 40, options):
+            pass
+
+
 async def test_loads_a_project(load):
     labels = "{io.swarmpy.schedule: '0 3 * * *', io.swarmpy.schedule-timezone: Asia/Tokyo}"
     compose = (

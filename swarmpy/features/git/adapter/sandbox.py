@@ -50,6 +50,8 @@ _SETTINGS = (
     "fetch.unpackLimit=1",
     "gc.auto=0",
 )
+_DEPTHS = (10, 100, 1000)
+"""How far back a branch is searched for a commit that its server does not offer."""
 _HEAD = re.compile(r"(?m)^([0-9a-f]{40}|[0-9a-f]{64})\trefs/heads/(.+)$")
 _DEFAULT = re.compile(r"(?m)^ref: refs/heads/(.+)\tHEAD$")
 _NOISE = re.compile(r"^$|^Please make sure|^and the repository|^fatal: Could not read from remote")
@@ -121,6 +123,22 @@ def _list_branches(repository: GitRepository) -> Listing:
     return replace(listing, host_key=" ".join(known[1:3]))
 
 
+def _fetch(repository: GitRepository, commit: str, branch: str) -> None:
+    """Fetch a commit. A server without protocol 2, such as plain sshd, offers only the tips of branches."""
+    fetch = ("fetch", "--quiet", "--no-tags", "--no-recurse-submodules")
+    try:
+        _git(*fetch, "--depth=1", repository.url, commit)
+    except GitError:
+        tip = _list_branches(repository).heads.get(branch, commit)
+        if tip == commit:
+            raise
+        for depth in _DEPTHS:
+            _git(*fetch, f"--depth={depth}", repository.url, tip)
+            if commit in _git("rev-list", tip).split():
+                return
+        raise GitError(f"it is not among the last {_DEPTHS[-1]} commits of its branch") from None
+
+
 def _check_out(repository: GitRepository, commit: str, options: LoadOptions) -> tuple[Reply, loader.Contexts]:
     """The commit is fetched by its ID, so no branch's name is ever an argument."""
     _give(_GIT)
@@ -128,7 +146,7 @@ def _check_out(repository: GitRepository, commit: str, options: LoadOptions) -> 
     is_fetched = False
     try:
         _git("init", "--quiet", "--bare", "--template=", *(["--object-format=sha256"] * (len(commit) == 64)))
-        _git("fetch", "--quiet", "--depth=1", "--no-tags", "--no-recurse-submodules", repository.url, commit)
+        _fetch(repository, commit, options.branch)
         is_fetched = True
         shutil.rmtree(_KEYS)
         jail.disconnect()
