@@ -66,7 +66,7 @@ test-vagrant: setup
 
 test-replication: EXTRAS = replication
 test-replication: setup
-	@SEED=$(SEED) $(BIN)/python -m pytest $(TESTFLAGS) -p no:randomly -x -v tests/replication/site_cases.py tests/replication/cases.py
+	@SEED=$(SEED) $(BIN)/python -m pytest $(TESTFLAGS) -p no:randomly -x -v tests/replication/storage_cases.py tests/replication/site_cases.py tests/replication/cases.py
 
 release-check: setup
 	@$(BIN)/python -m tests.release_check $(STEPS)

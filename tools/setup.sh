@@ -162,6 +162,8 @@ missing_for_test() {
     has sudo || echo sudo
     has wirefilter || echo vde2
     has tcpdump || echo tcpdump
+    has mkfs.xfs || echo xfsprogs
+    has mkfs.btrfs || echo btrfs-progs
     if [ "$(uname -m)" = x86_64 ]; then has qemu-system-x86_64 || echo qemu-system-x86; fi # IPVS with nftables
     has vagrant || printf '%s\n' vagrant vagrant-libvirt
 }

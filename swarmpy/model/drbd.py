@@ -8,6 +8,10 @@ import msgspec
 
 PORTS = range(11000, 15000)
 """The TCP ports of replicated volumes, one for each."""
+SAFE_FILE_SYSTEMS = ("ext4", "xfs")
+"""Those on which a copy keeps its confirmed writes in a power cut, and its reserved space on a full disk.
+tests/features/replication/test_power_cut.py tests each.
+"""
 PACKAGES = {"drbdsetup": "drbd-utils", "drbdmeta": "drbd-utils", "mkfs.ext4": "e2fsprogs", "rsync": "rsync"}
 """The programs that a node needs to hold a copy, with their packages."""
 MODULE_ADVICE = (

@@ -259,6 +259,8 @@ class ReplicaSupport(msgspec.Struct, frozen=True, kw_only=True):
     has_copies: bool = False
     room: int | None = None
     """The bytes that a new copy could reserve, slightly overstated. None if that is not known."""
+    file_system: str = ""
+    """The type of the file system that holds its copies, or "" if that is not known."""
 
 
 class NodeDescription(msgspec.Struct, frozen=True, kw_only=True, gc=False):
@@ -1118,7 +1120,7 @@ class ReplicatedVolume(Object, frozen=True, kw_only=True, tag="replicated-volume
     serving: bool = False
     """Whether the primary is mounted."""
     capacity: int = 0
-    """The size that the file system has been grown to."""
+    """The size that the file system has been grown to. The conversion after a restore inherits it."""
     used_percent: int = 0
     error: str = ""
     failed_at: int = 0
@@ -1133,6 +1135,11 @@ class ReplicatedVolume(Object, frozen=True, kw_only=True, tag="replicated-volume
     def is_active(self) -> bool:
         """Whether tasks use the copies."""
         return self.phase in ("replicated", "reverting")
+
+    @property
+    def has_served(self) -> bool:
+        """Whether tasks use the copies, or used those that a restore or an import has replaced."""
+        return self.is_active or self.capacity > 0
 
     @property
     def is_live(self) -> bool:

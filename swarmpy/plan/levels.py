@@ -97,6 +97,7 @@ REGISTRY_ERRORS = FeatureGate("records of a followed tag that cannot be looked u
 PREVIEW_GRANTS = FeatureGate("grants for all previews", 4)
 STORED_ENV = FeatureGate("stored env files and changes of single variables", 4)
 PROJECT_MOUNTS = FeatureGate("volumes and folders for a project's relative paths", 4)
+FILE_SYSTEM_REPORTS = FeatureGate("reports of the file system for replicated volumes", 4)
 
 LABEL_FEATURES = {
     ROUTES_LABEL: ROUTES,

@@ -146,6 +146,7 @@ CHECKS: dict[str, Callable[[], str]] = {
     "drbd": lambda: (
         "" if shutil.which("drbdsetup", path=uml.PATH) else missing_programs(drbdsetup="drbd-utils")
     ),
+    "mkfs": lambda: _root() or missing_programs(**{"mkfs.xfs": "xfsprogs", "mkfs.btrfs": "btrfs-progs"}),
     "browser": lambda: missing_programs(chromium="chromium"),
     "prometheus": lambda: missing_programs(prometheus="prometheus", promtool="prometheus"),
     "restic": lambda: missing_programs(restic="restic", rclone="rclone"),

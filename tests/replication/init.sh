@@ -12,7 +12,7 @@ for directory in /run /opt /dev/shm /usr/local/sbin; do mount -t tmpfs -o mode=7
 chmod 1777 /dev/shm
 mkdir -p /run/lock /run/tmp /run/out /run/etc/upper /run/etc/work /run/uml/lib
 mount -t hostfs none /run/out -o "$OUT"
-mount -t ext4 /dev/ubda /var/lib
+mount /dev/ubda /var/lib
 mount --make-rshared /
 
 ln -s "$MODULES" /run/uml/lib/modules
@@ -49,11 +49,12 @@ done &
 
 cd "$PROJECT" || exit
 while true; do
-    dockerd --live-restore --userland-proxy=false >>/run/out/engine.log 2>&1
+    dockerd --storage-driver overlay2 --live-restore --userland-proxy=false >>/run/out/engine.log 2>&1
     while [ -e /run/engine.stopped ]; do sleep 1; done
     sleep 1
 done &
 while true; do
+    cd /run/out/release 2>/dev/null || cd "$PROJECT" || exit # a test may link an older swarmpy there
     # shellcheck disable=SC2016 # the inner shell's own ID
     sh -c 'echo $$ >/run/daemon.pid; exec swarmpy daemon' >>/run/out/daemon.log 2>&1
     while [ -e /run/daemon.stopped ]; do sleep 1; done

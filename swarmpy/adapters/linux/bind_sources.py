@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from itertools import islice
 from pathlib import Path
 
+from swarmpy.adapters.linux.file_systems import file_system_type
 from swarmpy.model.limits import MAX_FILE_BYTES
 from swarmpy.model.streams.bind_sources import Source
 
@@ -53,7 +54,7 @@ def _inspect(path: Path, details: bool) -> Source:
         return Source(kind="other")
     if not details:
         return Source(kind="file" if is_file else "directory")
-    shared = _file_system(path) in NETWORK_FILE_SYSTEMS
+    shared = file_system_type(path) in NETWORK_FILE_SYSTEMS
     if is_file:
         digest = hashlib.sha256(_content(path, MAX_FILE_BYTES["config"])).hexdigest()
         return Source(kind="file", empty=not found.st_size, shared=shared, digest=digest)
@@ -94,17 +95,3 @@ def _content(path: Path, limit: int) -> bytes:
             return file.read(limit)
     except OSError:
         return b""
-
-
-def _file_system(path: Path) -> str:
-    """Return the type of the file system that holds `path`, without the prefix `fuse.`."""
-    descriptor = os.open(path, os.O_PATH)
-    try:
-        info = Path(f"/proc/self/fdinfo/{descriptor}").read_text().split()
-    finally:
-        os.close(descriptor)
-    mount_id = info[info.index("mnt_id:") + 1]
-    for line in Path("/proc/self/mountinfo").read_text(errors="replace").split("\n"):
-        if line.startswith(f"{mount_id} "):
-            return line.partition(" - ")[2].split()[0].removeprefix("fuse.")
-    return ""

@@ -29,6 +29,7 @@ from swarmpy.plan.orchestrator.progress import (
     has_exhausted_restarts,
 )
 from swarmpy.plan.orchestrator.slots import service_slots
+from swarmpy.plan.volumes import conversions
 from swarmpy.plan.volumes.image_volumes import deployment_warnings
 from swarmpy.state.cluster_state import ClusterState
 
@@ -62,7 +63,7 @@ class ProgressApi:
             version = min(query.propagation, state.version) if query.propagation > 0 else state.version
             pending = await propagation.status(now, self._context.control(), state, found, version)
             return render.json_response({"services": [], "propagation": pending})
-        statuses = [_progress(now, state, item) for item in found]
+        statuses = [_progress(now, state, item) | _conversion(now, state, item) for item in found]
         if query.conflicts:  # only on request, because it is too slow to poll for large port ranges
             for status, service in zip(statuses, found, strict=True):
                 status["conflicts"] = host_conflicts.service_warnings(state, None, service)
@@ -85,6 +86,22 @@ def _update_status(state: ClusterState, service: Service) -> render.Json | None:
         **({"judging": check.reason} if service.awaits_verdict and (check := service.traffic_check) else {}),
         "error": _error(last) if last else "",
         "log_task": log_task(last),
+    }
+
+
+def _conversion(now: int, state: ClusterState, service: Service) -> render.Json:
+    """Return the fields that a volume's conversion overrides. A client that knows none then waits too."""
+    conversion = conversions.of_service(now, state, service)
+    if conversion is None:
+        return {}
+    summary = conversion.summary
+    if conversion.stalled and not conversion.required:
+        return {"warnings": [*deployment_warnings(state, service), summary]}
+    return {
+        "conversion": {"summary": summary, "stalled": conversion.stalled},
+        "converged": False,
+        "pending": summary if conversion.stalled else "",
+        "starting": summary,
     }
 
 

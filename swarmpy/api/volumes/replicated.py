@@ -10,7 +10,7 @@ from swarmpy.model.commands import RemoveReplicas
 from swarmpy.model.labels.replication import format_size
 from swarmpy.model.objects import Node, Replica, ReplicatedVolume
 from swarmpy.model.streams.volumes import LocalVolume
-from swarmpy.plan.volumes import replica_notes, replicas
+from swarmpy.plan.volumes import durability, replica_notes, replicas
 from swarmpy.state.cluster_state import ClusterState
 
 
@@ -40,7 +40,7 @@ def render(state: ClusterState, name: str, node_id: str, status: str) -> dict[st
         return None
     role = "" if volume.phase == "retired" else "primary" if copy is volume.copies[0] else "secondary"
     details = [role, replica_notes.describe_copy(state, volume, copy)]
-    if role == "primary" and volume.capacity:
+    if role == "primary" and volume.is_active and volume.capacity:
         details.append(f"{volume.used_percent}% of {format_size(volume.capacity)}")
     if volume.phase in ("converting", "reverting"):
         details.append("converting")
@@ -48,6 +48,7 @@ def render(state: ClusterState, name: str, node_id: str, status: str) -> dict[st
     return {
         "role": role,
         "state": replica_notes.copy_state(state, volume, copy),
+        "unsafe": durability.is_unsafe(state, copy),
         "phase": volume.phase,
         "progress": copy.progress if copy.state == "syncing" else None,
         "size": volume.size,

@@ -13,8 +13,9 @@ from swarmpy.api.volumes import catalog
 from swarmpy.model.commands import ReplicateVolume
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.labels.replication import format_size
-from swarmpy.model.objects import ReplicatedVolume
+from swarmpy.model.objects import Replica, ReplicatedVolume
 from swarmpy.plan.access.roles import DEPLOY
+from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.volumes import replica_notes
 from swarmpy.plan.volumes.shared import current_copies
 from swarmpy.state.cluster_state import ClusterState
@@ -62,6 +63,8 @@ class ReplicationApi:
         async with output.reporting():
             result = await self._context.submit(ReplicateVolume(id="", name=name, size=0))
             await audit(request, volume=name)
+            for warning in result.warnings:
+                await output.emit({"warning": warning})
             await self._follow(output, name, result.id, reverting=True)
         return output.response
 
@@ -90,14 +93,14 @@ class ReplicationApi:
         while (volume := state.replicated_volumes.get(key)) is not None and volume.is_live:
             if reverting != (volume.phase == "reverting"):
                 raise FailedPrecondition(f"another request has changed the replication of volume {name}")
-            if volume.phase == "replicated" and volume.serving and volume.capacity >= volume.size:
+            if _is_complete(state, volume):
                 copies = replica_notes.describe_copies(state, volume)
                 return await output.emit({"message": f"Volume {name} is replicated: {copies}"})
             if error := _obstacle(max(state.at, self._context.clock.now()), state, volume):
-                cancel = f"; 'swarmpy volume replicate --off {name}' cancels that" * (
-                    volume.phase == "converting"
-                )
-                raise FailedPrecondition(f"{error}. The cluster keeps trying{cancel}")
+                error += ". The cluster keeps trying"
+                if volume.phase == "converting":
+                    error += f"; 'swarmpy volume replicate --off {name}' cancels that"
+                raise FailedPrecondition(error)
             if (message := _progress(volume)) not in ("", shown):
                 await output.emit({"message": message})
                 shown = message
@@ -107,19 +110,38 @@ class ReplicationApi:
         return await output.emit({"message": f"Volume {name} is a plain volume"})
 
 
+def _is_complete(state: ClusterState, volume: ReplicatedVolume) -> bool:
+    has_its_size = volume.phase == "replicated" and volume.serving and volume.capacity >= volume.size
+    return has_its_size and replica_notes.has_two_current_copies(state, volume)
+
+
+def _is_catching_up(now: int, state: ClusterState, copy: Replica) -> bool:
+    """Return whether a stale copy is being resynced, or has not had the time to connect."""
+    if copy.current or not is_reachable(state.nodes.get(copy.node_id)):
+        return False
+    is_recent = not copy.away_since or now < copy.away_since + replica_notes.CONNECT_TIME
+    return copy.state == "syncing" or is_recent
+
+
 def _obstacle(now: int, state: ClusterState, volume: ReplicatedVolume) -> str:
     if volume.phase != "replicated":
         return replica_notes.obstacle(now, volume)
-    current = [copy for copy in volume.copies if replica_notes.is_current(state, volume, copy)]
-    if len(current) < 2 or any(copy.error for copy in current):
+    working = [copy for copy in volume.copies if replica_notes.is_current(state, volume, copy)]
+    if volume.secondary is not None and _is_catching_up(now, state, volume.secondary):
+        working.append(volume.secondary)
+    if len(working) < 2 or any(copy.error for copy in working):
         copies = replica_notes.describe_copies(state, volume)
-        return f"volume {volume.name} needs two current copies to grow, and {copies}"
+        return f"volume {volume.name} needs two current copies, and {copies}"
     return ""
 
 
 def _progress(volume: ReplicatedVolume) -> str:
     if volume.phase == "replicated":
-        return f"Growing volume {volume.name} to {format_size(volume.size)}" if volume.capacity else ""
+        other = volume.secondary
+        if other is not None and not other.current:
+            return f"Waiting for the copy on {other.node_name} to catch up: {other.progress}%"
+        is_growing = 0 < volume.capacity < volume.size
+        return f"Growing volume {volume.name} to {format_size(volume.size)}" if is_growing else ""
     if volume.step != "copying":
         return _STEPS.get(volume.step, "")
     nodes = " and ".join(copy.node_name for copy in volume.copies)

@@ -24,6 +24,9 @@ class ReplicaHost(Protocol):
     async def check_storage(self) -> str:
         """Return why the node's kernel or disk is unsuitable for a new copy, or "". It needs the Engine."""
 
+    async def file_system(self) -> str:
+        """Return the type of the file system for new copies, or that of an existing copy if it is unsafe."""
+
     async def room(self) -> int:
         """Return the bytes that a new copy could reserve."""
 

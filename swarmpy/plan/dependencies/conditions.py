@@ -16,6 +16,7 @@ from swarmpy.plan.diagnostics.failures import find_failing
 from swarmpy.plan.orchestrator import progress
 from swarmpy.plan.orchestrator.slots import is_dirty, service_slots
 from swarmpy.plan.orchestrator.update import PAUSED_STATES
+from swarmpy.plan.volumes import conversions
 from swarmpy.state.cluster_state import ClusterState
 
 _GOALS = {STARTED: "to start", HEALTHY: "to be healthy", COMPLETED: "to complete"}
@@ -64,8 +65,14 @@ def unmet(state: ClusterState, service: Service) -> Iterator[tuple[str, str]]:
         else:
             count, total = _count(state, other, condition)
             settled = condition != HEALTHY or progress.compute_progress(state, other).converged
-            if not (0 < total <= count and settled):
+            if not (0 < total <= count and settled) or _is_about_to_stop(state, other):
                 yield name, condition
+
+
+def _is_about_to_stop(state: ClusterState, service: Service) -> bool:
+    """A migration or an update that began now would lose its database halfway, to a volume's conversion."""
+    conversion = conversions.of_service(state.at, state, service)
+    return conversion is not None and conversion.required and not conversion.has_obstacle
 
 
 def waits(now: int, state: ClusterState, service: Service) -> list[Wait]:
@@ -157,6 +164,9 @@ def _diagnose(now: int, state: ClusterState, service: Service, other: Service | 
         return Wait("waiting", other.update.message)
     if pause := _pause(other):
         return Wait("blocked", pause)
+    conversion = conversions.of_service(now, state, other)
+    if conversion is not None and (not conversion.stalled or _is_about_to_stop(state, other)):
+        return Wait("stalled" if conversion.stalled else "waiting", conversion.summary)
     return _diagnose_tasks(now, state, other, condition)
 
 

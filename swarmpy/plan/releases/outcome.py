@@ -15,6 +15,7 @@ from swarmpy.plan.diagnostics.failures import Failing, find_failing
 from swarmpy.plan.orchestrator import progress
 from swarmpy.plan.orchestrator.slots import service_slots
 from swarmpy.plan.releases import history, specs
+from swarmpy.plan.volumes import conversions
 from swarmpy.state.cluster_state import ClusterState
 
 
@@ -75,6 +76,19 @@ def _judge_service(
         return Verdict("failed", update.message + (f"; {failing.cause}" if failing else ""))
     if problem := _problem(now, state, service, failing, elapsed):
         return Verdict("failed", problem)
+    verdict = _judge_conversion(now, state, release, service)
+    return verdict or _judge_tasks(now, state, release, service, counts, failing)
+
+
+def _judge_tasks(
+    now: int,
+    state: ClusterState,
+    release: Release,
+    service: Service,
+    counts: progress.ServiceProgress,
+    failing: Failing | None,
+) -> Verdict:
+    phase = service.update.state if service.update else ""
     if service.view.is_job:
         text = f"{counts.completed}/{counts.total} completed"
         return Verdict("succeeded" if counts.converged else "running", text)
@@ -90,6 +104,18 @@ def _judge_service(
     return Verdict("succeeded", text)
 
 
+def _judge_conversion(now: int, state: ClusterState, release: Release, service: Service) -> Verdict | None:
+    """A stalled conversion fails only the release that began it, since no other's rollback cancels it."""
+    conversion = conversions.of_service(now, state, service)
+    if conversion is None:
+        return None
+    if not conversion.stalled:
+        return Verdict("running", conversion.summary)
+    if conversion.required and conversion.began_at >= release.created_at:
+        return Verdict("failed", conversion.summary)
+    return None
+
+
 def _problem(now: int, state: ClusterState, service: Service, failing: Failing | None, elapsed: int) -> str:
     """Return why waiting for the service is no use, or ""."""
     if progress.has_exhausted_restarts(state, service):
@@ -102,6 +128,9 @@ def _problem(now: int, state: ClusterState, service: Service, failing: Failing |
     )
     if failing and often and restarted_late:
         return f"its tasks keep failing: {failing.summary}"
+    conversion = conversions.of_service(now, state, service)
+    if conversion is not None and not conversion.stalled:  # its tasks are pending for as long as it takes
+        return ""
     for task in live:
         waited = min(elapsed, now - task.created_at)
         if (

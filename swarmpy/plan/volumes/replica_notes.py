@@ -8,7 +8,7 @@ from swarmpy.model.labels.replication import format_size
 from swarmpy.model.objects import Node, Replica, ReplicatedVolume, Service
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.nodes.status import is_reachable
-from swarmpy.plan.volumes import recovery, replicas, waits
+from swarmpy.plan.volumes import durability, recovery, replicas, waits
 from swarmpy.plan.volumes.waits import Wait
 from swarmpy.state.cluster_state import ClusterState
 
@@ -20,6 +20,11 @@ def is_current(state: ClusterState, volume: ReplicatedVolume, copy: Replica) -> 
     """Return whether the copy has every confirmed write, and can be reached."""
     is_up = is_reachable(state.nodes.get(copy.node_id)) and copy.state not in ("failed", "unverified")
     return volume.is_active and copy.current and is_up and not volume.unconfirmed
+
+
+def has_two_current_copies(state: ClusterState, volume: ReplicatedVolume) -> bool:
+    """Return whether the volume would survive the loss of either node."""
+    return sum(is_current(state, volume, copy) for copy in volume.copies) == 2
 
 
 def copy_state(state: ClusterState, volume: ReplicatedVolume, copy: Replica) -> str:
@@ -36,9 +41,11 @@ def copy_state(state: ClusterState, volume: ReplicatedVolume, copy: Replica) -> 
 
 
 def describe_copy(state: ClusterState, volume: ReplicatedVolume, copy: Replica) -> str:
-    """Return the copy's state, with a resync's progress and the last error."""
+    """Return the copy's state, with a resync's progress, an unsafe file system and the last error."""
     text = copy_state(state, volume, copy)
     text += f" {copy.progress}%" if text == "syncing" else ""
+    if volume.is_live and durability.is_unsafe(state, copy):
+        text += f", unsafe on {durability.file_system(state.nodes[copy.node_id])}"
     return f"{text}: {copy.error}" if copy.error and not text.startswith(("down", "left")) else text
 
 
@@ -64,12 +71,17 @@ def obstacle(now: int, volume: ReplicatedVolume) -> str:
     return ""
 
 
+def is_used_by(state: ClusterState, name: str, service: Service) -> bool:
+    """Return whether the service mounts the volume. A name from a template is known only by its users."""
+    sources = {mount.source for mount in service.view.task_template.container.mounts}
+    users = (user.service for record in state.volumes_named(name) for user in record.users)
+    return name in sources or (any("{{" in source for source in sources) and service.name in users)
+
+
 def service_notes(now: int, state: ClusterState, service: Service) -> Iterator[str]:
     """Describe the replicated volumes that a service mounts or has used."""
-    names = {mount.source for mount in service.view.task_template.container.mounts}
     for volume in (item for item in state.replicated_volumes if item.is_live):
-        users = {user.service for record in state.volumes_named(volume.name) for user in record.users}
-        if volume.name not in names and not (service.name in users and any("{{" in name for name in names)):
+        if not is_used_by(state, volume.name, service):
             continue
         if volume.phase == "replicated":
             usage = f"{volume.used_percent}% of {format_size(volume.capacity or volume.size)} used"

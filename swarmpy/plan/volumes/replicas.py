@@ -178,6 +178,7 @@ def replace_data(state: ClusterState, name: str, node_id: str) -> list[Change]:
         id=ids.derive_id(volume.id, state.version),
         name=name,
         size=volume.size,
+        capacity=volume.capacity or volume.size,
         declared=volume.declared,
         labels=volume.labels,
     )

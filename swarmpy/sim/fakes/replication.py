@@ -41,6 +41,7 @@ class SimReplicas:
         self.unsupported = ""
         """What `check` returns."""
         self.storage_problem = ""
+        self.file_system_type = "ext4"
         self._drbd = drbd
         self._volumes = volumes
         self._in_use = in_use
@@ -85,6 +86,10 @@ class SimReplicas:
     async def check_storage(self) -> str:
         """Return `storage_problem`."""
         return self.storage_problem
+
+    async def file_system(self) -> str:
+        """Return `file_system_type`."""
+        return self.file_system_type
 
     async def room(self) -> int:
         """Return the free bytes of the machine's volume storage, less the reservations."""

@@ -80,7 +80,7 @@ def advice() -> str:
     """Return what this node must change if `data_device` is not synchronous."""
     if not _is_kernel_suitable():
         return "its kernel is too old, so install Linux 6.1 or later"
-    return "its Engine's data directory must be on ext4, XFS or Btrfs, on a disk with 512-byte sectors"
+    return "its Engine's data directory must be on ext4 or XFS, on a disk with 512-byte sectors"
 
 
 def would_be_synchronous(directory: Path) -> bool:
@@ -102,7 +102,8 @@ def would_be_synchronous(directory: Path) -> bool:
 def data_device(path: Path) -> Iterator[tuple[Path, bool]]:
     """Yield a loop device for the file, and whether each of its writes is durable once it has completed.
 
-    That is so wherever it has direct I/O. Without that, it would wait for the disk after every page.
+    That takes direct I/O, without which it would wait for the disk after every page. The answer can be
+    trusted only on `SAFE_FILE_SYSTEMS`: Btrfs may complete a write before it has stored where the data is.
     """
     if _is_kernel_suitable() and attributes.change(path, attributes.SYNCHRONOUS, on=True):
         with loop_device(path, os.O_SYNC) as device:  # the flag covers requests to write zeroes

@@ -26,13 +26,10 @@ class EngineDirectories:
 
     def __init__(self, client: DockerClient) -> None:
         self._client = client
-        self._root: Path | None = None
 
     async def root(self) -> Path:
         """Return the Engine's data directory, whose disk is the one meant for volumes."""
-        if self._root is None:
-            self._root = Path((await self._client.request("GET", "/info"))["DockerRootDir"])
-        return self._root
+        return Path((await self._client.request("GET", "/info"))["DockerRootDir"])
 
     async def find(self, name: str) -> Path | None:
         """Return the directory of a volume, or None if it does not exist."""

@@ -8,8 +8,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from swarmpy.adapters.docker.client import DockerClient
+from swarmpy.adapters.linux.file_systems import file_system_type
 from swarmpy.features.replication.adapter import backing, module, space
 from swarmpy.features.replication.adapter.programs import errors
+from swarmpy.model.drbd import SAFE_FILE_SYSTEMS
 
 if TYPE_CHECKING:
     from swarmpy.features.replication.adapter.replicas import DrbdReplicas
@@ -36,13 +38,35 @@ class DrbdHost:
         self._engine_root = None  # the advice may lead to another directory
         return backing.advice()
 
+    async def file_system(self) -> str:
+        """Return the type of the file system for new copies, or that of an existing copy if it is unsafe."""
+        with errors("check the Engine's file system"):
+            found = await asyncio.to_thread(self._least_safe_file_system, await self._root())
+        if found not in SAFE_FILE_SYSTEMS:
+            self._engine_root = None  # the advice leads to another directory
+        return found
+
+    def _least_safe_file_system(self, root: Path) -> str:
+        """A copy stays where it was made, also if the Engine gets another data directory."""
+        storage = root / space.STORAGE
+        directories = [storage if storage.exists() else root]
+        if self.has_copies():
+            directories += filter(Path.exists, self._copy_directories())
+        return min(map(file_system_type, directories), key=lambda name: name in SAFE_FILE_SYSTEMS)
+
+    def _copy_directories(self) -> list[Path]:
+        from swarmpy.features.replication.adapter.records import Files, Record
+
+        records = Files(self._state_dir / space.RECORDS, Record)
+        return [Path(record.storage) for record in records.values.values()]
+
     async def room(self) -> int:
         """Return the bytes that a new copy could reserve on the Engine's disk."""
         with errors("measure the free space"):
             return await asyncio.to_thread(space.room, await self._root())
 
     async def _root(self) -> Path:
-        if self._engine_root is None:
+        if self._engine_root is None or not await asyncio.to_thread(self._engine_root.exists):
             self._engine_root = Path((await self._client.request("GET", "/info"))["DockerRootDir"])
         return self._engine_root
 

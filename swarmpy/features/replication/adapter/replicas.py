@@ -21,6 +21,7 @@ from swarmpy.features.replication.adapter import (
     module,
     processes,
     programs,
+    space,
     write_cache,
 )
 from swarmpy.features.replication.adapter.filesystem import FileSystem
@@ -33,8 +34,6 @@ from swarmpy.ports import NetworkError, VolumeError
 
 logger = logging.getLogger(__name__)
 
-STORAGE = "swarmpy-replicas"
-"""The directory of the backing files, in the Engine's data directory."""
 _FIREWALL_INTERVAL = 10.0
 _EXIT_TIME = 20.0
 """Seconds that killed processes get to release the file system."""
@@ -114,7 +113,7 @@ class DrbdReplicas:
     async def create(self, copy_id: str, volume: str, size: int) -> None:
         """Reserve space for a new copy, or more for an existing one."""
         with errors(f"reserve {size >> 20:,} MiB for volume {volume}"):
-            await self._resources.create(copy_id, volume, size, await self._engine.root() / STORAGE)
+            await self._resources.create(copy_id, volume, size, await self._engine.root() / space.STORAGE)
 
     async def attach(self, copy_id: str) -> None:
         """Attach a diskless copy."""

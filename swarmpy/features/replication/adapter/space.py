@@ -5,6 +5,8 @@ from __future__ import annotations
 import shutil
 from pathlib import Path
 
+STORAGE = "swarmpy-replicas"
+"""The directory of the backing files, in the Engine's data directory."""
 RECORDS = "replicas"
 """The directory of the copies' records, in the state directory."""
 RESERVED_BYTES = 512 << 20

@@ -78,6 +78,7 @@ class ReplicationPart(AgentPart):
             return
         room = None
         with suppress(ReplicaError):  # the Engine is down
+            support = replace(support, file_system=await self._host.file_system())
             room = _described_room(await self._host.room(), support.room)
             if self._storage_problem != "":
                 self._storage_problem = await self._host.check_storage()

@@ -16,7 +16,7 @@ from swarmpy.model.objects import Replica, ReplicatedVolume
 from swarmpy.plan import levels
 from swarmpy.plan.admission.declaration import ROUTINE, Admitted, Declaration, Permission
 from swarmpy.plan.nodes.status import is_reachable
-from swarmpy.plan.volumes import replicas
+from swarmpy.plan.volumes import conversions, replicas
 from swarmpy.plan.volumes.mounts import new_volume, node_name, tasks_using
 from swarmpy.plan.volumes.shared import current_copies
 from swarmpy.plan.volumes.waits import listed
@@ -36,7 +36,9 @@ def _replicate(now: int, state: ClusterState, command: ReplicateVolume) -> Admit
             "'swarmpy volume ls'"
         )
     if not command.size:
-        return _revert(now, state, command.name, volume), Result(id=volume.id if volume else "")
+        changes = _revert(now, state, command.name, volume)
+        warnings = conversions.stop_warnings(state, command.name) if volume and volume.is_active else ()
+        return changes, Result(id=volume.id if volume else "", warnings=warnings)
     try:
         size = check_size(command.size)
     except ValueError as error:
@@ -78,6 +80,7 @@ def _convert(state: ClusterState, command: ReplicateVolume, size: int) -> Admitt
 
 
 def _warnings(state: ClusterState, name: str) -> Iterator[str]:
+    yield from conversions.stop_warnings(state, name)
     if plain := [other for other in placement.companions(state, name) if not state.replicated_named(other)]:
         yield (
             f"the tasks of volume {name} also need volume {listed(plain)}, which is not replicated: until it "

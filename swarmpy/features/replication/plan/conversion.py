@@ -17,7 +17,7 @@ from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.lifecycle import TaskState, holds_resources
 from swarmpy.model.objects import Node, ReplicatedVolume
 from swarmpy.plan.nodes.status import is_reachable
-from swarmpy.plan.volumes import replicas, survey
+from swarmpy.plan.volumes import durability, replicas, survey
 from swarmpy.plan.volumes.mounts import is_plain, task_volumes
 from swarmpy.plan.volumes.shared import current_copies, writes_to
 from swarmpy.plan.volumes.waits import listed
@@ -43,6 +43,11 @@ def source_of(state: ClusterState, name: str) -> str:
 
 def choose_pair(state: ClusterState, volume: ReplicatedVolume, source: str) -> tuple[Node, Node]:
     """Return the nodes for the first two copies. Raises FailedPrecondition."""
+    if reason := durability.refusal(state.nodes.get(source), volume):
+        raise FailedPrecondition(
+            f"its data is on node {state.nodes[source].hostname} ({reason}): first move it to another node "
+            "with 'swarmpy volume move'"
+        )
     first = placement.choose(state, volume, (), source or placement.anchor(state, volume.name))
     return first, placement.choose(state, volume, [first.id])
 

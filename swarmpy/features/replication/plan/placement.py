@@ -22,9 +22,10 @@ from swarmpy.plan.nodes.status import (
     is_shutting_down,
 )
 from swarmpy.plan.orchestrator.slots import new_task
-from swarmpy.plan.volumes import replicas
+from swarmpy.plan.volumes import durability, replicas
 from swarmpy.plan.volumes.affinity import sharers
 from swarmpy.plan.volumes.copies import is_occupied, is_superseded
+from swarmpy.plan.volumes.durability import Safety, safety
 from swarmpy.plan.volumes.mounts import is_local, task_volumes
 from swarmpy.plan.volumes.moves import misfit, next_tasks, node_info
 from swarmpy.plan.volumes.shared import current_copies
@@ -32,6 +33,8 @@ from swarmpy.state.cluster_state import ClusterState
 
 REPLACEMENT_DELAY = 600 * SECOND
 """How long (ns) a copy may be away before another is made."""
+MAX_ATTEMPTS = 3
+"""How often a node may fail to make a copy before one with a worse file system is asked."""
 MAX_OBSTACLES = 3
 """Nodes that an error message explains."""
 
@@ -83,8 +86,14 @@ def obstacle(state: ClusterState, volume: ReplicatedVolume, tasks: Collection[Ta
     """Return why the node cannot get a new copy of the volume now, or ""."""
     if not is_reachable(node) or is_shutting_down(node):
         return "it is down"
-    if reason := replicas.lacks_support(node) or unsuitable(state, tasks, node):
+    if (
+        reason := replicas.lacks_support(node)
+        or unsuitable(state, tasks, node)
+        or durability.refusal(node, volume)
+    ):
         return reason
+    if safety(node) is Safety.UNKNOWN and durability.can_report(node):
+        return "it has not reported its file system yet"
     name = volume.name
     is_freeing = any(copy.node_id == node.id for copy in (*volume.copies, *volume.discarded))
     if not is_freeing and (reason := replicas.lacks_room(node, volume.size)):
@@ -122,15 +131,34 @@ def choose(state: ClusterState, volume: ReplicatedVolume, taken: Collection[str]
             info.active_tasks,
         )
 
+    eligible = []
     obstacles = []
     for node in sorted(
         (item for item in state.nodes if item.id not in taken and only in ("", item.id)), key=rank
     ):
-        if not (reason := obstacle(state, volume, tasks, node)):
-            return node
-        obstacles.append(f"{node.hostname}: {reason}")
+        if reason := obstacle(state, volume, tasks, node):
+            obstacles.append(f"{node.hostname}: {reason}")
+        else:
+            eligible.append(node)
+    if eligible:
+        return _safest(volume, eligible)
     details = "; ".join(sorted(obstacles)[:MAX_OBSTACLES]) or "the cluster has no other node"
     raise FailedPrecondition(f"no node can hold {'another' if taken else 'a'} copy ({details})")
+
+
+def _safest(volume: ReplicatedVolume, ranked: list[Node]) -> Node:
+    """Return the first node, unless another has a safer file system and is neither paused nor failing."""
+    working = (node for node in ranked if is_active(node) and volume.failed_on.count(node.id) < MAX_ATTEMPTS)
+    return max([ranked[0], *working], key=safety)
+
+
+def safe_target(state: ClusterState, volume: ReplicatedVolume) -> Node | None:
+    """Return the node that would get the volume's next copy, if its file system is safe."""
+    try:
+        node = choose(state, volume, [copy.node_id for copy in volume.copies])
+    except FailedPrecondition:
+        return None
+    return node if safety(node) is Safety.SAFE and is_active(node) else None
 
 
 def _copies_of(state: ClusterState, names: list[str]) -> Iterator[Replica]:
@@ -224,7 +252,19 @@ def _needs_replacement(it: Situation, old: Replica | None) -> bool:
     if report is not None and report.device is None and report.error:
         return True
     is_overdue = bool(old.away_since) and it.now >= old.away_since + REPLACEMENT_DELAY
-    return is_overdue or (must_leave(it) and not can_take_over(it, old))
+    return is_overdue or (must_leave(it) and not can_take_over(it, old)) or _moves_to_safety(it, old)
+
+
+def _moves_to_safety(it: Situation, old: Replica) -> bool:
+    """Return whether a drain or a constraint sends an unsafe copy away, and a safe node can take it.
+
+    Only a user begins that, because the volume has one current copy until the new one has caught up.
+    """
+    node = it.node(old)
+    if node is None or safety(node) is not Safety.UNSAFE or it.report(it.primary) is None:
+        return False
+    is_sent_away = bool(unsuitable(it.state, tasks_of(it.state, it.volume.name), node))
+    return is_sent_away and safe_target(it.state, it.volume) is not None
 
 
 def _choose_secondary(it: Situation, old: Replica | None) -> Node:

@@ -11,7 +11,7 @@ from swarmpy.model.labels.replication import format_size
 from swarmpy.model.objects import ReplicatedVolume
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.problems.model import Facts, Problem, Severity
-from swarmpy.plan.volumes import replica_notes, replicas
+from swarmpy.plan.volumes import durability, replica_notes, replicas
 from swarmpy.plan.volumes.waits import listed
 from swarmpy.state.cluster_state import ClusterState
 
@@ -37,10 +37,11 @@ def _problem(
 
 
 def volume_problems(facts: Facts) -> Iterator[Problem]:
-    """Yield the volumes that have fewer than two current copies, are filling up, or cannot be changed."""
+    """Yield the volumes that lack two current and safe copies, are filling up, or cannot be changed."""
     for volume in facts.state.replicated_volumes:
         if volume.is_active:
             yield from _copy_problems(facts.state, volume)
+            yield from _storage_problems(facts.state, volume)
             yield from _size_problems(volume)
         if volume.phase in ("converting", "reverting") and (
             error := replica_notes.obstacle(facts.now, volume)
@@ -69,6 +70,24 @@ def _copy_problems(state: ClusterState, volume: ReplicatedVolume) -> Iterator[Pr
         )
 
 
+def _storage_problems(state: ClusterState, volume: ReplicatedVolume) -> Iterator[Problem]:
+    """The advice moves the secondary first, so that the tasks restart only once, and on a safe copy."""
+    nodes = [state.nodes[copy.node_id] for copy in volume.copies if durability.is_unsafe(state, copy)]
+    if not nodes:
+        return
+    places = " and ".join(f"{node.hostname} ({durability.file_system(node)})" for node in nodes)
+    detail = f"a power cut may lose confirmed writes on {places}, and a full disk may fail the copy"
+    drain = f"take a snapshot and run 'swarmpy node update --availability drain {nodes[-1].hostname}'"
+    target = placement.safe_target(state, volume)
+    if target is None:
+        fix = f"add a node that can run its tasks, with room on ext4 or XFS; then {drain}"
+    elif replica_notes.has_two_current_copies(state, volume):
+        fix = f"{drain}, which moves that copy to {target.hostname}"
+    else:
+        fix = f"wait until 'swarmpy volume ls' shows two current copies; then {drain}"
+    yield _problem(volume, "volume-unsafe", "warning", "Unsafe file system", detail, fix)
+
+
 def _size_problems(volume: ReplicatedVolume) -> Iterator[Problem]:
     failing = [copy for copy in volume.copies if copy.error and copy.reserved]
     if volume.capacity and volume.capacity < volume.size and failing:
@@ -83,7 +102,7 @@ def _size_problems(volume: ReplicatedVolume) -> Iterator[Problem]:
 
 
 def risks(facts: Facts) -> Iterator[Problem]:
-    """Yield the volumes whose data travels in cleartext, or whose tasks need a plain volume too."""
+    """Yield the volumes that travel in cleartext, are on unknown file systems, or need a plain one too."""
     state = facts.state
     for volume in (item for item in state.replicated_volumes if item.is_active):
         nodes = [node for copy in volume.copies if (node := state.nodes.get(copy.node_id))]
@@ -91,6 +110,10 @@ def risks(facts: Facts) -> Iterator[Problem]:
             detail = f"its data travels between {listed(node.hostname for node in nodes)} in cleartext"
             fix = "unless that network is trusted, run 'swarmpy swarm update --underlay wireguard'"
             yield _problem(volume, "volume-cleartext", "warning", "Replication is not encrypted", detail, fix)
+        if older := [node.hostname for node in nodes if not durability.can_report(node)]:
+            detail = f"only ext4 and XFS are safe, and swarmpy on {listed(older)} does not check for them"
+            fix = "run 'swarmpy node upgrade --all'"
+            yield _problem(volume, "volume-unchecked", "warning", "Unknown file system", detail, fix)
         if plain := [
             name for name in placement.companions(state, volume.name) if not replicas.active(state, name)
         ]:

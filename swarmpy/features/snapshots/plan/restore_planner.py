@@ -17,6 +17,7 @@ from swarmpy.model.specs import SECOND
 from swarmpy.plan.nodes.status import is_active, is_reachable
 from swarmpy.plan.types import Plan, earliest
 from swarmpy.plan.volumes import replicas
+from swarmpy.plan.volumes.durability import safety
 from swarmpy.plan.volumes.mounts import task_volumes, user_of
 from swarmpy.plan.volumes.moves import misfit, next_tasks, node_info
 from swarmpy.plan.volumes.restores import is_restoring, name_for, restore_of
@@ -178,10 +179,12 @@ class Targets:
     def choose(self, group: list[Volume]) -> str:
         """Return the ID of the node for a group. Raises FailedPrecondition if none can take it."""
         failed_on = [key for item in group for key in restore_of(item).failed_on]
+        is_replicated = any(self._state.replicated_named(item.name) for item in group)
 
-        def rank(node: Node) -> tuple[int, bool, int]:
+        def rank(node: Node) -> tuple[int, int, bool, int]:
             load = len(self._state.tasks_on(node.id)) + len(self._arriving[node.id])
-            return failed_on.count(node.id), node.hostname != group[0].node_name, load
+            risk = -safety(node) if is_replicated else 0
+            return failed_on.count(node.id), risk, node.hostname != group[0].node_name, load
 
         obstacles = []
         for node in sorted(self._nodes, key=rank):

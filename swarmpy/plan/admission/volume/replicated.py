@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument
 from swarmpy.model.labels.replication import LABEL, declared_sizes, format_size
 from swarmpy.model.objects import Service
 from swarmpy.plan.orchestrator.slots import new_task
-from swarmpy.plan.volumes import replicas
+from swarmpy.plan.volumes import conversions, durability, replicas
 from swarmpy.plan.volumes.mounts import is_local, is_plain, task_volumes
+from swarmpy.plan.volumes.shared import current_copies
 from swarmpy.plan.volumes.waits import listed
 from swarmpy.state.cluster_state import ClusterState
 
@@ -35,13 +36,14 @@ def check(state: ClusterState, old: Service | None, new: Service) -> None:
     changed = [name for name in sizes if sizes[name] != earlier.get(name)]
     for volume in filter(None, (replicas.active(state, name) for name in changed)):
         replicas.check_growth(state, volume, sizes[volume.name])
-    if not (added := [name for name in changed if not replicas.active(state, name)]):
+    if not (added := [name for name in changed if not _has_served(state, name)]):
         return
     # What a conversion has reserved is no longer free, and its own planner finds the room.
     needed = sum(sizes[name] for name in added if not _has_copies(state, name))
     reasons = {
         node.hostname: replicas.lacks_support(node)
         or replicas.misfit(state, [task], node)
+        or durability.refusal(node)
         or replicas.lacks_room(node, needed)
         for node in state.nodes
     }
@@ -51,6 +53,26 @@ def check(state: ClusterState, old: Service | None, new: Service) -> None:
             f"volume {added[0]} cannot be replicated, because that takes two nodes and {count} can hold a "
             f"copy ({'; '.join(found) or 'add a node'})"
         )
+    _check_present_node(state, added[0], mounted)
+
+
+def _check_present_node(state: ClusterState, name: str, mounted: Iterable[str]) -> None:
+    """The first copy is made on the node that has the task's data, so other nodes cannot stand in for it."""
+    for other in mounted:
+        copies = current_copies(state, other)
+        if len(copies) != 1:
+            continue
+        if reason := durability.refusal(state.nodes.get(copies[0].node_id)):
+            means = "by draining this one" if replicas.active(state, other) else "with 'swarmpy volume move'"
+            raise FailedPrecondition(
+                f"volume {name} cannot be replicated on node {copies[0].node_name} ({reason}): first move "
+                f"volume {other} to another node {means}"
+            )
+
+
+def _has_served(state: ClusterState, name: str) -> bool:
+    volume = state.replicated_named(name)
+    return volume is not None and volume.has_served
 
 
 def _has_copies(state: ClusterState, name: str) -> bool:
@@ -58,12 +80,14 @@ def _has_copies(state: ClusterState, name: str) -> bool:
 
 
 def replication_warnings(state: ClusterState, old: Service | None, new: Service) -> Iterator[str]:
-    """Warn where the label does less than it seems to."""
+    """Warn where the label stops tasks, or does less than it seems to."""
     sizes = declared_sizes(new.view.labels)
     for name in sorted(declared_sizes(old.view.labels).keys() - sizes.keys()) if old else ():
         if replicas.active(state, name):
             yield f"volume {name} stays replicated until you run 'swarmpy volume replicate --off {name}'"
     for name, size in sizes.items():
+        if state.replicated_named(name) is None:
+            yield from conversions.stop_warnings(state, name)
         if (volume := replicas.active(state, name)) is not None and size < volume.capacity:
             yield f"volume {name} keeps its size of {format_size(volume.capacity)}, because it cannot shrink"
     mounted = (

@@ -135,6 +135,7 @@ class ServiceProgress:
         self.held_by = "a held update"
         self._canary = CanaryWatch()
         self._had_canary = False
+        self._had_conversion = False
         self._skip_hold = skip_hold
         self._hold_timer: HoldTimer | None = None
         self._stall = StallTimer()
@@ -177,7 +178,7 @@ class ServiceProgress:
             self.outcome.rollback(client, service)
         if state.endswith("paused"):
             self.outcome.update_failure(client, read_status(client, service["ID"]))
-        if not self._poll_tasks(client, service):
+        if self._awaits_conversion(client, service) or not self._poll_tasks(client, service):
             return False
         status = read_status(client, service["ID"])
         if (status.get("update") or {}).get("state", state) not in (state, "completed"):
@@ -185,6 +186,29 @@ class ServiceProgress:
         if status and self._initialized and _fails_everywhere(status, was_stable=self.converged):
             raise self._stall_error(client, status, f"all its tasks fail: {status['failing']['summary']}")
         self.outcome.shortfall(client, status)
+        return True
+
+    def _awaits_conversion(self, client: Client, service: dict[str, Any]) -> bool:
+        """Return whether a volume's conversion has yet to restart the tasks. Raises CommandError."""
+        template = service["Spec"].get("TaskTemplate") or {}
+        if not (template.get("ContainerSpec") or {}).get("Mounts"):
+            return False
+        status = read_status(client, service["ID"])
+        conversion = status.get("conversion")
+        if conversion is None:
+            if self._had_conversion:
+                self._writer.update_line("conversion", "no longer in progress")
+            return False
+        self._writer.update_line("conversion", conversion["summary"])
+        if conversion["stalled"] and self._skip_hold:  # scaling does not depend on it
+            return False
+        self._had_conversion = True
+        self.converged = False
+        self._converged_at = None
+        self._check_update_status(service.get("UpdateStatus") or {})
+        self._show_failures(client, status)
+        if reason := self._stall.observe(status, self._now()):
+            raise self._stall_error(client, status, reason)
         return True
 
     def _poll_canary(self, client: Client, service: dict[str, Any]) -> bool | None:
@@ -304,7 +328,7 @@ class ServiceProgress:
         if state == "updating":
             self._rolling_back = False
         elif state == "completed":
-            return True
+            return not self._had_conversion  # that has replaced the tasks which completed the update
         elif state == "paused":
             raise CommandError(f"service update paused: {message}")
         elif state == "rollback_paused":

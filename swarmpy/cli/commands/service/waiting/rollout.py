@@ -136,7 +136,7 @@ class RolloutProgress:
             self.text += f", {status['update']['message']}"
             if reason := self._stall.observe(status, now):
                 self._fail(f"{status['update']['message']}, but {reason}")
-        elif converged and not failing.get("looping"):
+        elif converged and not failing.get("looping") and "conversion" not in status:
             self._up_since = now if self._up_since is None else self._up_since
             stayed_up = self.unchanged and not self._was_down
             monitored = (stayed_up or state == "completed") and not failing

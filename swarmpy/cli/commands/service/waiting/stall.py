@@ -18,6 +18,8 @@ class StallTimer:
 
     def observe(self, status: dict[str, Any], now: float, *, count_failures: bool = True) -> str:
         """Return why waiting is no use, or ""."""
+        if status.get("conversion", {}).get("stalled"):
+            return f"{status['conversion']['summary']}; the cluster keeps trying"
         makes_room = status.get("stopping") or (status["job"] and status["running"])
         if makes_room or not status["pending"]:
             self.pending_since = None

@@ -1,0 +1,20 @@
+"""The type of a path's file system. Unlike `statfs`, the mount table tells ext2, ext3 and ext4 apart."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+
+def file_system_type(path: Path) -> str:
+    """Return the type of the file system that holds `path`, without the prefix `fuse.`."""
+    descriptor = os.open(path, os.O_PATH)
+    try:
+        info = Path(f"/proc/self/fdinfo/{descriptor}").read_text().split()
+    finally:
+        os.close(descriptor)
+    mount_id = info[info.index("mnt_id:") + 1]
+    for line in Path("/proc/self/mountinfo").read_text(errors="replace").split("\n"):
+        if line.startswith(f"{mount_id} "):
+            return line.partition(" - ")[2].split()[0].removeprefix("fuse.")
+    return ""

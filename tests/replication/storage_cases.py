@@ -1,0 +1,116 @@
+"""A copy that 0.4.0 has made on Btrfs, and the commands that convert a volume. Run by `make test-replication`.
+
+The cases build on each other. The worker n2 has Btrfs and begins with 0.4.0, and n3 has XFS.
+"""
+
+from __future__ import annotations
+
+import subprocess
+
+import pytest
+
+from tests import postgres
+from tests.replication import cluster as machines
+from tests.replication.cases import IMAGE, STACK, VOLUME
+from tests.replication.cluster import CommandError, Node, on_each, wait_for
+from tests.replication.writers import PASSWORD, Writers
+from tests.upgrade import release
+
+pytestmark = [
+    pytest.mark.root,
+    pytest.mark.uml,
+    pytest.mark.drbd,
+    pytest.mark.mkfs,
+    pytest.mark.postgres,
+    pytest.mark.timeout(1500),
+]
+
+DOCTOR = "swarmpy doctor --cluster || true"
+
+
+def deploy(node: Node, options: str) -> str:
+    stack = STACK.format(image=IMAGE, password=PASSWORD, data=postgres.DATA, options=options)
+    command = "swarmpy stack deploy --resolve-image never -c /run/stack.yml site 2>&1"
+    return node.run(f"cat >/run/stack.yml <<'END'{stack}END\n{command}", 300)
+
+
+def join(node: Node, manager: Node) -> None:
+    token = manager.api("/swarm")["JoinTokens"]["Worker"]
+    node.run(f"swarmpy join --token {token} --advertise-addr {node.address} {manager.address}:2377")
+
+
+def copies(manager: Node) -> dict[str, str]:
+    rows = manager.api(f"/swarmpy/v1/volumes?name={VOLUME}")["volumes"]
+    return {row["node"]["name"]: row["replica"]["state"] for row in rows if row["replica"]}
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    with machines.cluster(tmp_path_factory.mktemp("storage")) as made:
+        manager, btrfs, xfs = made.nodes
+        subprocess.run(["mkfs.btrfs", "-qf", btrfs.directory / "disk"], check=True)
+        subprocess.run(["mkfs.xfs", "-qf", xfs.directory / "disk"], check=True)
+        older = tmp_path_factory.mktemp("release")
+        release.check_out(older, "0.4.0")
+        (btrfs.directory / "out/release").symlink_to(older)
+        on_each(made.nodes, Node.boot)
+        made.load(postgres.archive(IMAGE))
+        manager.run(f"swarmpy init --advertise-addr {manager.address}")
+        join(btrfs, manager)
+        manager.run(f"swarmpy node update --availability pause {manager}")
+        deploy(manager, "")
+        manager.run(f"swarmpy node update --availability active {manager}")
+        yield made
+
+
+@pytest.fixture(scope="module")
+def writers(cluster):
+    clients = Writers(cluster)
+    try:
+        clients.start()
+        yield clients
+    finally:
+        clients.stop()
+
+
+def test_deployment_announces_the_stop_and_ends_with_two_current_copies(cluster, writers):
+    manager, btrfs, _ = cluster.nodes
+    before = btrfs.run("docker ps -q")
+    output = deploy(manager, "x-replicated: {size: 256M}")
+    print(output)
+    assert copies(manager) == {"n1": "current", "n2": "current"}
+    assert btrfs.run("docker ps -q") not in ("", before)
+    assert "will stop service site_db" in output
+    writers.check()
+    assert "Unknown file system" in manager.run(DOCTOR)
+
+
+def test_upgrade_reports_the_copy_and_keeps_it_in_service(cluster, writers):
+    manager, btrfs, _ = cluster.nodes
+    container = btrfs.run("docker ps -q")
+    btrfs.run("rm /run/out/release; kill $(cat /run/daemon.pid)")
+    wait_for("the report", lambda: "unsafe on btrfs" in manager.run("swarmpy volume ls"))
+    assert "Unsafe file system" in manager.run(DOCTOR)
+    writers.check()
+    assert btrfs.run("docker ps -q") == container
+
+
+def test_new_volume_is_refused(cluster):
+    with pytest.raises(CommandError, match="n2: a copy on btrfs may lose confirmed writes"):
+        cluster.nodes[0].run("docker volume create other && swarmpy volume replicate other --size 64M")
+
+
+def test_advice_moves_the_copy_to_a_safe_node(cluster, writers):
+    def has_moved() -> bool:
+        found = copies(manager)
+        assert "current" in found.values()
+        return found == {"n1": "current", "n3": "current"}
+
+    manager, btrfs, xfs = cluster.nodes
+    join(xfs, manager)
+    drain = f"swarmpy node update --availability drain {btrfs}"
+    wait_for("the advice", lambda: f"'{drain}', which moves" in " ".join(manager.run(DOCTOR).split()))
+    print(manager.run(f"{drain} 2>&1"))
+    wait_for("the move", has_moved)
+    writers.check()
+    assert "Unsafe file system" not in manager.run(DOCTOR)
