@@ -6,6 +6,7 @@ import asyncio
 import logging
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from typing import Any
 
@@ -106,8 +107,7 @@ class TaskExecutor:
                 await self._mark_volumes(action.marks)
                 async with self._starts.acquire():
                     if action.mounts is not None:
-                        await self._prepare_mounts(action.key, action.mounts)
-                        await self._create_folders(action.mounts)
+                        await self._complete_mounts(action, action.mounts)
                     await self._engine.start(action.container_id)
             case Stop():
                 await self._engine.stop(action.container_id, action.grace)
@@ -198,7 +198,12 @@ class TaskExecutor:
         except OSError as error:
             raise EngineError(f"cannot set up the task's secrets, configs or API socket: {error}") from None
 
-    async def _create_folders(self, mounts: Mounts) -> None:
+    async def _complete_mounts(self, action: Start, mounts: Mounts) -> None:
+        """Prepare the mounts again, now that the container's volumes exist, also those of its image."""
+        if mounts.bundles:
+            declared = (await self._engine.inspect(action.container_id)).image_volumes
+            mounts = replace(mounts, mount_points=(*mounts.mount_points, *((path, "") for path in declared)))
+        await self._prepare_mounts(action.key, mounts)
         if self._volumes is None:
             return
         try:

@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from swarmpy.model import databases
-from swarmpy.model.grants import Grant
+from swarmpy.model.grants import Grant, is_in_checkout
 from swarmpy.model.images import ENGINE_REPOSITORY, repository_of
 from swarmpy.model.kinds import REGISTRY
 from swarmpy.model.labels import NAMESPACE_LABEL, dependencies, devices, snapshots
@@ -237,6 +237,9 @@ def _mounts(subject: Subject, spec: container.ContainerSpec) -> Iterator[Grant |
         source = name_pattern(mount.source, subject.spec.name)
         if source is None or mount.type not in ("", "volume", "bind", "tmpfs"):
             yield Grant("privileged")
+        elif mount.type == "bind" and is_in_checkout(mount.source):
+            objection = "would share the directory with other stacks: deploy a commit, which needs none"
+            yield Need("", bind_grant(spec, mount), objection=objection)
         elif mount.type == "bind":
             yield bind_grant(spec, mount)
         elif mount.type != "tmpfs":

@@ -198,6 +198,13 @@ def test_a_granted_path_keeps_its_data_where_it_is(stack):
         stack.commit(db=["./data:/data"])
 
 
+def test_a_return_to_a_granted_path_does_not_advise_the_grant(stack):
+    mount = {"Type": "bind", "Source": "/checkout/data", "Target": "/data"}
+    with pytest.raises(StackError, match="would share the directory") as raised:
+        stack.deploy(service("s_db", mounts=[mount]), user=USER, exact_files=True)
+    assert "grant add" not in str(raised.value)
+
+
 def test_doctor_reports_a_path_that_two_stacks_are_granted(stack):
     granted = {
         "live": "bind=/checkout/data",

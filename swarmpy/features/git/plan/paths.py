@@ -231,7 +231,7 @@ class _Paths:
             return ""
         self._reported.add(use.path)
         return (
-            f"{use.target} is read-only, because {_shown(use.path)} comes from the commit: add :ro, and "
+            f"{use.target} is read-only, because its content comes from the commit: add :ro, and "
             "mount a volume wherever tasks must write"
         )
 

@@ -82,12 +82,10 @@ def build_mounts(
     context: template.TemplateContext,
     payloads: Mapping[str, Payload],
     daemon_paths: Sequence[str] = (),
-    image_volumes: Sequence[str] = (),
 ) -> Mounts | None:
     """Return the task's mounts, or None. Raises ValueError.
 
     `payloads` must hold all its files. `daemon_paths` are the paths of this node's API socket.
-    `image_volumes` are the paths of the volumes that only the image declares, once they are known.
     """
     spec = template.expand_container(spec, context)
     access = api_socket.access_mode(spec)
@@ -121,7 +119,7 @@ def build_mounts(
         targets,
         daemon_targets,
         _bundles(parts, payloads),
-        _mount_points(spec, image_volumes) if parts else (),
+        _mount_points(spec) if parts else (),
         _volume_folders(spec, project.folders),
     )
 
@@ -138,9 +136,9 @@ def _bundles(
     return bundles
 
 
-def _mount_points(spec: ContainerSpec, image_volumes: Sequence[str]) -> tuple[tuple[str, str], ...]:
+def _mount_points(spec: ContainerSpec) -> tuple[tuple[str, str], ...]:
     """The runtime would also create a working directory that is missing."""
-    sources = dict.fromkeys((spec.dir, *image_volumes), "")
+    sources = {spec.dir: ""}
     sources |= {mount.target: mount.source if mount.type == "bind" else "" for mount in spec.mounts}
     return tuple((posixpath.normpath(path), source) for path, source in sources.items() if path)
 

@@ -348,10 +348,10 @@ def _has_volumes(node_state: WorkerState, local: LocalTask) -> bool:
     return node_state.served_volumes.issuperset(local.assigned.replicated_volumes)
 
 
-def _mounts(node_state: WorkerState, local: LocalTask, declared: tuple[str, ...] = ()) -> Mounts | None:
+def _mounts(node_state: WorkerState, local: LocalTask) -> Mounts | None:
     spec = template_view(local.assigned.template).container
     context = template_context(local.assigned, node_state.node)
-    return build_mounts(spec, context, node_state.payloads, node_state.daemon_paths, declared)
+    return build_mounts(spec, context, node_state.payloads, node_state.daemon_paths)
 
 
 def _is_connected(local: LocalTask, node_state: WorkerState, container: Container) -> bool:
@@ -381,8 +381,7 @@ def _plan_created(
     if names and any(_is_leaving(node_state, other, names) for other in node_state.containers):
         return ()
     try:
-        mounts = _mounts(node_state, local, container.image_volumes)
-        start = Start(local.id, container.id, mounts, local.assigned.marks)
+        start = Start(local.id, container.id, _mounts(node_state, local), local.assigned.marks)
     except ValueError as error:
         return (_report_error(now, local, str(error), container),)
     if state >= TaskState.STARTING:

@@ -59,7 +59,8 @@ class Delivery:
                 message = f"cannot send {bind.project_path} to the nodes: {error}; copy it into the image"
                 raise StackError("service", spec["Name"], InvalidArgument(message)) from None
             form = f"in the secrets {name}.*"
-        return f"{bind.project_path} is sent to the nodes {form}, in place of a bind mount"
+        shown = "the project's folder" if bind.project_path == "." else bind.project_path
+        return f"{shown} is sent to the nodes {form}, in place of a bind mount"
 
     def _add_bundle(self, container: dict[str, Any], target: str, name: str, bind: Bind) -> None:
         """The parts are secrets because a folder often has a file that viewers must not read."""
