@@ -27,6 +27,9 @@ class ReplicaHost(Protocol):
     async def file_system(self) -> str:
         """Return the type of the file system for new copies, or that of an existing copy if it is unsafe."""
 
+    def note_engine_root(self, directory: str) -> None:
+        """Examine this data directory from now on. The Engine may get another while the daemon runs."""
+
     async def room(self) -> int:
         """Return the bytes that a new copy could reserve."""
 

@@ -91,6 +91,9 @@ class SimReplicas:
         """Return `file_system_type`."""
         return self.file_system_type
 
+    def note_engine_root(self, directory: str) -> None:
+        """Do nothing, since a machine has one disk."""
+
     async def room(self) -> int:
         """Return the free bytes of the machine's volume storage, less the reservations."""
         return self._volumes.free_bytes - sum(copy.resource.store.reserved for copy in self.copies.values())

@@ -141,15 +141,16 @@ async def test_a_node_reports_its_file_system(tmp_path, file_system):
 
 async def test_a_copy_that_stays_on_btrfs_counts_after_the_engine_has_moved(tmp_path):
     old, new = tmp_path / "old", tmp_path / "new"
-    engine = Engine(old)
-    host = DrbdHost(engine, tmp_path)
+    host = DrbdHost(Engine(old), tmp_path)
     records = Files(tmp_path / space.RECORDS, Record)
     with disk(old, "btrfs"), disk(new, "ext4"):
         records.values["r1"] = Record(volume="data", storage=str(old))
         records.save("r1")
         assert await host.file_system() == "btrfs"
-        engine.root = new
+        host.note_engine_root(str(new))
         assert await host.file_system() == "btrfs"
         del records.values["r1"]
         records.save("r1")
         assert await host.file_system() == "ext4"
+        host.note_engine_root(str(old))
+        assert await host.file_system() == "btrfs"

@@ -41,10 +41,7 @@ class DrbdHost:
     async def file_system(self) -> str:
         """Return the type of the file system for new copies, or that of an existing copy if it is unsafe."""
         with errors("check the Engine's file system"):
-            found = await asyncio.to_thread(self._least_safe_file_system, await self._root())
-        if found not in SAFE_FILE_SYSTEMS:
-            self._engine_root = None  # the advice leads to another directory
-        return found
+            return await asyncio.to_thread(self._least_safe_file_system, await self._root())
 
     def _least_safe_file_system(self, root: Path) -> str:
         """A copy stays where it was made, also if the Engine gets another data directory."""
@@ -65,8 +62,12 @@ class DrbdHost:
         with errors("measure the free space"):
             return await asyncio.to_thread(space.room, await self._root())
 
+    def note_engine_root(self, directory: str) -> None:
+        """Examine this data directory from now on."""
+        self._engine_root = Path(directory)
+
     async def _root(self) -> Path:
-        if self._engine_root is None or not await asyncio.to_thread(self._engine_root.exists):
+        if self._engine_root is None:
             self._engine_root = Path((await self._client.request("GET", "/info"))["DockerRootDir"])
         return self._engine_root
 

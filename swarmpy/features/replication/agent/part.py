@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
 from functools import cached_property
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
 
@@ -55,6 +55,11 @@ class ReplicationPart(AgentPart):
     def loops(self) -> Mapping[str, Callable[[], Awaitable[None]]]:
         """Return the reconciler's loop, and the one that keeps the description current."""
         return {"replicas": self._run, "replica-support": self._keep_examining}
+
+    def on_engine_info(self, info: Mapping[str, Any]) -> None:
+        """Follow the Engine to another data directory, whose file system may differ."""
+        if directory := info.get("DockerRootDir"):
+            self._host.note_engine_root(directory)
 
     def describe(self, description: NodeDescription) -> NodeDescription:
         """Add whether the node can hold copies, and whether it does."""
