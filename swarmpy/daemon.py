@@ -204,7 +204,10 @@ class SystemDependencies:
             Snapshots(self.snapshots.restic, self.snapshots.live_volumes, blobs),
             Replication(drbd),
             Notifications(AppriseMessenger(), self.disk),
-            Git(lambda: make_git_ports(self.engine, space.record_build), images),
+            Git(
+                lambda: make_git_ports(self.engine, self._engine_url, self._state_dir, space.record_build),
+                images,
+            ),
         ]
 
     def make_mounts(self, node_id: str) -> TmpfsMounts:

@@ -1193,6 +1193,8 @@ class Image(Object, frozen=True, kw_only=True, tag="image"):
     """The name of a service that uses it, or was the last to."""
     unused_since: int = 0
     """When it was found to be of no more use (cluster time, ns), or 0; see features/disks/plan/needs.py."""
+    built_from: dict[str, str] = {}
+    """Hashes of the inputs from which a followed stack built it; see features/git/plan/reuse.py."""
 
     @property
     def digest(self) -> str:

@@ -85,6 +85,12 @@ def serve(manager: Machine, worker: Machine) -> None:
     _await_output(manager, f"{IN_DB} sh -c 'echo row | tee /data/table'", ["row"])
 
 
+def limit_builds(_manager: Machine, worker: Machine) -> None:
+    """BuildKit keeps to a build's limits under systemd and cgroup v2, also after systemd has reloaded."""
+    cases = f"cd {PROJECT_DIR} && /opt/swarmpy/releases/*/bin/python -m tests.features.git.builder_cases"
+    assert worker.follow(cases, deadline=900) == 0, "a case failed"
+
+
 def authorize(manager: Machine, worker: Machine) -> None:
     """Root on the worker may log in as `admin` on both machines."""
     worker.run("ssh-keygen -q -t ed25519 -N '' -f .ssh/id_ed25519")
@@ -129,6 +135,7 @@ STEPS: Sequence[Callable[[Machine, Machine], None]] = (
     install,
     join,
     serve,
+    limit_builds,
     authorize,
     upgrade,
     reboot_if_required,

@@ -4,24 +4,36 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack
 from functools import partial
 
-from swarmpy.features.git.port import PRIVATE_IMAGE, Builder
+from swarmpy.features.git.port import PRIVATE_IMAGE, GitPorts
 from swarmpy.features.images import streams as transfer
 from swarmpy.features.images.port import ImagePorts
 from swarmpy.model import decoding
 from swarmpy.model.errors import FailedPrecondition, Unavailable
 from swarmpy.model.images import engine_tag
 from swarmpy.model.objects import Image
-from swarmpy.model.streams.builds import BUILD, Base, Event, Recipe
+from swarmpy.model.streams.builds import BUILD, Base, BuildKitStatus, Event, Recipe
 from swarmpy.ports import Channel, DownloadError, EngineError, EngineUnavailableError
+
+
+async def check_buildkit(ports: GitPorts) -> BuildKitStatus:
+    """Return whether this node may be given builds for BuildKit. Raises Unavailable."""
+    assert ports.builder is not None
+    try:
+        return BuildKitStatus(problem=await ports.builder.buildkit_problem())
+    except EngineError as error:
+        raise Unavailable(str(error)) from None
 
 
 class BuildStream:
     """One build. The manager's end of the stream cancels it."""
 
-    def __init__(self, builder: Builder, images: ImagePorts, channel: Channel) -> None:
-        self._builder = builder
+    def __init__(self, ports: GitPorts, images: ImagePorts, channel: Channel) -> None:
+        assert ports.builder is not None
+        self._builder = ports.builder
+        self._registries = ports.registries
         self._store = images.store
         self._engine = images.engine
         self._channel = channel
@@ -33,7 +45,8 @@ class BuildStream:
         stored = self._store.digests()
         try:
             with self._store.hold():
-                image = await self._build(recipe)
+                async with AsyncExitStack() as kept:
+                    image = await self._build(recipe, kept)
                 await self._send(Event(image=image))
                 await transfer.send_blobs(self._channel, self._store, {blob.digest for blob in image.blobs})
         except EngineUnavailableError as error:
@@ -45,10 +58,10 @@ class BuildStream:
                 exported |= self._store.digests() - stored
                 await self._store.sweep(self._store.digests() - exported)
 
-    async def _build(self, recipe: Recipe) -> Image:
+    async def _build(self, recipe: Recipe, kept: AsyncExitStack) -> Image:
         bases = [await self._provide(base) for base in recipe.bases]
         await self._channel.send({"context": True})
-        building = asyncio.create_task(self._builder.build(recipe, bases, self._context(), self._say))
+        building = asyncio.create_task(self._builder.build(recipe, bases, self._context(), self._say, kept))
         watching = asyncio.create_task(self._until_closed())
         try:
             await asyncio.wait([building, watching], return_when=asyncio.FIRST_COMPLETED)
@@ -72,19 +85,27 @@ class BuildStream:
         with another stack's credentials.
         """
         if base.image is None:
-            await self._say(f"Pulling {base.reference}\n")
-            try:
-                await self._builder.pull(base.reference, base.auth)
-            except (EngineUnavailableError, DownloadError):
-                raise
-            except EngineError as error:
-                raise FailedPrecondition(f"{error}; {PRIVATE_IMAGE}") from None
+            await self._pull(base)
             return base.reference
         if base.image.id not in await self._engine.pushed():
             await self._engine.load(
                 base.image, base.image.blobs, partial(transfer.receive_blob, self._channel)
             )
         return engine_tag(base.image.id)
+
+    async def _pull(self, base: Base) -> None:
+        """The Engine reports an outage as it does a refused login, so the registry is asked which it was."""
+        await self._say(f"Pulling {base.reference}\n")
+        try:
+            await self._builder.pull(base.reference, base.auth)
+        except EngineUnavailableError:
+            raise
+        except EngineError as error:
+            if not error.missing and (await self._registries.look_up(base.reference, base.auth)).is_down:
+                raise Unavailable(f"the registry of {base.reference} is down: {str(error)[:500]}") from None
+            if isinstance(error, DownloadError):
+                raise
+            raise FailedPrecondition(f"{error}; {PRIVATE_IMAGE}") from None
 
     async def _context(self) -> AsyncIterator[bytes]:
         while not self._has_context.is_set() and (data := (await self._channel.recv()).get("data")):

@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING
 
 from swarmpy.agent.parts import AgentContext, AgentPart
 from swarmpy.model.calls import Empty
-from swarmpy.model.streams.builds import BUILD
+from swarmpy.model.streams.builds import BUILD, CHECK_BUILDKIT, BuildKitStatus
 from swarmpy.node.feature import Feature
-from swarmpy.streams.calls import Handler, handle
+from swarmpy.streams.calls import Handler, answer, handle
 
 if TYPE_CHECKING:
     from swarmpy.api.context import ApiContext
@@ -67,16 +67,22 @@ class Git(Feature):
         await Follower(Site(leader, manager.node_id, admit, self._ports(), store)).run()
 
     def agent_part(self, agent: AgentContext) -> AgentPart | None:
-        """Return the handler of builds."""
-        return _Builds(handle(BUILD, self._build)) if self._images else None
+        """Return the handlers of builds."""
+        if self._images is None:
+            return None
+        return _Builds([handle(BUILD, self._build), answer(CHECK_BUILDKIT, self._check_buildkit)])
+
+    async def _check_buildkit(self, _request: Empty) -> BuildKitStatus:
+        from swarmpy.features.git.agent import check_buildkit
+
+        return await check_buildkit(self._ports())
 
     async def _build(self, channel: Channel, _request: Empty) -> None:
         from swarmpy.features.git.agent import BuildStream
 
-        builder = self._ports().builder
-        assert builder is not None
         assert self._images is not None
-        await BuildStream(builder, self._images, channel).serve(None if self._is_manager else self._exported)
+        stream = BuildStream(self._ports(), self._images, channel)
+        await stream.serve(None if self._is_manager else self._exported)
 
     def api_handlers(self, api: ApiContext) -> Sequence[Handlers]:
         """Return the handlers for followed stacks."""
@@ -87,8 +93,8 @@ class Git(Feature):
 
 
 class _Builds(AgentPart):
-    def __init__(self, handler: Handler) -> None:
-        self._handler = handler
+    def __init__(self, handlers: list[Handler]) -> None:
+        self._handlers = handlers
 
     def handlers(self) -> list[Handler]:
-        return [self._handler]
+        return self._handlers

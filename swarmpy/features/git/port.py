@@ -5,8 +5,8 @@ Methods raise Unavailable if another try may succeed, and another ClusterError i
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import AbstractAsyncContextManager
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import AbstractAsyncContextManager, AsyncExitStack
 from dataclasses import dataclass
 from typing import Any, Protocol
 
@@ -14,14 +14,17 @@ import msgspec
 
 from swarmpy.features.git.plan import deployment, preview_hosts, variables
 from swarmpy.features.git.plan.builds import Section
+from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.grants import Grant
-from swarmpy.model.objects import EnvSettings, Follow, FollowSettings, GitRepository
+from swarmpy.model.objects import BuildLimits, EnvSettings, Follow, FollowSettings, GitRepository
 from swarmpy.model.streams.builds import Recipe
 from swarmpy.plan.access.ownership import Owner
 from swarmpy.plan.releases import history
 from swarmpy.state.cluster_state import ClusterState
 
 Output = Callable[[str], Awaitable[None]]
+RecordBuild = Callable[[float, Sequence[str], Sequence[str] | None], Awaitable[None]]
+"""Takes a build's seconds, tags and classic steps, so that the node may remove what it has left."""
 PRIVATE_IMAGE = "a private image needs 'swarmpy stack follow --registry-auth', and previews cannot use one"
 
 
@@ -150,10 +153,25 @@ class Builder(Protocol):
     async def pull(self, reference: str, auth: str) -> None:
         """Pull an image, even if the Engine has it."""
 
+    async def buildkit_problem(self) -> str:
+        """Return why BuildKit cannot be used and what to do, to follow the node's name, or ""."""
+
     async def build(
-        self, recipe: Recipe, bases: list[str], context: AsyncIterator[bytes], output: Output
+        self,
+        recipe: Recipe,
+        bases: list[str],
+        context: AsyncIterator[bytes],
+        output: Output,
+        kept: AsyncExitStack,
     ) -> str:
-        """Build an image without a name, and return its ID. `bases` are the local names of the recipe's."""
+        """Build an image from the local images `bases`. Return a reference that lasts as long as `kept`."""
+
+
+def out_of_memory(limits: BuildLimits) -> FailedPrecondition:
+    """Return a builder's error for a step that the kernel has killed."""
+    return FailedPrecondition(
+        f"it needed more than {limits.memory >> 20:,} MiB of memory: raise --build-memory"
+    )
 
 
 @dataclass(frozen=True, slots=True)

@@ -7,10 +7,15 @@ sends `Event`s, the last of which has the image or the error, and then serves th
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 import msgspec
 
 from swarmpy.model.calls import Empty, NodeCall
 from swarmpy.model.objects import BuildLimits, Image
+
+RESERVED_ARGUMENTS = "BUILDKIT_"
+"""The prefix of the build arguments that configure BuildKit, and could select a frontend or a cache."""
 
 
 class Base(msgspec.Struct, frozen=True, kw_only=True):
@@ -34,6 +39,17 @@ class Recipe(msgspec.Struct, frozen=True, kw_only=True):
     no_cache: bool = False
     shm_size: int = 0
     limits: BuildLimits = BuildLimits()
+    cache: str = ""
+    """The name of the stack's caches in BuildKit, or "" for the classic builder. See `CHECK_BUILDKIT`."""
+    secrets: dict[str, bytes] = {}
+
+    def __repr__(self) -> str:
+        return f"Recipe(cache={self.cache!r})"
+
+    def dockerfile(self, bases: Sequence[str]) -> str:
+        """Return the whole Dockerfile, given the local name of each base."""
+        stages = (f"FROM {name} AS base_{index}" for index, name in enumerate(bases))
+        return "\n".join([self.preamble, *stages, self.body, ""])
 
 
 class Event(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -44,4 +60,12 @@ class Event(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     failed: str = ""
 
 
+class BuildKitStatus(msgspec.Struct, frozen=True, kw_only=True):
+    """Why a node cannot use BuildKit and what to do, to follow its name, or "" if it can."""
+
+    problem: str = ""
+
+
 BUILD = NodeCall("git.build", Empty, Event, level=3, timeout=None)
+CHECK_BUILDKIT = NodeCall("git.check-buildkit", Empty, BuildKitStatus, level=4, timeout=120.0)
+"""The node tries whether its BuildKit obeys limits and a source policy. Only then is it sent a `cache`."""

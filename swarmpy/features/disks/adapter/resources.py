@@ -18,6 +18,15 @@ MIN_CPU_PERIOD = 1.0
 """Minimum seconds over which the CPU's use is averaged."""
 
 
+def engine_directories(engine_info: Mapping[str, Any]) -> dict[str, str]:
+    """Return where the Engine keeps its data and, with the containerd image store, its layers."""
+    root = engine_info.get("DockerRootDir")
+    directories = {ENGINE: str(root)} if root else {}
+    if ["driver-type", "io.containerd.snapshotter.v1"] in (engine_info.get("DriverStatus") or ()):
+        directories[CONTAINERD] = CONTAINERD_ROOT
+    return directories
+
+
 class ProcResources:
     """Implements `HostResources`."""
 
@@ -30,11 +39,7 @@ class ProcResources:
 
     def locate(self, engine_info: Mapping[str, Any]) -> None:
         """Find the Engine's directories."""
-        root = engine_info.get("DockerRootDir")
-        status = engine_info.get("DriverStatus") or ()
-        self._engine_dirs = {ENGINE: str(root)} if root else {}
-        if ["driver-type", "io.containerd.snapshotter.v1"] in status:
-            self._engine_dirs[CONTAINERD] = CONTAINERD_ROOT
+        self._engine_dirs = engine_directories(engine_info)
 
     async def measure(self) -> NodeUsage:
         """Return the current use. A file system can block, so it is read in a thread."""

@@ -5,16 +5,18 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
+    from pathlib import Path
+
     from swarmpy.adapters.docker import DockerEngine
-    from swarmpy.features.git.adapter.builder import RecordBuild
-    from swarmpy.features.git.port import GitPorts
+    from swarmpy.features.git.port import GitPorts, RecordBuild
 
 
-def make_ports(engine: DockerEngine, record_build: RecordBuild) -> GitPorts:
+def make_ports(engine: DockerEngine, engine_url: str, state_dir: Path, record_build: RecordBuild) -> GitPorts:
     """Import and create the adapters."""
-    from swarmpy.features.git.adapter.builder import ClassicBuilder
+    from swarmpy.features.git.adapter.builder import EngineBuilder
     from swarmpy.features.git.adapter.registries import EngineRegistries
     from swarmpy.features.git.adapter.repositories import GitRepositories
     from swarmpy.features.git.port import GitPorts
 
-    return GitPorts(GitRepositories(), EngineRegistries(engine.client), ClassicBuilder(engine, record_build))
+    builder = EngineBuilder(engine, engine_url, state_dir, record_build)
+    return GitPorts(GitRepositories(), EngineRegistries(engine.client), builder)

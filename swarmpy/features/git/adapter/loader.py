@@ -25,9 +25,8 @@ from swarmpy.compose.variables import lost_variables
 from swarmpy.features.git.adapter import placeholders, sources
 from swarmpy.features.git.adapter.env_files import StoredEnvFiles
 from swarmpy.features.git.adapter.jail import MAX_DATA_BYTES
+from swarmpy.features.git.adapter.sections import check_section, ignore_rules
 from swarmpy.features.git.plan import preview_hosts, variables
-from swarmpy.features.git.plan.builds import Section
-from swarmpy.features.git.plan.dockerfile import BUILD_ELSEWHERE, MAX_LENGTH
 from swarmpy.features.git.port import LoadOptions, Project
 from swarmpy.features.images.cli import dockerignore
 from swarmpy.features.stacks.cli import external
@@ -46,7 +45,6 @@ _LAZY_IMPORTS = (
     *("cronsim", "fractions", "ipaddress", "zoneinfo", "swarmpy.model.network.addressing"),
     *("encodings.utf_16", "encodings.utf_8_sig", "encodings.ascii", "encodings.unicode_escape"),
 )
-_REFUSED = ("ssh", "entitlements", "secrets", "additional_contexts", "ulimits")
 _BAD_INPUT = (compose.ComposeError, CommandError, OSError, ValueError, RecursionError, MemoryError)
 _ONLY_COMMITTED = (
     ". Only committed files exist, and submodules are not checked out. For values that must not be "
@@ -93,8 +91,8 @@ def load(options: LoadOptions) -> tuple[Project, Contexts]:
         checked = []
         for build in builds:
             with problems.noted():
-                checked.append(_section(build, warnings))
-        contexts = [(build.context, _ignored(build)) for build in builds]
+                checked.append(check_section(build, warnings))
+        contexts = [(build.context, ignore_rules(build)) for build in builds]
         request = describe_stack(project, options.stack, stack, sources.describe(project))
     except _BAD_INPUT as error:
         problems.add(_as_compose_error(error))
@@ -220,46 +218,6 @@ def _check_variables(
         next(iter(lost.values()), ""),
         f"the stack was deployed with variables that are not set ({', '.join(names)}): {advice}",
     )
-
-
-def _section(build: sections.Build, warnings: list[str]) -> Section:
-    caches = (*build.cache_from, *build.cache_to)
-    refused = [f"build.{key}" for key in _REFUSED if getattr(build, key)]
-    refused += [f"build.network: {build.network}"] * (build.network not in ("", "default", "none"))
-    refused += ["a remote context"] * build.is_remote + ["several platforms"] * (len(build.platforms) > 1)
-    refused += ["a local cache"] * any("type=local" in cache for cache in caches)
-    if refused:
-        advice = f"remove it, or {BUILD_ELSEWHERE}"
-        raise compose.ComposeError(build.where, f"a followed stack cannot build with {refused[0]}: {advice}")
-    placeholders.check_context(build.context, _ignored(build), build.where)
-    if caches:
-        warnings.append(f"{build.where}: cache_from and cache_to are ignored: the node's own cache is used")
-    return Section(
-        names=(build.image, *build.tags),
-        where=build.where,
-        dockerfile=build.dockerfile_inline or _read(build.dockerfile),
-        target=build.target,
-        platform="".join(build.platforms),
-        arguments=build.args,
-        labels=build.labels,
-        extra_hosts=build.extra_hosts,
-        offline=build.network == "none",
-        no_cache=build.no_cache or bool(build.no_cache_filter),
-        shm_size=build.shm_size,
-    )
-
-
-def _read(path: str) -> str:
-    with open(path, encoding="utf-8-sig", errors="replace") as file:
-        return file.read(MAX_LENGTH + 1)
-
-
-def _ignored(build: sections.Build) -> list[dockerignore.Rule]:
-    candidates = (
-        f"{build.dockerfile}.dockerignore" * bool(build.dockerfile),
-        f"{build.context}/.dockerignore",
-    )
-    return dockerignore.parse(next(map(_read, filter(os.path.isfile, candidates)), ""))
 
 
 def pack(context: str, rules: list[dockerignore.Rule], target: io.RawIOBase) -> None:

@@ -21,6 +21,8 @@ from swarmpy.plan import images
 from swarmpy.ports import MAX_CHUNK_BYTES, Body
 from swarmpy.streams.calls import Exchange, open_call
 
+MAX_LAYERS = 255
+
 
 async def build(
     leader: LeaderContext,
@@ -76,9 +78,15 @@ def _read(message: Body, node: Node, output: Callable[[str], None]) -> Image | N
 async def _copy(stream: Exchange[Event], store: BlobStore, offered: Image, limit: int) -> Image:
     """The node is not trusted: the record has only what the blobs themselves say."""
     blobs = offered.blobs
-    is_valid = all(DIGEST.fullmatch(blob.digest) and blob.size >= 0 for blob in blobs) and len(blobs) <= 256
-    if not is_valid or offered.config_size > MAX_CONFIG_BYTES or sum(blob.size for blob in blobs) > 2 * limit:
-        raise FailedPrecondition("the image is malformed or too large: raise --build-size")
+    if not all(DIGEST.fullmatch(blob.digest) and blob.size >= 0 for blob in blobs):
+        raise FailedPrecondition("the image is malformed")
+    if len(offered.layers) > MAX_LAYERS or offered.config_size > MAX_CONFIG_BYTES:
+        raise FailedPrecondition(
+            f"the image has more than {MAX_LAYERS} layers or {MAX_CONFIG_BYTES >> 20} MiB of settings: "
+            "shorten the Dockerfile"
+        )
+    if sum(blob.size for blob in blobs) > 2 * limit:
+        raise FailedPrecondition(f"the image has more than {limit >> 20:,} MiB: raise --build-size")
     await transfer.copy_missing(stream, store, offered)
     await stream.send({"end": True})
     data = b"".join([part async for part in transfer.read_blob(store, offered.config)])

@@ -1,26 +1,27 @@
-"""What a commit may build, from which images, and on which node. All functions raise ClusterError."""
+"""What a commit may build, and from which images. All functions raise ClusterError."""
 
 from __future__ import annotations
 
+import hmac
 from collections.abc import Mapping
+from dataclasses import dataclass
 from graphlib import CycleError, TopologicalSorter
 
 import msgspec
+from msgspec.structs import replace
 
-from swarmpy.features.git.plan import dockerfile
+from swarmpy.features.git.plan import builders, classic, dockerfile
 from swarmpy.model import platforms
-from swarmpy.model.errors import FailedPrecondition, InvalidArgument, Unavailable
+from swarmpy.model.errors import FailedPrecondition, InvalidArgument
 from swarmpy.model.ids import derive_id
 from swarmpy.model.images import canonical_name, registry_of
-from swarmpy.model.lifecycle import NodeState, Role
 from swarmpy.model.objects import BuildLimits, Image, Node, User
 from swarmpy.model.specs import ContainerSpec
-from swarmpy.model.streams.builds import BUILD, Base, Recipe
-from swarmpy.plan import images, levels
+from swarmpy.model.streams.builds import Base, Recipe
+from swarmpy.plan import images
 from swarmpy.plan.access import commands, fields, specs
 from swarmpy.plan.access.ownership import Owner
 from swarmpy.plan.admission.validate import check_image
-from swarmpy.plan.nodes.status import is_active, is_nearly_full
 from swarmpy.state.cluster_state import ClusterState
 
 
@@ -38,52 +39,38 @@ class Section(msgspec.Struct, frozen=True, kw_only=True):
     offline: bool = False
     no_cache: bool = False
     shm_size: int = 0
+    secrets: dict[str, bytes] = {}
+    files: tuple[str, ...] = ()
+    """For each stage of the Dockerfile, a digest of the files that it reads from the context."""
+
+    def __repr__(self) -> str:
+        return f"Section(names={self.names!r})"
 
 
-def choose_node(state: ClusterState, stack: str, sections: list[Section]) -> Node:
-    """Return the node that builds. It stays the same, so that its cache keeps unchanged images the same.
+@dataclass(frozen=True, slots=True)
+class Job:
+    """A section that the deployer `user` may build. `index` is its place among the commit's."""
 
-    A stack keeps the architecture that it runs on, as another could part a service from its data.
-    """
-    deployed = (
-        one.architecture
-        for service in Owner(state, stack).own_services
-        if images.find(state, service.view.task_template.container.image)
-        for one in service.view.task_template.placement.platforms
-    )
-    wanted = {platforms.split(one.platform)[1] for one in sections if one.platform} or set(deployed)
-    names = set(map(platforms.architecture, wanted))
-    nodes = [one for one in state.nodes if not names or _architecture(one) in names]
-    if not nodes:
-        raise FailedPrecondition(f"no node can build for {', '.join(sorted(names))}: add one, or change it")
-    nodes = [one for one in nodes if one.role is Role.WORKER] or nodes
-    ready = [one for one in nodes if one.status.state is NodeState.READY and is_active(one)]
-    if not (able := [one for one in ready if levels.node_level(one.description) >= BUILD.level]):
-        role = "worker" if nodes[0].role is Role.WORKER else "node"
-        raise Unavailable(f"no {role} that could build is ready, active and at version 0.4.0 or later")
-    return min(able, key=lambda one: (is_nearly_full(one), derive_id(stack, one.id)))
+    index: int
+    section: Section
+    user: User
+    architecture: str
+    dockerfile: dockerfile.Dockerfile
 
 
-def _architecture(node: Node) -> str:
-    return platforms.architecture(node.description.architecture)
-
-
-def _arguments(section: Section, node: Node) -> dict[str, str]:
-    """Add the arguments about the platform that BuildKit would define."""
-    values = {"OS": "linux", "ARCH": _architecture(node), "PLATFORM": f"linux/{_architecture(node)}"}
-    native = {side + key: value for side in ("BUILD", "TARGET") for key, value in values.items()}
-    return {key: value for key, value in native.items() if key in section.dockerfile} | section.arguments
-
-
-def _parse(section: Section, stack: str, node: Node) -> dockerfile.Dockerfile:
+def _job(index: int, section: Section, user: User, architecture: str) -> Job:
     try:
-        return dockerfile.rewrite(section.dockerfile, stack, _arguments(section, node), section.target)
+        parsed = dockerfile.rewrite(
+            section.dockerfile, user.stacks[0], section.arguments, section.target, architecture
+        )
     except ValueError as error:
         raise InvalidArgument(f"{section.where}: cannot use the Dockerfile: {error}") from None
+    return Job(index, section, user, architecture, parsed)
 
 
-def order(state: ClusterState, user: User, sections: list[Section], node: Node) -> list[int]:
-    """Check every name and base image, and return the indexes of the sections, base images first."""
+def order(state: ClusterState, user: User, sections: list[Section], node: Node) -> list[Job]:
+    """Check every name and base image, and return the jobs for the node's architecture, base images first."""
+    jobs = [_job(index, one, user, builders.architecture(node)) for index, one in enumerate(sections)]
     stack = user.stacks[0]
     owner = Owner(state, stack)
     own = {canonical_name(name): index for index, one in enumerate(sections) for name in one.names}
@@ -93,7 +80,7 @@ def order(state: ClusterState, user: User, sections: list[Section], node: Node) 
         for name in section.names:
             check_image(name)
         commands.pushing_stack(state, user, section.names[0])  # its other names may stay within the commit
-        for base in _parse(section, stack, node).bases:
+        for base in jobs[index].dockerfile.bases:
             check_image(base)
             if own.get(canonical_name(base), index) != index:
                 graph[index].append(own[canonical_name(base)])
@@ -101,38 +88,42 @@ def order(state: ClusterState, user: User, sections: list[Section], node: Node) 
                 subject = f"{section.where}: building from {base}"
                 raise specs.refusal(stack, [need._replace(field=subject) for need in needs])
     try:
-        return list(TopologicalSorter(graph).static_order())
+        return [jobs[index] for index in TopologicalSorter(graph).static_order()]
     except CycleError:
         raise InvalidArgument("the stack's images are built from each other: break the cycle") from None
 
 
-def recipe(
-    state: ClusterState,
-    stack: str,
-    section: Section,
-    node: Node,
-    built: Mapping[str, Image],
-    logins: Mapping[str, str],
-    limits: BuildLimits,
-) -> Recipe:
-    """Return what the node is to build. `built` has the commit's images so far, by name."""
-    parsed = _parse(section, stack, node)
+def base_images(
+    state: ClusterState, job: Job, node: Node, built: Mapping[str, Image], logins: Mapping[str, str]
+) -> tuple[Base, ...]:
+    """Return where the node gets each base image. `built` has the commit's images so far, by name."""
     bases = []
-    for name in parsed.bases:
+    for name in job.dockerfile.bases:
         image = built.get(canonical_name(name)) or images.find(state, name) or images.find_by_id(state, name)
-        if image is not None and image.variants:
+        if image is None:
+            bases.append(Base(reference=name, auth=logins.get(registry_of(name), "")))
+            continue
+        if image.variants:
             ids = {variant.platform: variant.id for variant in image.variants}
             if (platform := platforms.best(list(ids), node.description.architecture)) is None:
-                raise FailedPrecondition(f"{section.where}: {name} is not for {_architecture(node)}: push it")
+                raise FailedPrecondition(
+                    f"{job.section.where}: {name} is not for {job.architecture}: push it"
+                )
             image = state.images[ids[platform]]
-        bases.append(
-            Base(reference=name, image=image, auth="" if image else logins.get(registry_of(name), ""))
-        )
+        bases.append(Base(reference=name, image=replace(image, built_from={})))  # 0.4.0 lacks the field
+    return tuple(bases)
+
+
+def plain_recipe(job: Job, bases: tuple[Base, ...], limits: BuildLimits) -> Recipe:
+    """Return the recipe with the steps that 0.4.0 gave the classic builder, and that its cache may have."""
+    section = job.section
+    native = dockerfile.platform_arguments(job.architecture)
     return Recipe(
-        preamble="\n".join(parsed.preamble),
-        bases=tuple(bases),
-        body="\n".join(parsed.body),
-        arguments=_arguments(section, node),
+        preamble="\n".join(job.dockerfile.preamble),
+        bases=bases,
+        body="\n".join(job.dockerfile.classic_body),
+        arguments={key: value for key, value in native.items() if key in section.dockerfile}
+        | section.arguments,
         labels=section.labels,
         extra_hosts=section.extra_hosts,
         offline=section.offline,
@@ -140,3 +131,25 @@ def recipe(
         shm_size=section.shm_size,
         limits=limits,
     )
+
+
+def for_classic(job: Job, plain: Recipe) -> Recipe:
+    """Return the recipe for the classic builder."""
+    return replace(plain, body="\n".join(map(classic.with_directory_target, job.dockerfile.classic_body)))
+
+
+def for_buildkit(job: Job, plain: Recipe) -> Recipe:
+    """Return the recipe for BuildKit, whose cache keys include neither labels nor secrets.
+
+    They do include arguments, and no instruction unsets one. So each stage begins with one whose name is the
+    stack's alone, and whose value changes with the secrets.
+    """
+    cache = derive_id("build cache", job.user.stacks[0], job.user.id)
+    secrets = job.section.secrets
+    version = hmac.digest(job.user.id.encode(), msgspec.json.encode(secrets, order="sorted"), "sha256")
+    body = []
+    for instruction in job.dockerfile.body:
+        body.append(instruction)
+        if instruction.startswith("FROM "):
+            body.append(f"ARG SWARMPY_CACHE_{cache}={version.hex()[:12]}")
+    return replace(plain, body="\n".join(body), cache=cache, secrets=secrets)

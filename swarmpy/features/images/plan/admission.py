@@ -13,11 +13,18 @@ from swarmpy.plan.admission.image_references import checked_name
 from swarmpy.state.changes import Delete, Put
 from swarmpy.state.cluster_state import ClusterState
 
+MAX_INPUTS = 50
+"""The entries of `Image.built_from` that are kept. A builder's cache can give one image for many inputs."""
+
 
 def _admit_record(_now: int, state: ClusterState, command: c.RecordImage) -> Admitted:
     result = c.Result(id=command.image.id)
     if command.name:
-        return [*_record(state, command.image, checked_name(command.name))], result
+        gates = [levels.BUILD_INPUTS] if command.image.built_from else []
+        return [
+            *levels.require(state, gates),
+            *_record(state, command.image, checked_name(command.name)),
+        ], result
     if (known := state.images.get(command.image.id)) is None:
         return [], result
     return [Put(replace(known, layers=command.image.layers), "image recovered")], result
@@ -42,12 +49,22 @@ def _admit_prune(_now: int, state: ClusterState, command: c.PruneImages) -> Admi
 def _record(state: ClusterState, image: Image, name: str) -> list[Put]:
     known = state.images.get(image.id)
     previous = images.find(state, name)
-    if known is not None and known is previous and known.layers == image.layers and not known.unused_since:
+    inputs = _merged_inputs(known or image, image)
+    is_same = known is not None and (known.layers, known.built_from, known.unused_since) == (
+        image.layers,
+        inputs,
+        0,
+    )
+    if is_same and known is previous:
         return []
     tags = tuple(sorted({name, *(known.tags if known else ())}))
     pushed = replace(known or image, name=name, tags=tags, layers=image.layers, used_by="", unused_since=0)
-    recorded = Put(pushed, "image push")
+    recorded = Put(replace(pushed, built_from=inputs), "image push")
     return [recorded] if previous is None or previous is known else [_untag(previous, name), recorded]
+
+
+def _merged_inputs(known: Image, image: Image) -> dict[str, str]:
+    return dict(list((known.built_from | image.built_from).items())[-MAX_INPUTS:])
 
 
 def _record_platforms(state: ClusterState, command: c.RecordPlatforms, name: str) -> Admitted:

@@ -1,0 +1,106 @@
+"""Finds the image built from the same inputs. A second build would differ, and restart its services."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Sequence, Set
+from typing import NamedTuple
+
+import msgspec
+from msgspec.structs import replace
+
+from swarmpy.features.git.plan.builds import Job
+from swarmpy.model.images import pushed_id
+from swarmpy.model.lifecycle import TaskState
+from swarmpy.model.objects import Image
+from swarmpy.model.streams.builds import Base
+from swarmpy.plan import images, levels
+from swarmpy.plan.access.ownership import Owner
+from swarmpy.plan.releases import history
+from swarmpy.state.cluster_state import ClusterState
+
+_ALWAYS_READ = ("HTTP_PROXY", "HTTPS_PROXY", "FTP_PROXY", "NO_PROXY", "ALL_PROXY", "SOURCE_DATE_EPOCH")
+"""The build arguments that take effect without an ARG."""
+
+
+class Inputs(NamedTuple):
+    """An entry of `Image.built_from`. `pulled` is "" if a registry has not told a base image's digest."""
+
+    own: str
+    pulled: str
+
+
+def inputs(job: Job, bases: Sequence[Base], digests: Sequence[str]) -> Inputs:
+    """Hash what a build depends on, which is neither its node nor its builder. `digests` are of pulled bases.
+
+    The hashes are stored: a change in how they come about replaces every image with the next commit.
+    """
+    section = job.section
+    text = "\n".join([*job.dockerfile.preamble, *job.dockerfile.body])
+    own = [
+        job.user.stacks[0],
+        section.names[0],
+        job.architecture,
+        text,
+        [section.files[stage] for stage in job.dockerfile.stages],
+        [base.image.id if base.image else base.reference for base in bases],
+        {
+            key: value
+            for key, value in section.arguments.items()
+            if key in text or key.upper() in _ALWAYS_READ
+        },
+        section.labels,
+        section.secrets,
+        section.extra_hosts,
+        section.offline,
+    ]
+    return Inputs(_hash(own), _hash(digests) if all(digests) else "")
+
+
+def unchanged(state: ClusterState, job: Job, wanted: Inputs, stored: Set[str]) -> Image | None:
+    """Return the image to keep, preferably the deployed one, which also stays while a registry is down.
+
+    An image whose blobs are not among the `stored` counts only while it runs, as it may be lost otherwise.
+    """
+    if job.section.no_cache:
+        return None
+    services = Owner(state, job.user.stacks[0]).own_services
+    deployed = {pushed_id(service.view.task_template.container) for service in services}
+    running = {
+        pushed_id(task.view.container) for task in state.tasks if task.status.state is TaskState.RUNNING
+    }
+
+    def is_usable(image: Image) -> bool:
+        if image.id not in running and not is_stored(image, stored):
+            return False
+        return image.built_from[wanted.own] == wanted.pulled if wanted.pulled else image.id in deployed
+
+    found = [image for image in state.images if wanted.own in image.built_from and is_usable(image)]
+    return max(found, key=lambda image: (image.id in deployed, image.created_at), default=None)
+
+
+def is_stored(image: Image, stored: Set[str]) -> bool:
+    """Return whether all of an image's blobs are among the digests `stored`."""
+    return all(blob.digest in stored for blob in image.blobs)
+
+
+def with_inputs(state: ClusterState, image: Image, found: Inputs) -> Image:
+    """Return the record of a new image, with its inputs if every manager can store them."""
+    if not levels.is_available(state, levels.BUILD_INPUTS):
+        return image
+    return replace(image, built_from={found.own: found.pulled})
+
+
+def is_only_in_classic_cache(state: ClusterState, job: Job) -> bool:
+    """Return whether a commit built the current image before inputs were recorded, as with 0.4.0.
+
+    Only the cache of the classic builder can then give the same image again.
+    """
+    current = images.find(state, job.section.names[0])
+    if current is None or current.built_from or job.dockerfile.need or job.section.no_cache:
+        return False
+    return any(release.commit for release in history.releases_of(state, job.user.stacks[0]))
+
+
+def _hash(value: object) -> str:
+    return hashlib.sha256(msgspec.json.encode(value, order="sorted")).hexdigest()
