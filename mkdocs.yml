@@ -83,6 +83,7 @@ nav:
           - docs/reference/api.md
       - Applications:
           - docs/reference/deployments.md
+          - docs/reference/builds.md
           - docs/reference/volumes.md
           - docs/reference/snapshots.md
           - docs/reference/routes.md

@@ -68,7 +68,7 @@ from swarmpy.compose import (
     shortforms,
 )
 from swarmpy.compose.context import Context
-from swarmpy.features.git.plan import dockerfile, path_volumes
+from swarmpy.features.git.plan import classic, dockerfile, instructions, path_volumes
 from swarmpy.features.git.plan import settings as git_settings
 from swarmpy.features.images.adapter import overlay2
 from swarmpy.features.images.adapter.archive import unpack
@@ -1490,6 +1490,14 @@ def proxy_replies(line: str) -> None:
         "\nADD ",
         "\nARG ",
         "--from=",
+        "\nRUN ",
+        "--mount=from=",
+        ",",
+        "<<",
+        "<<a ",
+        "\na\n",
+        "'",
+        "*",
         " AS ",
         "a",
         "0",
@@ -1506,11 +1514,21 @@ def followed_dockerfiles(text: str) -> None:
         rewritten = dockerfile.rewrite(f"FROM a\n{text}", "shop", {})
     except ValueError:
         return
-    for line in rewritten.body:
-        assert "\n" not in line
+    assert len(instructions.context_paths(f"FROM a\n{text}")) > rewritten.stages[-1]
+    for instruction in rewritten.body:
+        line, *documents = instruction.split("\n")
         assert not line.endswith("\\")
-        for source in re.findall(r"^(?:FROM |(?:COPY|ADD) (?:--\S+ )*?--from=)(\S+)", line):
+        [parsed] = instructions.parse(instruction)
+        if parsed.keyword in ("RUN", "COPY", "ADD"):
+            assert line.count("<<") == len(parsed.documents)
+        assert bool(documents) == bool(parsed.documents)
+        sources = re.findall(r"^FROM (\S+)", line)
+        for name, value in map(instructions.split_flag, parsed.flags):
+            sources += re.findall(r"(?:^--|,)from=([^,]*)", f"{name}={value}")
+        for source in sources:
             assert re.fullmatch(r"(base|stage)_\d+|scratch", source)
+    if rewritten.need is None:
+        assert not any("\n" in classic.with_directory_target(line) for line in rewritten.classic_body)
 
 
 @target(_joined("ssh://", "https://", "git@", "host", ":", "22", "/", "-o", "[::1]"))

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import shutil
+from contextlib import suppress
 
 import docker
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.features.git.adapter import buildx
+from swarmpy.features.git.adapter import buildx, cgroup
 from swarmpy.lab import images, preflight
 from swarmpy.lab.engines import link_plugins
 from swarmpy.model.errors import Unavailable
@@ -77,6 +78,9 @@ def url(request, tmp_path_factory):
             yield engine.url
         finally:
             engine.stop()
+            for hierarchy in (cgroup.ROOT, *cgroup.ROOT.iterdir()):
+                with suppress(OSError):
+                    (hierarchy / cgroup.PARENT).rmdir()
 
 
 async def test_mounts_here_documents_and_modes(url):

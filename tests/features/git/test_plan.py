@@ -14,7 +14,9 @@ from msgspec.structs import replace
 
 from swarmpy.features.git.leader.log import BuildLog
 from swarmpy.features.git.plan import (
+    builders,
     builds,
+    classic,
     deployment,
     dockerfile,
     preview_specs,
@@ -338,12 +340,12 @@ def test_following_needs_every_manager_at_level_3():
 
 def test_a_manager_builds_only_in_a_cluster_without_workers():
     h = Harness()
-    assert builds.choose_node(h.state, "shop", []).role is Role.WORKER
+    assert builders.classic_node(builders.candidates(h.state, "shop", [])).role is Role.WORKER
     h.set_node("w1", state=NodeState.DOWN)
     with pytest.raises(Unavailable):
-        builds.choose_node(h.state, "shop", [])
+        builders.classic_node(builders.candidates(h.state, "shop", []))
     h.remove_node("w1")
-    assert builds.choose_node(h.state, "shop", []).role is Role.MANAGER
+    assert builders.classic_node(builders.candidates(h.state, "shop", [])).role is Role.MANAGER
 
 
 @pytest.mark.parametrize(
@@ -355,6 +357,7 @@ def test_a_manager_builds_only_in_a_cluster_without_workers():
         ("shop-web", "FROM docker.io/library/bank-web:latest"),
         ("shop-web", "ARG A=bank\nfr\\\n# comment\nom ${A}-web"),
         ("shop-web", "FROM web\nCOPY --from=bank-web / /"),
+        ("shop-web", "FROM web\nRUN --mount=target=/a,FROM=bank-web true"),
         ("shop-web", f"FROM {'b' * 12}"),
         ("shop-web", f"FROM swarmpy.invalid/pushed:{'b' * 64}"),
     ],
@@ -394,7 +397,13 @@ def test_a_dockerfile_names_only_stages():
             'COPY --"from"=x / /',
             "COPY --fr\\om=x / /",
             "RUN --network=host true",
-            "RUN cat <<EOF\nFROM a AS b\nEOF",
+            "RUN cat <<EOF\nFROM a AS b",
+            "RUN --security=insecure true",
+            "RUN --mount=type=$KIND,target=/a true",
+            "RUN --mount=target=/a,fr\\om=x true",
+            'RUN --mount="target=/a --mount=from=x" true',
+            "RUN --mount=target=/${1a} <<EOF\nFROM x\nEOF",
+            "COPY <<EOF /a'\nFROM x\nEOF",
         ),
     ],
 )
@@ -414,7 +423,8 @@ def test_refused_instructions(line):
     ],
 )
 def test_flags_that_only_save_time_are_left_out(line, expected):
-    assert dockerfile.rewrite(f"FROM web\n{line}", "shop", {}).body[-1] == expected
+    found = dockerfile.rewrite(f"FROM web\nFROM web\n{line}", "shop", {})
+    assert (found.classic_body[-1], found.need) == (expected, None)
 
 
 @pytest.mark.parametrize(
@@ -422,16 +432,11 @@ def test_flags_that_only_save_time_are_left_out(line, expected):
     [
         ("# syntax=acme/frontend\nFROM web", "line 1: the syntax acme/frontend"),
         ("# syntax=docker/dockerfile:1\n# escape=`\nFROM web", "line 2: .* use backslashes"),
-        ("FROM web\nRUN cat << EOF >/a\ntext\nEOF", "here-document .* put its text in a file"),
-        ("FROM web\nCOPY --chmod=755 a b", "RUN chmod"),
-        ("FROM web\nRUN --mount=type=bind,source=a,target=a make", "COPY the files"),
-        ("FROM web\nRUN --mount=target=. make", "COPY the files"),
-        ("FROM web\nRUN --mount=type=cache,target=/a,from=other make", "elsewhere"),
-        ("FROM web\nRUN --mount=type=cache,target=/a --mount=type=secret,id=a make", "elsewhere"),
-        ("FROM web\nCOPY --exclude=*.key . .", "elsewhere"),
+        ("FROM web\nRUN --mount=type=ssh make", "elsewhere"),
+        ("FROM --platform=linux/arm64 web", "choose the platform in the Compose file"),
     ],
 )
-def test_what_needs_buildkit_is_refused_with_advice_that_keeps_the_image_the_same(text, advice):
+def test_a_refusal_has_advice(text, advice):
     with pytest.raises(ValueError, match=advice):
         dockerfile.rewrite(text, "shop", {})
 
@@ -505,4 +510,4 @@ def test_a_new_working_directory_belongs_to_the_user(text, base_user, owner):
     if owner:
         copy = f'COPY --from=empty_0 --chown={owner} ["/empty", "/my app"]'
         expected = ["FROM scratch AS empty_0", "WORKDIR /empty", *body[:-1], copy, body[-1]]
-    assert dockerfile.with_owned_workdirs(body, [base_user]) == expected
+    assert classic.with_owned_workdirs(body, [base_user]) == expected

@@ -107,7 +107,7 @@ class BuildKit:
 
         An Engine or buildx that lacks either ignores it silently. The image is empty, so no program runs.
         """
-        cgroup = BuildCgroup(_TRIAL.cache)
+        cgroup = BuildCgroup(f"trial-{secrets.token_hex(8)}")
         flags = [f"--cgroup-parent={cgroup.path}"]
         async with AsyncExitStack() as kept, self._workspace() as client, cgroup.limited(_TRIAL.limits):
             image = self._temporary_tag(kept)

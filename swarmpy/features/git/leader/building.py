@@ -73,7 +73,7 @@ class ImageBuilds:
         if image := reuse.unchanged(self.leader.state, job, inputs, self.store.digests()):
             self.log.say(f"Keeping {job.section.names[0]}: nothing that it is built from has changed")
             if not inputs.pulled:
-                self.log.say("Warning: its base images may have, as their registry did not tell")
+                self.log.say("Warning: cannot look up whether its base images have newer versions")
             return image
         image = await self._build(job, nodes, builds.plain_recipe(job, bases, self.limits), checkout)
         return reuse.with_inputs(self.leader.state, image, inputs)
@@ -107,12 +107,15 @@ class ImageBuilds:
         for node in builders.worth_asking(nodes, need):
             if node.id not in self._answers:
                 for problem in (await ask_each([node], self._ask)).values():
-                    self.log.say(f"Cannot use BuildKit: {problem}")
+                    self.log.say(f"Not using BuildKit: {problem}")
             if self._answers.get(node.id) == "":
                 return node, builds.for_buildkit(job, plain)
         if need:
             raise builders.refusal(nodes, job.section.where, need, self._answers)
-        return builders.classic_node(nodes), builds.for_classic(job, plain)
+        node = builders.classic_node(nodes)
+        if problem := builders.version_problem(node, None):
+            self.log.say(f"Not using BuildKit: node {node.hostname} {problem}")
+        return node, builds.for_classic(job, plain)
 
     async def _ask(self, node: Node) -> str:
         status = await call_node(self.leader.open_stream, node, CHECK_BUILDKIT, Empty())

@@ -51,7 +51,7 @@ def architecture(node: Node) -> str:
 
 def worth_asking(nodes: Sequence[Node], need: Need | None) -> list[Node]:
     """Return the candidates whose versions allow BuildKit. Without a `need`, free space matters more."""
-    found = [one for one in nodes if _is_available(one) and not _version_problem(one, need)]
+    found = [one for one in nodes if _is_available(one) and not version_problem(one, need)]
     return [one for one in found if need or is_nearly_full(one) == is_nearly_full(nodes[0])]
 
 
@@ -69,7 +69,7 @@ def refusal(nodes: Sequence[Node], where: str, need: Need, answers: Mapping[str,
 
     The commit waits if one that has not answered might do.
     """
-    problems = [(one.hostname, _version_problem(one, need) or answers.get(one.id)) for one in nodes]
+    problems = [(one.hostname, version_problem(one, need) or answers.get(one.id)) for one in nodes]
     start = f"{where}: {need.what} of the Dockerfile needs BuildKit"
     if absent := [name for name, problem in problems if not problem]:
         return Unavailable(f"{start}: waiting for {' or '.join(absent[:MAX_NAMED])} to be ready and active")
@@ -86,7 +86,8 @@ def engine_problem(version: str, needed: tuple[int, int]) -> str:
     return f"has Docker Engine {version[:40]}: install {needed[0]}.{needed[1]} or later, with buildx"
 
 
-def _version_problem(node: Node, need: Need | None) -> str:
+def version_problem(node: Node, need: Need | None) -> str:
+    """Return which of a node's versions rules out BuildKit, to follow its name, or ""."""
     if levels.node_level(node.description) < CHECK_BUILDKIT.level:
         return f"has an older swarmpy: upgrade it to {levels.VERSIONS[CHECK_BUILDKIT.level]} or later"
     if not node.description.engine_version:  # its Engine has not answered yet

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import re
 from collections.abc import Sequence, Set
 from typing import NamedTuple
 
@@ -37,6 +38,7 @@ def inputs(job: Job, bases: Sequence[Base], digests: Sequence[str]) -> Inputs:
     """
     section = job.section
     text = "\n".join([*job.dockerfile.preamble, *job.dockerfile.body])
+    words = set(re.findall(r"""[^\s="']+""", text))
     own = [
         job.user.stacks[0],
         section.names[0],
@@ -47,7 +49,7 @@ def inputs(job: Job, bases: Sequence[Base], digests: Sequence[str]) -> Inputs:
         {
             key: value
             for key, value in section.arguments.items()
-            if key in text or key.upper() in _ALWAYS_READ
+            if key in words or key.upper() in _ALWAYS_READ
         },
         section.labels,
         section.secrets,
