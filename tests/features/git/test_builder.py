@@ -41,7 +41,7 @@ COPY <<-"quoted.txt" <<plain.txt ./
 \t$WHO
 \tquoted.txt
 FROM web:2
-# not a comment \\
+# not a comment
 plain.txt
 RUN <<EOF
 /script >script
@@ -90,7 +90,7 @@ async def test_mounts_here_documents_and_modes(url):
             **{f"all/{name}": text for name, text in PACKAGES.items()},
             "mounts": "atool\nhunter2",
             "quoted.txt": "$WHO\n",
-            "plain.txt": "FROM web:2\n# not a comment \\\n",
+            "plain.txt": "FROM web:2\n# not a comment\n",
             "script": "world\n751\n",
             "shebang": "/dev/pipes\n",
             "two": "world\n$WHO\n",
