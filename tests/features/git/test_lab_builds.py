@@ -104,7 +104,7 @@ def test_images_are_replaced_only_when_their_inputs_change(site, subtests, tmp_p
     modern = {"compose.yaml": COMPOSE % ", secrets: [token]", "Dockerfile": MODERN, "page": "one "}
 
     with subtests.test("the first commit after an upgrade"):
-        assert "Update service" not in push({"README": "1"})
+        assert "Stack shop is up to date" in push({"README": "1"})
     with subtests.test("only the manager could build"):
         assert "w1 has an older swarmpy" in push(modern, "failed")
     _upgrade(cluster, "w2")
@@ -114,7 +114,7 @@ def test_images_are_replaced_only_when_their_inputs_change(site, subtests, tmp_p
     _upgrade(cluster, "w1")
     site.run("node", "update", "--availability", "pause", "w2")
     with subtests.test("the last builder is paused"):
-        assert "Update service" not in push({"README": "3"})
+        assert "Stack shop is up to date" in push({"README": "3"})
     with subtests.test("a base image moves"):
         _publish(cluster, "web:2")
         assert "Building shop-web on node w1 with BuildKit" in push({"README": "4"})
