@@ -14,6 +14,7 @@ from swarmpy.features.git.leader.building import ImageBuilds
 from swarmpy.features.git.leader.log import BuildLog
 from swarmpy.features.git.leader.pinning import Pinning
 from swarmpy.features.git.plan import (
+    builds,
     deployment,
     preview_grants,
     preview_hosts,
@@ -198,6 +199,7 @@ class Deployment:
         for line in self._project.error.splitlines():
             obstacles.add_error("stack", self._follow.id, InvalidArgument(line))
         obstacles.has_stand_ins = self._project.has_stand_ins
+        builds.find_obstacles(self._leader.state, user, self._project.sections, obstacles)
         built = [section.names[0] for section in self._project.sections]
         try:
             stack = deployment.checked_stack(

@@ -11,6 +11,7 @@ import msgspec
 from msgspec.structs import replace
 
 from swarmpy.features.git.plan import builders, classic, dockerfile
+from swarmpy.features.stacks.plan.obstacles import Obstacles
 from swarmpy.model import platforms
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument
 from swarmpy.model.ids import derive_id
@@ -68,6 +69,28 @@ def _job(index: int, section: Section, user: User, architecture: str) -> Job:
     return Job(index, section, user, architecture, parsed)
 
 
+def _base_needs(owner: Owner, section: Section, base: str) -> list[fields.Need]:
+    subject = f"{section.where}: building from {base}"
+    return [need._replace(field=subject) for need in fields.needs(owner, ContainerSpec(image=base))]
+
+
+def find_obstacles(state: ClusterState, user: User, sections: list[Section], obstacles: Obstacles) -> None:
+    """Note every Dockerfile and base image that `order` would refuse, which stops at the first."""
+    if not sections:
+        return
+    stack = user.stacks[0]
+    owner = Owner(state, stack)
+    own = {canonical_name(name): index for index, one in enumerate(sections) for name in one.names}
+    with obstacles.about("stack", stack):
+        node = builders.candidates(state, stack, [one.platform for one in sections])[0]
+        for index, section in enumerate(sections):
+            with obstacles.about("stack", stack):
+                for base in _job(index, section, user, builders.architecture(node)).dockerfile.bases:
+                    check_image(base)
+                    if own.get(canonical_name(base), index) == index:
+                        obstacles.add_needs("stack", stack, _base_needs(owner, section, base))
+
+
 def order(state: ClusterState, user: User, sections: list[Section], node: Node) -> list[Job]:
     """Check every name and base image, and return the jobs for the node's architecture, base images first."""
     jobs = [_job(index, one, user, builders.architecture(node)) for index, one in enumerate(sections)]
@@ -84,9 +107,8 @@ def order(state: ClusterState, user: User, sections: list[Section], node: Node) 
             check_image(base)
             if own.get(canonical_name(base), index) != index:
                 graph[index].append(own[canonical_name(base)])
-            elif needs := fields.needs(owner, ContainerSpec(image=base)):
-                subject = f"{section.where}: building from {base}"
-                raise specs.refusal(stack, [need._replace(field=subject) for need in needs])
+            elif needs := _base_needs(owner, section, base):
+                raise specs.refusal(stack, needs)
     try:
         return [jobs[index] for index in TopologicalSorter(graph).static_order()]
     except CycleError:

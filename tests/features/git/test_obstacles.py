@@ -1,0 +1,36 @@
+"""What a commit's builds lack is listed with what its services lack."""
+
+import pytest
+
+from swarmpy.features.git.plan import builds, deployment
+from swarmpy.features.stacks.plan.deploy import StackError
+from swarmpy.features.stacks.plan.obstacles import Obstacles
+from swarmpy.model import stand_ins
+from swarmpy.model.errors import InvalidArgument
+from swarmpy.model.objects import Image
+from swarmpy.state.changes import Put
+from tests.features.git.test_plan import Harness, service
+
+
+def test_one_command_has_the_grants_of_builds_and_services_but_no_stand_in_or_secret():
+    h = Harness()
+    for key in "ab":
+        name = f"base-{key}:latest"
+        h.put(Put(Image(id=key * 64, name=name, tags=(name,), config_size=1, layers=())))
+    user = deployment.deployer(h.state, h.state.follows["shop"])
+    texts = ("FROM base-a", "FROM a\nONBUILD RUN b", "FROM base-b", "FROM shop-0")
+    sections = [
+        builds.Section(names=(f"shop-{n}",), where=f"f:{n}", dockerfile=one) for n, one in enumerate(texts)
+    ]
+    obstacles = Obstacles("shop", {}, lambda text: text.replace("hidden", "***"))
+    obstacles.add_error("stack", "shop", InvalidArgument("a hidden value\nforged"))
+    obstacles.has_stand_ins = True
+    builds.find_obstacles(h.state, user, sections, obstacles)
+    routes = f"shop.test,port=80; api.{stand_ins.for_variable('DOMAIN', '')},port=80"
+    request = deployment.Request(services=[service("shop", routes)])
+    with pytest.raises(StackError) as raised:
+        deployment.checked_stack(h.state, user, request, {}, obstacles)
+    lines = str(raised.value).splitlines()
+    assert lines[1] == "- a *** value\\nforged"
+    assert lines[2].startswith("- f:1: cannot use the Dockerfile")
+    assert lines[-1].endswith("grant add shop image=base-a image=base-b host=shop.test")
