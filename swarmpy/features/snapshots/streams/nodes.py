@@ -21,6 +21,8 @@ from swarmpy.streams.calls import OpenStream, call_node
 from swarmpy.streams.fan_out import ask_each
 
 FORGET_TIMEOUT = 10.0
+MAX_GATEWAY_PROBES = 8
+"""How many nodes test the gateway at a time. Each reads the others' locks, over a few shared connections."""
 
 
 async def probe_repository(
@@ -51,9 +53,10 @@ async def probe_gateway(
     This manager writes first, because a node's restic would retry a refused upload for many minutes.
     """
     await gateway.check(params.repository)
+    turn = asyncio.Semaphore(MAX_GATEWAY_PROBES)
 
     async def ask(node: Node) -> str:
-        async with granted(open_stream, gateway, node, [grant]) as (access,):
+        async with turn, granted(open_stream, gateway, node, [grant]) as (access,):
             try:
                 await _probe(open_stream, node, replace(params, repository=access.repository))
             except FailedPrecondition as error:
