@@ -54,7 +54,7 @@ def _deploys_on_the_second_try(site: Site, stack: str) -> str:
     assert grants == f"grant add {stack} capability=SYS_NICE host={stack}.test"
     site.run(*shlex.split(grants))
     site.project.push("Fixed", {"compose.yaml": FIXED})
-    site.run("stack", "env", "set", stack, "KEY=first-value", "SALT=second-value")
+    site.run("stack", "env", "set", "--no-deploy", stack, "KEY=first-value", "SALT=second-value")
     assert f"https://{stack}.test" in site.run(*command)
     return refusal
 
