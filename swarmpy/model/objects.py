@@ -188,6 +188,8 @@ class Cluster(Object, frozen=True, kw_only=True, tag="cluster"):
     """The full join tokens (see pki/tokens.py)."""
     unlock_key: str = ""
     address_pools: tuple[str, ...] = ("10.0.0.0/8",)
+    explicit_pools: bool = False
+    """Whether `init` was given the pools. Only `init` sets it, so no node is too old to read it."""
     subnet_size: int = 24
     data_path_port: int = 4789
     network_keys: KeyRing = KeyRing()

@@ -27,6 +27,7 @@ from swarmpy.pki.tokens import make_token, make_unlock_key
 from swarmpy.plan.admission.cluster import validate_pools, validate_spec
 from swarmpy.plan.admission.node import AVAILABILITIES
 from swarmpy.plan.agent.network.probes import PORT as PROBE_PORT
+from swarmpy.plan.allocator.pools import DEFAULT_POOL
 from swarmpy.plan.cluster import disk_settings as disks
 from swarmpy.plan.levels import FEATURE_LEVEL
 from swarmpy.plan.network import host_usage, isolation
@@ -63,7 +64,8 @@ def cluster(clock: Clock, entropy: Entropy, request: InitRequest) -> NewCluster:
         root_key=authority.key_pem.decode(),
         worker_token=make_token(authority.digest(), entropy.token),
         manager_token=make_token(authority.digest(), entropy.token),
-        address_pools=validate_pools(request.address_pools or ("10.0.0.0/8",), size),
+        address_pools=validate_pools(request.address_pools or (DEFAULT_POOL,), size),
+        explicit_pools=bool(request.address_pools),
         subnet_size=size,
         data_path_port=request.data_path_port or 4789,
         network_keys=KeyRing(seed=entropy.token(32).hex()),

@@ -100,6 +100,7 @@ class FakeControl:
         authority = ca.CertificateAuthority.create(START)
         digest = authority.digest()
         cluster = Cluster(
+            explicit_pools=True,
             id="cluster".ljust(25, "0"),
             root_cert=authority.cert_pem.decode(),
             worker_token=tokens.make_token(digest),

@@ -366,8 +366,11 @@ def _allocate_ula_subnet(
 
 def _allocate_from_pools(state: ClusterState, taken: Iterable[str]) -> Subnet:
     cluster = state.cluster
-    ranges, size = (cluster.address_pools, cluster.subnet_size) if cluster else (("10.0.0.0/8",), 24)
+    ranges, size = (cluster.address_pools, cluster.subnet_size) if cluster else ((pools.DEFAULT_POOL,), 24)
     routed = {route.subnet for node in state.nodes for route in node.host_usage.routes}
+    if ranges[0] == pools.DEFAULT_POOL and not (cluster and cluster.explicit_pools):
+        on_lans = (address for node in state.nodes for address in node.host_usage.lan_addresses)
+        routed |= pools.surrounding_networks([*_hostnames_by_address(state), *on_lans])
     subnet = pools.next_unrouted_subnet(ranges, size, list(taken), routed)
     if subnet is None:
         raise FailedPrecondition(

@@ -4,14 +4,15 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Collection, Iterable, Iterator
-from ipaddress import ip_address
+from ipaddress import ip_address, ip_network
 
 from msgspec.structs import replace
 
 from swarmpy.model import ids
-from swarmpy.model.network.addressing import AnyNetwork, overlaps, parse, strip_prefix
+from swarmpy.model.network.addressing import AnyNetwork, in_subnet, overlaps, parse, strip_prefix
 from swarmpy.model.objects import Subnet
 
+DEFAULT_POOL = "10.0.0.0/8"
 MIN_VNI, MAX_VNI = 4096, 2**24 - 1
 MAX_ADDRESSES = (1 << 16) - 1
 """Maximum addresses allocated from one subnet or IP range, which bounds scans of IPv6 subnets. A node's
@@ -72,6 +73,19 @@ def next_unrouted_subnet(
         if subnet := next_subnet(pools, size, [*taken, *avoided]):
             return subnet
     return next_subnet(pools, size, taken)
+
+
+def surrounding_networks(addresses: Iterable[str]) -> set[str]:
+    """Return the /16 of each address that is in the default pool.
+
+    That is the usual size of a cloud's private network. Its other subnets, as that of a managed database, are
+    behind the default route, so no node reports them.
+    """
+    return {
+        str(ip_network((address, 16), strict=False))
+        for address in addresses
+        if in_subnet(address, DEFAULT_POOL)
+    }
 
 
 def _bounds(net: AnyNetwork) -> tuple[int, int]:

@@ -370,16 +370,17 @@ def test_subnet_containing_node_address_is_rejected(subnet: str, node: str, addr
 
 
 def test_pool_allocation_skips_node_addresses() -> None:
-    state = with_node_addresses(("10.0.2.9", ""), ("192.0.2.1", "10.0.3.1"))
-    assert subnets(state, "ingress")[0] == "10.0.1.0/24"
-    assert subnets(create(state)) == ["10.0.0.0/24"]
+    state = with_node_addresses(("10.1.2.9", ""), ("192.0.2.1", "10.0.3.1"))
+    assert subnets(state, "ingress")[0] == "10.1.0.0/24"
+    assert subnets(create(state)) == ["10.2.0.0/24"]
     state = create(create(state), "b")
-    assert subnets(state, "b") == ["10.0.4.0/24"]
+    assert subnets(state, "b") == ["10.2.1.0/24"]
 
 
 def test_initial_ingress_avoids_first_node_address() -> None:
     command = InitCluster(
-        cluster=CLUSTER, node_id="m1", address="10.0.0.1", manager_address="10.0.0.1:2377", certificate="",
+        cluster=replace(CLUSTER, explicit_pools=True),
+        node_id="m1", address="10.0.0.1", manager_address="10.0.0.1:2377", certificate="",
         description=NodeDescription(hostname="one"), data_address="10.0.1.1",
     )  # fmt: skip
     changes, _ = cluster.init(NOW, ClusterState(), command)

@@ -6,6 +6,7 @@ import json
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from swarmpy.model.commands import CreateNetwork, CreateService, InitCluster, ObserveNode, UpdateService
 from swarmpy.model.lifecycle import NodeState
@@ -203,6 +204,42 @@ def test_first_ingress_network_avoids_routes() -> None:
     changes, _ = admit(START, ClusterState(), command, {})
     [ingress] = ClusterState().with_changes(changes, 1, START).networks
     assert ingress.subnets[0].subnet == "10.1.0.0/24"
+
+
+@pytest.mark.parametrize(
+    ("advertised", "settings", "subnet"),
+    [
+        ("10.0.101.7", {}, "10.1.0.0/24"),
+        ("192.0.2.1", {}, "10.1.0.0/24"),
+        ("2001:db8::1", {}, "10.1.0.0/24"),
+        ("10.1.5.5", {}, "10.2.0.0/24"),
+        ("10.0.101.7", {"address_pools": ("10.0.0.0/8", "172.30.0.0/16")}, "10.1.0.0/24"),
+        ("10.0.101.7", {"explicit_pools": True}, "10.0.0.0/24"),
+        ("10.0.101.7", {"address_pools": ("10.0.200.0/21", "10.9.0.0/16")}, "10.0.200.0/24"),
+    ],
+)
+def test_only_the_default_pool_avoids_a_clouds_other_subnets(
+    advertised: str, settings: dict, subnet: str
+) -> None:
+    host = HostUsage(addresses=(HostAddress("eth1", "10.0.101.7"),), routes=(HostRoute("10.0.101.0/24"),))
+    command = InitCluster(
+        cluster=replace(make_cluster(), **settings), node_id="m1", address=advertised, certificate="",
+        manager_address="10.0.101.7:2377", description=NodeDescription(host=host),
+    )  # fmt: skip
+    changes, _ = admit(START, ClusterState(), command, {})
+    [ingress] = ClusterState().with_changes(changes, 1, START).networks
+    assert ingress.subnets[0].subnet == subnet
+
+
+def test_node_that_joins_steers_only_new_networks() -> None:
+    harness = cluster()
+    before = harness.state.ingress_network().subnets[0].subnet
+    host = HostUsage(addresses=(HostAddress("eth0", "10.0.101.7"),))
+    submit(
+        harness, ObserveNode(node="node-w1", state=NodeState.READY, description=NodeDescription(host=host))
+    )
+    assert create_network(harness) == ("10.1.0.0/24", "")
+    assert harness.state.ingress_network().subnets[0].subnet == before
 
 
 def stored(claimed: HostUsage) -> HostUsage:
