@@ -14,6 +14,9 @@ detection.
   node.
 - `crossing`: filters packets that containers or other hosts send to members through this node, possibly
   masqueraded as it. What a manager relays within the WireGuard tunnel is filtered by its receiver.
+- `clamping`: drops nothing. It lowers the TCP MSS of connections through the Engine's bridges to the MTU of
+  their route. The bridges have an MTU of 1500 whatever the uplink's, so a container would ask for segments
+  that never arrive.
 
 The port for encrypted networks accepts only packets that IPsec decrypted, and sends only packets that it will
 encrypt. No cleartext leaves even if the IPsec policies are flushed.
@@ -27,7 +30,7 @@ from collections.abc import Callable, Iterable, Iterator
 from ipaddress import ip_address
 
 from swarmpy.adapters.linux.netns import PROCESS_NETNS, run_in_netns
-from swarmpy.adapters.nftables import balancer_rules, fingerprint, libnftables, worker_thread
+from swarmpy.adapters.nftables import fingerprint, libnftables, worker_thread
 from swarmpy.adapters.nftables.balancer_rules import validated
 from swarmpy.adapters.nftables.monitor import ObservationCache
 from swarmpy.model.network.tunnels import DEVICE
@@ -38,7 +41,8 @@ logger = logging.getLogger(__name__)
 NAME = "swarmpy_guard"
 TABLE = f"inet {NAME}"
 SETS = ("peers4", "peers6", "members4", "members6")
-_RAW_PRIORITY, _AFTER_DNAT_PRIORITY = -300, -90
+_RAW_PRIORITY, _MANGLE_PRIORITY, _AFTER_DNAT_PRIORITY = -300, -150, -90
+_CLAMP_MSS = "tcp flags syn / syn,rst tcp option maxseg size set rt mtu"
 _DESCRIPTION = "the VXLAN firewall"
 
 
@@ -58,14 +62,14 @@ class NftFirewall:
         self._cache = ObservationCache()
 
     async def observe(self) -> str:
-        """Return the digest of the applied table, or "" if there is none or it has drifted."""
+        """Return the digest of the applied rules, or "" if there are none or they have drifted."""
         if cached := self._cache.lookup(self._host):
             return cached
         async with self._lock:
             return await worker_thread.run(_DESCRIPTION, run_in_netns, self._host, self._observe)
 
     async def apply(self, table: FirewallTable) -> str:
-        """Reconcile the firewall with `table` and return the table's digest."""
+        """Reconcile the firewall with `table` and return the digest of its rules."""
         async with self._lock:
             return await worker_thread.run(_DESCRIPTION, run_in_netns, self._host, self._apply, table)
 
@@ -83,10 +87,11 @@ class NftFirewall:
         return label
 
     def _apply(self, table: FirewallTable) -> str:
-        label = balancer_rules.digest(table)
+        rules = render_rules(table)
+        label = fingerprint.digest(rules)  # so that an upgrade replaces the rules of an unchanged table
         if self._observe() == label:
             return label
-        self._run(render_rules(table))
+        self._run(rules)
         self._fingerprint = fingerprint.write(NAME, SETS, label, "0")
         return label
 
@@ -123,6 +128,8 @@ def render_rules(table: FirewallTable) -> str:
         f" chain crossing {{ type filter hook forward priority {_RAW_PRIORITY};"
         f' iifname "{DEVICE}" oifname "{DEVICE}" accept;'
         f" {vxlan} ip daddr @members4 goto peers; {vxlan} ip6 daddr @members6 goto peers; }}",
+        f" chain clamping {{ type filter hook forward priority {_MANGLE_PRIORITY};"
+        f' meta iifkind "bridge" {_CLAMP_MSS}; meta oifkind "bridge" {_CLAMP_MSS}; }}',
         "}", "",
     ])  # fmt: skip
 
