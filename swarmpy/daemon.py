@@ -45,6 +45,7 @@ from swarmpy.adapters.linux.sockets import ProcSockets
 from swarmpy.adapters.linux.systemd import ReadinessNotifier
 from swarmpy.adapters.linux.task_mounts import ProtocolFactory, TmpfsMounts, remove_all_mounts
 from swarmpy.adapters.nftables import NftBalancer, NftFirewall, NftMesh
+from swarmpy.adapters.nftables.listeners import can_redirect
 from swarmpy.adapters.overlay import KernelOverlay
 from swarmpy.adapters.overlay.path_probes import KernelPathProber
 from swarmpy.adapters.prober import UdpProber
@@ -163,7 +164,7 @@ class SystemDependencies:
         self.volumes = EngineVolumes(self.engine.client)
         self.doctor = DoctorCommand(socket)
         self.task_access = EngineTaskAccess(engine_url, self.engine.client)
-        self.sockets = ProcSockets()
+        self.sockets = ProcSockets(can_redirect)
         self.bind_sources = HostBindSources()
         overlay = KernelOverlay()
         self.network = NetworkPorts(

@@ -28,6 +28,8 @@ class Probe:
     host: str
     path: str
     headers: tuple[tuple[str, str], ...] = ()
+    passive: bool = False
+    """Whether to send nothing, and only look for an unreachable listener."""
 
     @property
     def is_grpc_check(self) -> bool:
@@ -45,6 +47,10 @@ class Answer:
 
     status: int = 0
     error: str = ""
+    unreachable_listener: str = ""
+    """An address on which the port is open, if the proxies can reach none of them."""
 
 
 NO_ANSWER = Answer()
+NOT_ASKED = Answer(error="no request was sent")
+"""The result of a passive probe that found nothing wrong."""

@@ -5,6 +5,7 @@ import subprocess
 import sys
 import time
 from contextlib import contextmanager
+from dataclasses import replace
 
 import pytest
 from h2.config import H2Configuration
@@ -37,6 +38,14 @@ frontend site
  http-request return status 421 unless {{ hdr(host) -i shop.test }} {{ hdr(x-forwarded-proto) https }}
  http-request early-hint Link "</a.css>; rel=preload"
  http-request return status {status}
+"""
+ANSWERS_AT = r"""
+import socket, sys, time
+held = socket.create_server((sys.argv[1], 80), family=socket.AF_INET6 if ":" in sys.argv[1] else socket.AF_INET)
+print(flush=True)
+connection, _ = held.accept()
+connection.send(b"HTTP/1.1 200 OK\r\n\r\n")
+time.sleep(60)
 """
 ONLY_LISTENS = "import socket, time; held = socket.create_server(('', 80)); time.sleep(60)"
 
@@ -153,3 +162,26 @@ async def test_a_process_that_has_gone_is_reported_as_an_exit():
     with subprocess.Popen(["true"]) as process:
         pass
     assert await http_probe.ask(process.pid, probe()) == Answer(error="the container has exited")
+
+
+@pytest.mark.root
+@pytest.mark.parametrize(
+    ("address", "can_redirect", "reached"),
+    [("10.0.1.5", True, True), ("10.0.1.5", False, False), ("fd00::5", True, False)],
+)
+async def test_a_listener_on_another_address_is_asked_only_if_proxies_reach_it(
+    address, can_redirect, reached
+):
+    script = f'ip link set lo up && ip address add {address} dev lo nodad && exec "$@"'
+    command = ["unshare", "--net", "sh", "-c", script, "-", sys.executable, "-c", ANSWERS_AT, address]
+    process = await asyncio.create_subprocess_exec(*command, stdout=subprocess.PIPE)
+    try:
+        await process.stdout.readline()
+        sockets = ProcSockets(lambda: can_redirect)
+        passive = await sockets.probe(process.pid, replace(probe(), passive=True))
+        active = await sockets.probe(process.pid, probe())
+    finally:
+        process.kill()
+        await process.wait()
+    assert (passive.status, active.status) == (0, 200 if reached else 0)
+    assert passive.unreachable_listener == active.unreachable_listener == ("" if reached else address)

@@ -22,6 +22,7 @@ from swarmpy.ports import NetworkError
 MAX_BYTES = 256 * 1024
 """How much of a reply is read while looking for its status."""
 CLOSED = Answer(error="the connection was closed")
+REFUSED = Answer(error="connection refused")
 EXITED = Answer(error="the container has exited")
 NOT_HTTP = Answer(error="the reply is not HTTP/1.1: check the route's port and protocol")
 NOT_TLS = Answer(error="the TLS handshake failed: if the port serves plain HTTP, remove protocol=https")
@@ -48,6 +49,8 @@ async def ask(pid: int, probe: Probe) -> Answer:
         return Answer(error=str(error)) if _is_running(pid) else EXITED
     except ssl.SSLError:
         return NOT_TLS
+    except ConnectionRefusedError:
+        return REFUSED
     except ConnectionResetError:
         answer = CLOSED
     except OSError as error:

@@ -10,14 +10,16 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import os
 import struct
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from dataclasses import replace
 from ipaddress import IPv4Address, IPv6Address, ip_address
 
 from swarmpy.adapters.linux import host_usage, http_probe, ip_config
 from swarmpy.model.network.host_usage import HostAddress, HostRoute
-from swarmpy.model.route_probes import Answer, Probe
-from swarmpy.ports import HostSocket
+from swarmpy.model.route_probes import NOT_ASKED, Answer, Probe
+from swarmpy.ports import HostSocket, NetworkError
 
 TABLES = ("tcp", "tcp6")
 _LISTEN = b"0A"
@@ -26,9 +28,13 @@ _RESOURCE_ERRNOS = (errno.EMFILE, errno.ENFILE, errno.ENOMEM)
 
 
 class ProcSockets:
-    """Implements ports.Sockets."""
+    """Implements ports.Sockets.
 
-    def __init__(self) -> None:
+    `can_redirect` returns whether the proxies reach a listener on any IPv4 address of a task. It may block.
+    """
+
+    def __init__(self, can_redirect: Callable[[], bool] = lambda: False) -> None:
+        self._can_redirect = can_redirect
         self._host_scanner = host_usage.SocketScanner()
 
     async def listening_ports(
@@ -38,8 +44,20 @@ class ProcSockets:
         return await asyncio.to_thread(_scan, dict(ports_by_pid))
 
     async def probe(self, pid: int, probe: Probe) -> Answer:
-        """Send an HTTP request from the process's namespace."""
-        return await http_probe.ask(pid, probe)
+        """Send an HTTP request from the process's namespace, to the listener that a proxy's would reach."""
+        answer = await _send(pid, probe)
+        if answer not in (http_probe.REFUSED, NOT_ASKED):
+            return answer
+        try:
+            bound = await asyncio.to_thread(_bound_addresses, pid, probe.port)
+            can_redirect = await asyncio.to_thread(self._can_redirect)
+        except (OSError, NetworkError):  # the next probe tries again
+            return answer
+        if not bound or any(one.is_unspecified or str(one) == probe.address for one in bound):
+            return answer  # it may have opened the port just now
+        if can_redirect and bound[0].version == 4:
+            return await _send(pid, replace(probe, address=str(bound[0])))
+        return replace(answer, unreachable_listener=str(bound[0]))
 
     async def addresses(self, interfaces: Iterable[str]) -> Mapping[str, tuple[str, ...]]:
         """Return the addresses of `interfaces` in this process's namespace."""
@@ -52,6 +70,10 @@ class ProcSockets:
     async def host_network(self) -> tuple[list[HostAddress], list[HostRoute]]:
         """Return the addresses and routes of this process's namespace."""
         return await asyncio.to_thread(host_usage.read_network)
+
+
+async def _send(pid: int, probe: Probe) -> Answer:
+    return NOT_ASKED if probe.passive else await http_probe.ask(pid, probe)
 
 
 def _scan(ports_by_pid: Mapping[int, frozenset[int]]) -> dict[int, frozenset[int]]:
@@ -68,34 +90,45 @@ def _scan(ports_by_pid: Mapping[int, frozenset[int]]) -> dict[int, frozenset[int
 def _listening_ports(pid: int, ports: frozenset[int]) -> frozenset[int]:
     """Return the TCP ports among `ports` that have a non-loopback listener. Raises OSError."""
     missing = set(ports)
+    os.stat(f"/proc/{pid}/net/{TABLES[0]}")  # raises if the process is gone, even if no port is asked for
     for table in TABLES:
-        try:
-            with open(f"/proc/{pid}/net/{table}", "rb") as lines:
-                if missing:
-                    next(lines, b"")  # header line
-                    missing.difference_update(_parse_listeners(lines))
-        except FileNotFoundError:
-            if table == TABLES[0]:
-                raise  # the process is gone; a missing tcp6 only means no IPv6
+        if missing:
+            missing.difference_update(port for _, port in _listeners(pid, table))
     return ports - missing
 
 
-def _parse_listeners(lines: Iterator[bytes]) -> Iterator[int]:
+def _bound_addresses(pid: int, port: int) -> list[IPv4Address | IPv6Address]:
+    """Return the non-loopback addresses that listen on a TCP port, IPv4 first. Raises OSError."""
+    found = (address for table in TABLES for address, number in _listeners(pid, table) if number == port)
+    return sorted(found, key=lambda address: (address.version, str(address)))
+
+
+def _listeners(pid: int, table: str) -> Iterator[tuple[IPv4Address | IPv6Address, int]]:
+    """Yield the address and port of each non-loopback listener in one of `TABLES`. Raises OSError."""
+    try:
+        with open(f"/proc/{pid}/net/{table}", "rb") as lines:
+            next(lines, b"")  # header line
+            yield from _parse_listeners(lines)
+    except FileNotFoundError:
+        if table == TABLES[0]:
+            raise  # the process is gone; a missing tcp6 only means no IPv6
+
+
+def _parse_listeners(lines: Iterator[bytes]) -> Iterator[tuple[IPv4Address | IPv6Address, int]]:
     for line in lines:
         _, local, _, state, *_ = line.split(None, 4)
         if state != _LISTEN:
             return
-        address, _, port = local.partition(b":")
-        if not _is_loopback(address):
-            yield int(port, 16)
+        text, _, port = local.partition(b":")
+        address = _parse_address(text)
+        if not address.is_loopback:
+            yield address, int(port, 16)
 
 
-def _is_loopback(text: bytes) -> bool:
-    """Return whether a /proc address (hex 32-bit words in host byte order) is a loopback address."""
+def _parse_address(text: bytes) -> IPv4Address | IPv6Address:
+    """Parse a /proc address: hex 32-bit words in host byte order. An IPv4-mapped one is returned as IPv4."""
     words = (int(text[at : at + 8], 16) for at in range(0, len(text), 8))
-    address: IPv4Address | IPv6Address | None = ip_address(
-        b"".join(struct.pack("=I", word) for word in words)
-    )
+    address = ip_address(b"".join(struct.pack("=I", word) for word in words))
     if isinstance(address, IPv6Address) and address.ipv4_mapped is not None:
-        address = address.ipv4_mapped
-    return address is not None and address.is_loopback
+        return address.ipv4_mapped
+    return address

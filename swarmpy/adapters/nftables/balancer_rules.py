@@ -14,6 +14,7 @@ from collections.abc import Collection, Hashable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import lru_cache
 
+from swarmpy.adapters.nftables import listeners
 from swarmpy.model import codec
 from swarmpy.ports import NetworkError, SandboxTable, VirtualService
 
@@ -34,6 +35,7 @@ _RETURN_CHAINS = {
     "back_zone": "type filter hook prerouting priority -300;",
     "back_mark": "type filter hook prerouting priority -150;",
     "back_udp": "type nat hook prerouting priority -100;",
+    "back_tcp": listeners.HOOK,
     "back_route": "type route hook output priority -150;",
     "back_only": "type filter hook output priority 0;",
 }
@@ -51,7 +53,8 @@ class ReturnPath:
 
     `link` and `address` are on the ingress network. `egress_address` belongs to the link of the default
     route, or is "". The fields ending in 6 are for IPv6. `fallback_gateway6` is the node that serves as the
-    route of last resort (see policy_routing.py).
+    route of last resort (see policy_routing.py). `other_addresses` are the IPv4 addresses of the other links,
+    on which a server may listen instead (see listeners.py).
     """
 
     link: str
@@ -60,6 +63,7 @@ class ReturnPath:
     address6: str = ""
     egress_address6: str = ""
     fallback_gateway6: str = ""
+    other_addresses: tuple[str, ...] = ()
 
 
 @lru_cache(maxsize=64)  # the containers of a network get the same table in succession
@@ -239,6 +243,9 @@ def return_rules(table: SandboxTable, path: ReturnPath) -> list[str]:
         ("back_route", f"{is_mesh} meta mark set ct mark"),
         ("back_only", f"{is_mesh} tcp flags syn / syn,rst tcp option maxseg size set rt mtu"),
     ]
+    rules += (
+        ("back_tcp", rule) for rule in listeners.redirect_rules(path.address, path.other_addresses, is_mesh)
+    )
     if path.egress_address:
         rules.append(
             ("back_udp", f"{link} ip daddr {path.address} meta l4proto udp dnat ip to {path.egress_address}")

@@ -33,6 +33,7 @@ from swarmpy.adapters.linux.netlink import (
     read_uint,
     u32,
 )
+from swarmpy.adapters.nftables import listeners
 from swarmpy.adapters.nftables.balancer_rules import MARK, MARK_MASK, ReturnPath
 from swarmpy.ports import NetworkError, Return, SandboxTable
 
@@ -41,6 +42,8 @@ _PRIORITY, _FALLBACK_PRIORITY = 20_000, 32_800
 """Priorities of our rules: before and after the kernel's rule for the main table."""
 _GONE = (errno.ENOENT, errno.ESRCH)
 _UDP = 17
+_LOOPBACK = 1
+"""The index of the loopback interface in every namespace."""
 
 
 class _Rule(NamedTuple):
@@ -87,7 +90,14 @@ def find_return_path(table: SandboxTable) -> ReturnPath | None:
         address6,
         _egress_address(index, socket.AF_INET6) if address6 else "",
         next((item.address6 for item in table.returns if item.address6), "") if address6 else "",
+        _other_addresses(index) if listeners.can_redirect() else (),
     )
+
+
+def _other_addresses(ingress: int) -> tuple[str, ...]:
+    """Return the IPv4 addresses of all links but the loopback and `ingress`."""
+    found = (item.address for item in ip_config.addresses() if item.link not in (_LOOPBACK, ingress))
+    return tuple(sorted(address for address in found if ":" not in address))
 
 
 def _addresses6(index: int) -> list[str]:
@@ -198,6 +208,7 @@ def _environment(routing: Sequence[tuple[set[_Rule], set[_Hop]]]) -> tuple[objec
             (
                 name,
                 _egress_address(link, socket.AF_INET),
+                _other_addresses(link),
                 _addresses6(link),
                 _egress_address(link, socket.AF_INET6),
                 ip_config.read_sysctl(f"ipv4/conf/{name}/rp_filter") if name else "",

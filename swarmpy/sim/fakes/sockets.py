@@ -7,7 +7,7 @@ import random
 from collections.abc import Iterable, Mapping
 
 from swarmpy.model.network.host_usage import HostAddress, HostRoute
-from swarmpy.model.route_probes import Answer, Probe
+from swarmpy.model.route_probes import NOT_ASKED, Answer, Probe
 from swarmpy.ports import HostSocket
 from swarmpy.sim.fakes.dockerd import Dockerd
 
@@ -45,6 +45,8 @@ class SimSockets:
 
     async def probe(self, pid: int, probe: Probe) -> Answer:
         """Return the container's status once it answers. Until then, the request waits in its queue."""
+        if probe.passive:
+            return NOT_ASKED
         loop = self.daemon.loop
         container = next((one for one in self.daemon.all_containers if one.pid == pid), None)
         self.probes.append(probe)

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from swarmpy.model.labels import ROUTES_LABEL
 from swarmpy.model.objects import Attachment
-from swarmpy.model.route_probes import ANSWER, OPTIONAL, PASS, PREFER_PASS
+from swarmpy.model.route_probes import ANSWER, NOT_ASKED, OPTIONAL, PASS, PREFER_PASS, Answer
 from swarmpy.plan.agent.tasks import answers, readiness
 from swarmpy.plan.agent.tasks.model import Container
 from swarmpy.sim.fakes.containers import Behaviour
@@ -112,7 +112,7 @@ def test_a_task_that_never_passes_is_probed_ever_more_rarely(start):
 def probes(routes, health=""):
     task = replace(routed(routes), networks=(Attachment(network_id="ingress", addresses=("10.0.0.5/24",)),))
     container = Container("c1", "running", pid=7, health=health, exposed_ports=(3000,))
-    return [wait.probe for wait in answers.judge(task, container).waits]
+    return [wait.probe for wait in answers.judge(task, container).waits if not wait.probe.passive]
 
 
 def test_each_port_and_path_is_probed_as_the_proxy_would_ask_it():
@@ -127,3 +127,22 @@ def test_each_port_and_path_is_probed_as_the_proxy_would_ask_it():
 
 def test_a_health_check_replaces_the_probe_unless_the_route_has_health():
     assert [one.path for one in probes("a.test; a.test/api,health=/up", "healthy")] == ["/up"]
+
+
+def verdict(health, answer, elapsed):
+    networks = (Attachment(network_id="ingress", addresses=("10.0.0.5/24",)),)
+    seen = {"shop.test": answers.Observation(answer, elapsed, elapsed)}
+    container = Container("c1", "running", pid=7, health=health, answers=seen)
+    return answers.judge(replace(routed(demand=OPTIONAL), networks=networks), container)
+
+
+@pytest.mark.parametrize("health", ["", "healthy"])
+def test_an_unreachable_listener_fails_within_seconds(health):
+    answer = Answer(unreachable_listener="fd00::5")
+    assert [wait.timeout for wait in verdict(health, answer, 1).waits] == [4]
+    assert "HOSTNAME=0.0.0.0" in verdict(health, answer, 5).error
+
+
+def test_a_healthy_task_is_ready_once_its_listeners_were_looked_at():
+    assert [wait.probe.passive for wait in verdict("healthy", Answer(), 0).waits] == [True]
+    assert verdict("healthy", NOT_ASKED, 0) == answers.Verdict()

@@ -7,13 +7,23 @@ earlier tasks answered, so a running task is probed at a slowing rate until it h
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Protocol
 
 from swarmpy.model.limits import MAX_PROBES
 from swarmpy.model.messages import AssignedTask
-from swarmpy.model.route_probes import ANSWER, NO_ANSWER, OPTIONAL, PASS, PREFER_PASS, Answer, Probe, passes
+from swarmpy.model.route_probes import (
+    ANSWER,
+    NO_ANSWER,
+    NOT_ASKED,
+    OPTIONAL,
+    PASS,
+    PREFER_PASS,
+    Answer,
+    Probe,
+    passes,
+)
 from swarmpy.plan.agent.tasks import readiness
 
 if TYPE_CHECKING:
@@ -27,6 +37,8 @@ NOT_READY = frozenset({502, 503, 504})
 """The statuses of a server that is warming up or waits for its own backend, which get longer."""
 PREFERRED_NOT_READY_WAIT = 60.0
 """Seconds for those if the task will get traffic anyway."""
+UNREACHABLE_WAIT = 5.0
+"""Seconds for which a task may listen only on addresses that the proxies cannot reach."""
 
 Statuses = tuple[tuple[str, int], ...]
 """`TaskStatus.answers`."""
@@ -82,6 +94,13 @@ def judge(assigned: AssignedTask, one: ProbedContainer) -> Verdict:
     waiting = warning = ""
     for route, probe in _probes(assigned, one):
         seen = one.answers.get(probe.route, Observation())
+        if probe.passive or seen.answer.unreachable_listener:
+            remaining = UNREACHABLE_WAIT - seen.elapsed
+            if seen.answer != NOT_ASKED and remaining > readiness.CLOCK_TOLERANCE:
+                waits.append(AwaitAnswer(assigned.id, one.id, one.pid, probe, remaining))
+            elif seen.answer.unreachable_listener:
+                return Verdict(error=_describe_unreachable(probe, seen.answer))
+            continue
         demand = PASS if route.health else dict(assigned.expected_answers).get(probe.route, OPTIONAL)
         status = seen.answer.status
         if passes(status) or (status and demand in (OPTIONAL, ANSWER)):
@@ -107,7 +126,7 @@ def follow_up(assigned: AssignedTask, one: ProbedContainer, recorded: Statuses) 
     return [
         AwaitAnswer(assigned.id, one.id, one.pid, probe)
         for _, probe in _probes(assigned, one)
-        if not passes(statuses.get(probe.route, 0))
+        if not probe.passive and not passes(statuses.get(probe.route, 0))
     ]
 
 
@@ -121,15 +140,15 @@ def merge(recorded: Statuses, seen: Mapping[str, Observation]) -> Statuses:
 
 
 def _probes(assigned: AssignedTask, one: ProbedContainer) -> list[tuple[Route, Probe]]:
-    """Return a probe for each port and path. A health check replaces those of routes without `health`."""
-    routes = [route for route in readiness.served_routes(assigned) if route.health or not one.health]
+    """Return a probe for each port and path. A health check makes it passive, unless `health` is set."""
+    routes = readiness.served_routes(assigned)
     if not routes or not (address := _ingress_address(assigned)) or not one.pid or one.sockets.unreadable:
         return []
     if not readiness.wait_timeout(assigned.service_labels, routed=True):
         return []
     distinct: dict[tuple[int, str], tuple[Route, Probe]] = {}
     for route in sorted(routes, key=lambda item: not item.health):
-        if (probe := _probe(route, address, one.exposed_ports)).port:
+        if (probe := _probe(route, address, one)).port:
             distinct.setdefault((probe.port, probe.path), (route, probe))
     return list(distinct.values())[:MAX_PROBES]
 
@@ -139,7 +158,8 @@ def _ingress_address(assigned: AssignedTask) -> str:
     return assigned.networks[-1].addresses[0].partition("/")[0] if assigned.networks else ""
 
 
-def _probe(route: Route, address: str, exposed: Sequence[int]) -> Probe:
+def _probe(route: Route, address: str, one: ProbedContainer) -> Probe:
+    exposed = one.exposed_ports
     host = "localhost" if route.host == "*" else route.host.replace("*", "probe")
     return Probe(
         route=route.address,
@@ -149,6 +169,7 @@ def _probe(route: Route, address: str, exposed: Sequence[int]) -> Probe:
         host=host,
         path=route.health or ("/" if route.strip_path else route.path),
         headers=tuple(_headers(route, host, address)),
+        passive=bool(one.health) and not route.health,
     )
 
 
@@ -182,6 +203,14 @@ def _describe(probe: Probe, answer: Answer) -> str:
     if answer.status:
         return f"{probe} got status {answer.status}"
     return f"{probe} got no answer" + (f" ({answer.error})" if answer.error else "")
+
+
+def _describe_unreachable(probe: Probe, answer: Answer) -> str:
+    return (
+        f"the task listens on port {probe.port} only at {answer.unreachable_listener}, which its route "
+        "cannot reach: make it listen on 0.0.0.0; if it listens on its hostname, as Next.js does, set the "
+        "environment variable HOSTNAME=0.0.0.0"
+    )
 
 
 def _advice(route: Route, status: int) -> str:
