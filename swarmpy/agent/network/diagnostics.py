@@ -218,7 +218,7 @@ class NodeDiagnostics:
                 table.id, f"network {table.name} is missing from the Engine, although tasks are running on it"
             )
             for table in in_use
-            if engine_networks.get(table.name) != table.id
+            if table.id not in engine_networks.values()
         ]
 
     async def _check_standalone_links(self, tables: Mapping[str, NetworkTable]) -> list[NetworkProblem]:

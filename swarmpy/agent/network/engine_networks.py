@@ -1,15 +1,17 @@
 """The Engine networks through which containers attach to cluster networks.
 
 They are created on demand and removed once the node no longer has the cluster network, because a leftover
-name would conflict with a later network of the same name.
+name would conflict with a later network of the same name. A task's private ones are removed when it ends.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Mapping, Set
+from dataclasses import replace
 
+from swarmpy.plan.agent.network import private_networks
 from swarmpy.plan.agent.network.endpoints import Connection, LocalNetwork
 from swarmpy.ports import Engine, EngineError, EngineUnavailableError
 
@@ -60,6 +62,9 @@ class EngineNetworks:
         self._local_networks = local_networks
         self._wake = wake
         self._lock = asyncio.Lock()
+        self._active_tasks: Set[str] = frozenset()
+        self._owners: set[str] = set()
+        """IDs of the tasks whose private networks will need pruning."""
         self.stale = False
         """Whether any network may need pruning."""
         self.used: Collection[str] | None = None
@@ -72,8 +77,23 @@ class EngineNetworks:
         if self.stale:
             self._wake()
 
+    def set_active_tasks(self, task_ids: Set[str]) -> None:
+        """Take note of the tasks that run or may still run. The private networks of others become stale."""
+        self._active_tasks = task_ids
+        self.stale |= not self._owners <= task_ids
+        self._owners &= task_ids
+
     async def ensure(self, connection: Connection) -> None:
-        """Create the Engine network for `connection` if it does not exist. Raises EngineError."""
+        """Create the Engine network for `connection` if it does not exist. Raises EngineError.
+
+        A private network comes with the shared one, which reserves the name and stands for it in the API.
+        """
+        if task_id := private_networks.task_of(connection.network):
+            self._owners.add(task_id)
+            await self._ensure(replace(connection, network=private_networks.cluster_name(connection.network)))
+        await self._ensure(connection)
+
+    async def _ensure(self, connection: Connection) -> None:
         async with self._lock:
             try:
                 await self._engine.ensure_network(
@@ -95,7 +115,7 @@ class EngineNetworks:
         return self.used is None or name in self.used
 
     async def prune(self, needed: Collection[str]) -> None:
-        """Remove the Engine networks of cluster networks that are no longer on this node.
+        """Remove the Engine networks of ended tasks, and of cluster networks that have left this node.
 
         The IDs in `needed` and the networks of standalone containers are kept. The Engine would allow
         removing a network whose containers are not running, and those could then never start.
@@ -106,8 +126,11 @@ class EngineNetworks:
             self.stale = False
             try:
                 for name, network_id in sorted((await self._engine.networks()).items()):
-                    wanted = network_id in self._local_networks() or network_id in needed
-                    if wanted or self._is_used(name):
+                    if task_id := private_networks.task_of(name):
+                        if task_id in self._active_tasks:
+                            self._owners.add(task_id)  # an earlier run of the agent may have created it
+                            continue
+                    elif network_id in self._local_networks() or network_id in needed or self._is_used(name):
                         continue
                     if not await try_remove_network(self._engine, name):
                         self.stale = True

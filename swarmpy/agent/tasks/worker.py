@@ -300,7 +300,9 @@ class Worker:
                     await self._poll_containers()
                 if self._containers is not None:
                     self._reconcile(self._containers)
-                    await self._mounts.retain(self._active_task_ids(self._containers))
+                    active = self._active_task_ids(self._containers)
+                    self._engine_networks.set_active_tasks(active)
+                    await self._mounts.retain(active)
                     if self._is_idle and not self._trigger.stale:
                         self._empty.set()
                     if self._engine_networks.stale:

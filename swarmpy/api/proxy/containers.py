@@ -22,13 +22,19 @@ from swarmpy.api.context import ApiContext, shielded
 from swarmpy.api.engine_client import EngineResponse
 from swarmpy.api.errors import HttpError, error_text
 from swarmpy.api.proxy import endpoints
-from swarmpy.api.proxy.backing_networks import DETACH_TIMEOUT, NETWORK_LABEL, backing_networks
+from swarmpy.api.proxy.backing_networks import (
+    DETACH_TIMEOUT,
+    NETWORK_LABEL,
+    all_backing_networks,
+    backing_networks,
+)
 from swarmpy.api.proxy.forward import engine_get, forward_to_engine, to_response
 from swarmpy.api.router import Route
 from swarmpy.model import decoding
 from swarmpy.model.errors import ClusterError, FailedPrecondition, NotFound, Unavailable
 from swarmpy.model.objects import Attachment, StandaloneContainer
 from swarmpy.plan.access.roles import READ_VALUES
+from swarmpy.plan.agent.network import private_networks
 from swarmpy.plan.agent.network.endpoints import LocalNetwork
 from swarmpy.plan.agent.tasks.container import TASK_LABEL
 from swarmpy.ports import AttachRequest
@@ -111,8 +117,9 @@ class ContainerProxy:
             networks = query.get("network")
             names = [
                 str(item["Name"])
-                for item in await backing_networks(self._context)
+                for item in await all_backing_networks(self._context)
                 if item["Labels"][NETWORK_LABEL].startswith(networks)
+                or private_networks.cluster_name(item["Name"]) in networks
             ]
             text = filters.encode({**query.by_key, "network": (*networks, *names)})
             path = str(request.rel_url.update_query(filters=text))

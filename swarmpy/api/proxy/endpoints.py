@@ -7,6 +7,7 @@ from typing import Any
 
 from swarmpy.api.errors import HttpError
 from swarmpy.model.objects import Attachment, StandaloneContainer
+from swarmpy.plan.agent.network import private_networks
 from swarmpy.plan.agent.network.endpoints import (
     ALIASES_OPTION,
     DNS_OPTION,
@@ -163,9 +164,10 @@ def _driver_endpoints(inspected: Json) -> list[tuple[Json, Json]]:
 
 
 def rewrite_inspect(inspected: Json) -> bool:
-    """Substitute cluster network IDs and remove internal driver options, in place. Return whether it
-    changed.
+    """Substitute cluster network IDs and names, and remove internal driver options, in place. Return whether
+    it changed.
     """
+    rename_private_networks(inspected)
     driver_endpoints = _driver_endpoints(inspected)
     for one, options in driver_endpoints:
         one["NetworkID"] = options[OPTION_PREFIX + "network"]
@@ -173,3 +175,15 @@ def rewrite_inspect(inspected: Json) -> bool:
             key: value for key, value in options.items() if not key.startswith(OPTION_PREFIX)
         } or None
     return bool(driver_endpoints)
+
+
+def rename_private_networks(inspected: Json) -> None:
+    """Give a task's private Engine networks the names of their cluster networks, in place."""
+    task_id = owner_id(inspected)
+    networks = _get_object(_get_object(inspected, "NetworkSettings"), "Networks")
+    host = _get_object(inspected, "HostConfig")
+    for name in list(networks):
+        if task_id and private_networks.task_of(name) == task_id:
+            networks[private_networks.cluster_name(name)] = networks.pop(name)
+            if host.get("NetworkMode") == name:
+                host["NetworkMode"] = private_networks.cluster_name(name)

@@ -19,7 +19,12 @@ from swarmpy.api import request as body
 from swarmpy.api.context import NO_SWARM, ApiContext, api_version, restricted_user
 from swarmpy.api.engine_client import EngineResponse, EngineUnavailableError
 from swarmpy.api.errors import HttpError, plain_errors
-from swarmpy.api.proxy.backing_networks import DETACH_TIMEOUT, NETWORK_LABEL, backing_networks
+from swarmpy.api.proxy.backing_networks import (
+    DETACH_TIMEOUT,
+    NETWORK_LABEL,
+    backing_networks,
+    private_containers,
+)
 from swarmpy.api.proxy.forward import engine_get, forward_to_engine, to_response
 from swarmpy.api.resources.local_networks import local_network_error
 from swarmpy.api.router import Route
@@ -123,6 +128,8 @@ class NetworksApi:
             if item is not None and item.view.removed:
                 raise HttpError(404, f"network {request.match_info['id']} not found")
             if item is None:
+                private = await private_containers(self._context, found["Labels"][NETWORK_LABEL])
+                found["Containers"] = (found.get("Containers") or {}) | private
                 return render.json_response(_from_backing_network(found))
         if state is None:
             raise AssertionError("cluster network found without cluster state")
@@ -285,12 +292,10 @@ class NetworksApi:
             reply = await self._context.engine.request("GET", f"/networks/{quote(item.name)}")
         except EngineUnavailableError:
             return {}
-        if reply.status != 200:
-            return {}
-        found = decoding.from_json(reply.body, Json)
-        if (found.get("Labels") or {}).get(NETWORK_LABEL) != item.id:
-            return {}
-        containers: Mapping[str, Any] = found.get("Containers") or {}
+        containers = await private_containers(self._context, item.id)
+        shared = _as_backing_network(reply)
+        if shared is not None and shared["Labels"][NETWORK_LABEL] == item.id:
+            containers |= shared.get("Containers") or {}
         return containers
 
     # ------------------------------------------------------------ Engine

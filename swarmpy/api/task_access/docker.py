@@ -23,6 +23,7 @@ from swarmpy.api.context import ApiContext, api_version, restricted_user
 from swarmpy.api.engine_client import EngineUnavailableError
 from swarmpy.api.errors import HttpError, error_response, plain_errors
 from swarmpy.api.proxy.containers import ContainerProxy
+from swarmpy.api.proxy.endpoints import rename_private_networks
 from swarmpy.api.proxy.forward import GET_TIMEOUT
 from swarmpy.api.proxy.read_only import redact
 from swarmpy.api.resources.tasks import render_task
@@ -164,12 +165,13 @@ class RemoteContainers:
             reply, data = await _call(remote, "inspect", request)
             if reply.status != 200:
                 raise Unavailable(f"node {remote.node.hostname}: {remote.decode(data).get('message')}")
+            found = remote.decode(data)
+            rename_private_networks(found)
             if restricted_user():  # the default options of the cluster or the Engine can be credentials
-                found = remote.decode(data)
-                data = msgspec.json.encode(found | {"HostConfig": redact(found.get("HostConfig"))})
+                found["HostConfig"] = redact(found.get("HostConfig"))
             if not names_task:
-                return _response(reply, data)
-            return render.json_response(remote.decode(data) | render_task(state, task))
+                return _response(reply, msgspec.json.encode(found))
+            return render.json_response(found | render_task(state, task))
         except ClusterError as error:
             reason = f"cannot reach task {task.name}: {error.message}"
             raise HttpError(404, f"No such container: {reference}: {reason}") from None

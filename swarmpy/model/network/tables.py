@@ -71,6 +71,8 @@ class ServiceEntry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
     canary: CanaryShare | None = None
     full_routes: str = ""
     """The routes with all their options, if `routes` lacks any."""
+    stack: str = ""
+    """The name of its stack, if it has one and the leader is from 0.5.0 on."""
 
 
 class RouteSettings(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):

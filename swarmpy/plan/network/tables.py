@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 
 from swarmpy.gotemplate.errors import TemplateError
+from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.lifecycle import TERMINAL, NodeState, TaskState
 from swarmpy.model.network import addressing
 from swarmpy.model.network.keys import KeyRing
@@ -366,6 +367,7 @@ def _service_entry(service: Service, network: Network) -> ServiceEntry:
             addressing.strip_prefix(vip.address) for vip in service.vips if vip.network_id == network.id
         ),
         canary=CanaryShare(canary.spec_version, canary.percent) if canary else None,
+        stack=service.view.labels.get(NAMESPACE_LABEL, ""),
     )
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from swarmpy.model.network.tables import NetworkTable
+from swarmpy.plan.agent.network import private_networks
 from swarmpy.plan.agent.network.endpoints import OPTION_PREFIX
 from swarmpy.plan.agent.network.local_tables import (
     SandboxTables,
@@ -141,3 +142,6 @@ def _check_engine_networks(machine: SimMachine, state: ClusterState) -> Iterator
     for name, key in sorted(machine.dockerd.networks.items()):
         if key not in state.networks:
             yield "nothing-leaks", f"the Engine on {machine.name} still has removed network {name}"
+        task_id = private_networks.task_of(name)
+        if task_id and task_id not in state.tasks:
+            yield "nothing-leaks", f"the Engine on {machine.name} still has a removed task's network {name}"

@@ -132,3 +132,20 @@ def test_prune_keeps_networks_of_standalone_containers() -> None:
         assert list(daemon.networks) == ["a"]
 
     run_scenario(scenario)
+
+
+def test_private_network_lasts_as_long_as_its_task() -> None:
+    async def scenario(
+        daemon: Dockerd, engine: SimEngine, networks: EngineNetworks, local_networks: Any
+    ) -> None:
+        await engine.ensure_network("red+earlier", "new")
+        await networks.ensure(Connection("red+t1", "new", {}))
+        networks.set_active_tasks({"earlier", "t1"})
+        assert not networks.stale
+        for active, kept in (({"earlier"}, ["red", "red+earlier"]), (set(), ["red"])):
+            networks.set_active_tasks(active)
+            assert networks.stale
+            await networks.prune(())
+            assert sorted(daemon.networks) == kept
+
+    run_scenario(scenario)

@@ -178,3 +178,27 @@ def test_reverse():
     assert resolve("x.8.8.8.in-addr.arpa", "PTR").forward
     digits = ".".join("2" + "0" * 27 + "00df")
     assert resolve(f"{digits}.ip6.arpa", "PTR") == DnsAnswer(name="web.2.t2.Front", ttl=TTL)
+
+
+@pytest.mark.parametrize(
+    ("name", "addresses"),
+    [
+        ("api", ("10.0.2.10",)),
+        ("backend", ("10.0.2.10",)),
+        ("web", ("10.0.1.10",)),
+        ("peers", ("10.0.1.10", "10.0.1.20")),
+        ("blog_api", ("10.0.1.20",)),
+        ("api.common", ("10.0.1.20",)),
+    ],
+)
+def test_own_stack_comes_first_on_a_shared_network(name: str, addresses: tuple[str, ...]) -> None:
+    def entry(service: str, vip: str, *aliases: str) -> ServiceEntry:
+        return ServiceEntry(id=service, name=service, aliases=aliases, vips=(vip,), stack=service[:4])
+
+    web = entry("shop_web", "10.0.1.10", "web", "peers")
+    foreign = entry("blog_api", "10.0.1.20", "api", "backend", "web", "peers")
+    client = endpoint("t1", 1, "10.0.1.3", web.id)
+    common = replace(FRONT, name="common", endpoints=(client,), services=(web, foreign))
+    own = replace(BACK, name="shop_default", services=(entry("shop_api", "10.0.2.10", "api", "backend"),))
+    resolver = Resolver({"front": common, "back": own}, {})
+    assert resolver.answer(DnsQuery("front", "10.0.1.3", name, "A")).addresses == addresses

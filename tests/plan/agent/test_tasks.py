@@ -415,6 +415,20 @@ def test_service_names_resolve_for_any_ndots(asked: dict[str, list[str]], told: 
     assert {key: one for key, one in host.items() if key.startswith("Dns")} == {"Dns": ["10.0.1.1"], **told}
 
 
+@pytest.mark.parametrize(("hostname", "shared"), [("", {"back"}), ("api", set())])
+def test_tasks_share_an_engine_network_only_where_their_names_mislead_nobody(
+    hostname: str, shared: set[str]
+) -> None:
+    def engine_networks(key: str) -> set[str]:
+        template = json.dumps({"ContainerSpec": {"Image": "web:1", "Hostname": hostname}})
+        known = {"b": LocalNetwork("back"), "i": LocalNetwork("ingress", ingress=True)}
+        networks = tuple(Attachment(network_id=one) for one in known)
+        task = msgspec.structs.replace(assigned(), id=key, template=template, networks=networks)
+        return {connection.network for connection in create_body(task, NODE, "cluster", known)[1]}
+
+    assert engine_networks("t1") & engine_networks("t2") == shared
+
+
 def test_dns_servers_on_container_networks_follow_ours() -> None:
     def told(*servers: str) -> list[str]:
         template = json.dumps({"ContainerSpec": {"Image": "web:1", "DNSConfig": {"Nameservers": servers}}})

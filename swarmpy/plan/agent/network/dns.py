@@ -7,6 +7,8 @@ As in Docker:
 - A container name or hostname resolves to the container.
 - `NAME.NETWORK` resolves NAME in that network.
 
+A service of the client's own stack comes before any other with that name.
+
 The ingress network joins unrelated stacks, so it has no names. Unless it is isolated, it still has those
 without a dot, which cannot pass for a domain.
 
@@ -52,6 +54,11 @@ class _Zone:
         return frozenset(endpoint.id for endpoint in self.table.endpoints)
 
     @cached_property
+    def stacks(self) -> dict[str, str]:
+        """The stack of each service, by its ID."""
+        return {entry.id: entry.stack for entry in self.table.services}
+
+    @cached_property
     def _services(self) -> dict[str, list[ServiceEntry]]:
         found: dict[str, list[ServiceEntry]] = {}
         for entry in self.table.services:
@@ -91,12 +98,25 @@ class _Zone:
 
     def find_service(self, name: str) -> list[str] | None:
         """Return the addresses for a service name or `tasks.NAME`, or None."""
-        if name.startswith("tasks."):
-            entries = self._services.get(name.removeprefix("tasks."))
-            return None if entries is None else self._serving_addresses(entries)
-        entries = self._services.get(name)
-        if entries is None:
+        entries = self._services.get(name.removeprefix("tasks."))
+        return None if entries is None else self._service_addresses(name, entries)
+
+    def find_in_stack(self, name: str, stack: str) -> list[str] | None:
+        """Like `find_service`, but only if a service of `stack` has the name.
+
+        Its name in the stack file means that service alone. Stacks may share any other alias on purpose.
+        """
+        alias = name.removeprefix("tasks.")
+        entries = self._services.get(alias, [])
+        own = [entry for entry in entries if entry.stack == stack]
+        if not own:
             return None
+        named = any(entry.name.lower() == f"{stack.lower()}_{alias}" for entry in own)
+        return self._service_addresses(name, own if named else entries)
+
+    def _service_addresses(self, name: str, entries: Iterable[ServiceEntry]) -> list[str]:
+        if name.startswith("tasks."):
+            return self._serving_addresses(entries)
         return [address for entry in entries for address in entry.vips or self._serving_addresses([entry])]
 
     def find_container(self, name: str) -> list[str] | None:
@@ -173,7 +193,10 @@ class Resolver:
             zones = [zone for zone in self._zones.values() if client.id in zone.endpoints]
         if query.kind == "PTR":
             return self._reverse(zones, query.name, client)
-        found = _search(zones, query.name)
+        stack = origin.stacks.get(client.service_id, "") if client is not None else ""
+        found = _search_stack(zones, query.name, stack)
+        if found is None:
+            found = _search(zones, query.name)
         if found is None:
             return self._answer_unknown(zones, client)
         want_ipv6 = {"A": False, "AAAA": True}.get(query.kind)
@@ -200,6 +223,14 @@ class Resolver:
                 if address in entry.vips:
                     return DnsAnswer(name=f"{entry.name}.{zone.table.name}", ttl=TTL)
         return self._answer_unknown(zones, client)
+
+
+def _search_stack(zones: list[_Zone], name: str, stack: str) -> list[str] | None:
+    """Return the addresses from the first network on which a service of `stack` has `name`, or None."""
+    if not stack:
+        return None
+    answers = (zone.find_in_stack(name, stack) for zone in zones if not zone.table.ingress)
+    return next((found for found in answers if found is not None), None)
 
 
 def _search(zones: list[_Zone], name: str) -> list[str] | None:

@@ -28,6 +28,7 @@ from swarmpy.model.specs import (
     endpoint_view,
     template_view,
 )
+from swarmpy.plan.agent.network import private_networks
 from swarmpy.plan.agent.network.endpoints import (
     OPTION_PREFIX,
     Connection,
@@ -105,7 +106,7 @@ def create_body(
         "StopTimeout": math.ceil(spec.grace_seconds),
         "HostConfig": _host_config(template, spec, ports, template.log_driver or task.log_driver),
     }
-    connections = _connections(task, networks)
+    connections = _connections(task, networks, spec.hostname)
     if _has_endpoint_sysctls(node.engine_version):
         connections = _move_interface_sysctls(body, connections)
     connections += tuple(map(node_connection, task.node_networks))
@@ -127,12 +128,27 @@ def create_body(
     return body, connections
 
 
-def _connections(task: AssignedTask, networks: Mapping[str, LocalNetwork]) -> tuple[Connection, ...]:
+def _connections(
+    task: AssignedTask, networks: Mapping[str, LocalNetwork], hostname: str
+) -> tuple[Connection, ...]:
+    """Return the task's connections to overlays.
+
+    They are private where the Engine's resolver would mislead other containers: on ingress, which joins
+    unrelated stacks, and everywhere if the task has a `hostname`, which may be the name of a service.
+    """
+    endpoint = endpoint_view(task.endpoint)
     isolated = all(networks[network.network_id].internal for network in task.networks)
-    return tuple(
-        build_connection(task.id, network, networks[network.network_id], isolated=isolated)
-        for network in task.networks
-    )
+    connections = []
+    for attachment in task.networks:
+        network = networks[attachment.network_id]
+        if network.ingress and endpoint.routed and not endpoint.ports:
+            # The proxies use IPv4, and with glibc a server that listens on its hostname would prefer IPv6.
+            network = replace(network, ipv6=False)
+        if network.ingress or hostname:
+            name = private_networks.private_name(network.name, task.id, ingress=network.ingress)
+            network = replace(network, name=name)
+        connections.append(build_connection(task.id, attachment, network, isolated=isolated))
+    return tuple(connections)
 
 
 def _has_endpoint_sysctls(engine_version: str) -> bool:

@@ -19,6 +19,7 @@ from swarmpy.model.limits import MAX_EXPOSED_PORTS
 from swarmpy.model.messages import AssignedTask
 from swarmpy.model.objects import PortStatus, TaskStatus
 from swarmpy.model.specs import network_view, template_view
+from swarmpy.plan.agent.network import private_networks
 from swarmpy.plan.agent.tasks import answers, image_volumes, readiness
 from swarmpy.plan.agent.tasks.container import create_body, grace_period, image_copy_key, template_context
 from swarmpy.plan.agent.tasks.model import (
@@ -361,7 +362,7 @@ def _is_connected(local: LocalTask, node_state: WorkerState, container: Containe
         if network.network_id in node_state.networks
     }
     names.update(network_view(network.spec).name for network in local.assigned.node_networks)
-    return names <= set(container.networks)
+    return names <= set(map(private_networks.cluster_name, container.networks))
 
 
 def _plan_created(

@@ -1,0 +1,29 @@
+"""The names of private Engine networks, each of which connects one task to one cluster network.
+
+The Engine's resolver answers for the name, short ID and hostname of every container on the same Engine
+network, before it asks ours. That cannot be turned off. But an Engine network is only a name for our driver,
+so a task that has one to itself is on the same overlay, and only our resolver knows its names there.
+"""
+
+from __future__ import annotations
+
+_SEPARATOR = "+"
+"""No cluster network's name has it. It sorts before their characters, which keeps the order of interfaces."""
+_SORTS_LAST = "~"
+"""The Engine resolves a container's own names on its first network by name, which should not be ingress."""
+
+
+def private_name(network: str, task_id: str, *, ingress: bool) -> str:
+    """Return the name of the task's private Engine network for the cluster network named `network`."""
+    prefix = _SORTS_LAST if ingress else ""
+    return f"{prefix}{network}{_SEPARATOR}{task_id}"
+
+
+def cluster_name(engine_network: str) -> str:
+    """Return the name of the cluster network behind one of swarmpy's Engine networks, private or shared."""
+    return engine_network.partition(_SEPARATOR)[0].removeprefix(_SORTS_LAST)
+
+
+def task_of(engine_network: str) -> str:
+    """Return the ID of the task that has this Engine network to itself, or "" if it is shared."""
+    return engine_network.partition(_SEPARATOR)[2]
