@@ -91,7 +91,7 @@ COMMANDS = (
     ),
     Command(
         "env unset",
-        "Remove stored variables or a stored file, and deploy the commit that runs without them",
+        "Remove stored variables or a stored file, and deploy the commit that runs",
         f"{_ENV}:unset",
         args="STACK [NAME...]",
         count=(1, -1),
