@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from swarmpy.model import databases
+from swarmpy.model import databases, developer_tools
 from swarmpy.model.grants import Grant, is_in_checkout
 from swarmpy.model.images import ENGINE_REPOSITORY, repository_of
 from swarmpy.model.kinds import REGISTRY
@@ -374,9 +374,12 @@ def _ports(subject: Subject, endpoint: service.EndpointSpec) -> Iterator[Need]:
         value = f"{port.published_port}{f'/{protocol}' * (protocol != 'tcp')}"
         image = repository_of(subject.spec.task_template.container.image)
         objection = ""
-        if database := databases.listening_on(port.target_port, image):
+        private = databases.listening_on(port.target_port, image) or developer_tools.listening_on(
+            port.target_port, image
+        )
+        if private:
             objection = (
-                f"could put {database} on the internet: remove it from `ports`. Services reach each other by "
+                f"could put {private} on the internet: remove it from `ports`. Services reach each other by "
                 "name, and you can use 'swarmpy port-forward'"
             )
         if port.publish_mode.lower() == "host":

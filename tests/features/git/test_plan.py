@@ -511,3 +511,10 @@ def test_a_new_working_directory_belongs_to_the_user(text, base_user, owner):
         copy = f'COPY --from=empty_0 --chown={owner} ["/empty", "/my app"]'
         expected = ["FROM scratch AS empty_0", "WORKDIR /empty", *body[:-1], copy, body[-1]]
     assert classic.with_owned_workdirs(body, [base_user]) == expected
+
+
+def test_no_grant_is_advised_for_a_debuggers_port():
+    spec = service("shop")
+    spec["EndpointSpec"] = {"Ports": [{"PublishedPort": port, "TargetPort": port} for port in (3000, 9229)]}
+    with pytest.raises(stacks.StackError, match=r"(?s)debugger on the internet.*grant add shop port=3000$"):
+        plan(Harness(), "shop", spec)
