@@ -140,9 +140,6 @@ class Registries(Protocol):
     async def look_up(self, name: str, auth: str) -> TagLookup:
         """Ask about NAME:TAG with a HEAD request."""
 
-    async def digest(self, name: str, auth: str) -> str:
-        """Return the digest of NAME:TAG from a HEAD request, or "" if there is no answer."""
-
     async def describe(self, reference: str, auth: str) -> tuple[str, list[dict[str, str]]] | None:
         """Return an image's digest and platforms, or None if there is no answer."""
 

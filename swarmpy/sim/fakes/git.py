@@ -50,10 +50,6 @@ class SimGit:
         """Give no digest, because the simulator's images have none."""
         return TagLookup(error="no such tag")
 
-    async def digest(self, name: str, auth: str) -> str:
-        """Give no answer: the simulator's images have no digests."""
-        return ""
-
     async def describe(self, reference: str, auth: str) -> tuple[str, list[dict[str, str]]] | None:
         """Give no answer."""
         return None

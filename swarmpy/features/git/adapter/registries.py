@@ -42,10 +42,6 @@ class EngineRegistries:
             return found["Descriptor"]["digest"], found.get("Platforms") or []
         return None
 
-    async def digest(self, name: str, auth: str) -> str:
-        """Return only the digest of `look_up`."""
-        return (await self.look_up(name, auth)).digest
-
     async def look_up(self, name: str, auth: str) -> TagLookup:
         """Ask with HEAD, which Docker Hub does not count as a pull."""
         try:
