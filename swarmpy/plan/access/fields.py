@@ -240,6 +240,13 @@ def _mounts(subject: Subject, spec: container.ContainerSpec) -> Iterator[Grant |
         elif mount.type == "bind" and is_in_checkout(mount.source):
             objection = "would share the directory with other stacks: deploy a commit, which needs none"
             yield Need("", bind_grant(spec, mount), objection=objection)
+        elif api_socket.is_docker_socket(mount) and api_socket.access_mode(spec) != api_socket.READ_ONLY:
+            objection = (
+                "would make the stack root on the nodes, through the Docker socket, even with `:ro`. If "
+                "routes replace this service, leave it out with `profiles: [local]`. If it only reads, "
+                f"label it {api_socket.LABEL}={api_socket.READ_ONLY}"
+            )
+            yield Need("", bind_grant(spec, mount), objection=objection)
         elif mount.type == "bind":
             yield bind_grant(spec, mount)
         elif mount.type != "tmpfs":

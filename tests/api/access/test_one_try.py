@@ -115,3 +115,22 @@ services:
 async def test_the_saved_logs_of_another_stack_are_hidden(team: Team) -> None:
     status, _ = await team.ci.call("GET", "/swarmpy/v1/stacks/billing/releases/1/logs")
     assert status == 403
+
+
+async def test_a_starters_own_proxy_is_not_advised_to_become_root(team: Team) -> None:
+    text = """
+services:
+  web: {image: app, x-routes: ["shop.example.com,port=80"]}
+  proxy: {image: traefik, volumes: ["/var/run/docker.sock:/var/run/docker.sock:ro"]}
+"""
+    _, output = await team.deploy_file("swarmpy", team.ci, text)
+    assert "grant add shop host=shop.example.com\n" in output
+    assert "`profiles: [local]`" in output
+    await team.run("swarmpy", team.admin, "grant", "add", "shop", "host=shop.example.com")
+    labelled = text.replace("traefik,", "traefik, labels: [io.swarmpy.docker-socket=read-only],")
+    _, output = await team.deploy_file("swarmpy", team.ci, labelled)
+    assert "grant add shop docker-socket\n" in output
+    code, output = await team.deploy_file(
+        "swarmpy", team.ci, text.replace("traefik,", "traefik, profiles: [local],")
+    )
+    assert code == 0, output

@@ -109,7 +109,9 @@ async def test_refused_until_granted(team: Team, patch: dict[str, Any], field: s
     for status, reply in replies:
         assert status == 403, reply
         assert field in reply["message"]
-        assert reply["message"].endswith(shlex.join(["swarmpy", "grant", "add", "shop", grant]))
+        assert f"needs the grant {grant}," in reply["message"]
+        is_advised = patch != container(Mounts=[SOCKET])
+        assert reply["message"].endswith(shlex.join(["swarmpy", "grant", "add", "shop", grant])) == is_advised
     assert team.state is before
     await team.grant(grant)
     status, reply = await team.ci.call("POST", "/services/create", new)
