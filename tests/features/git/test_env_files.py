@@ -140,6 +140,14 @@ def test_what_has_no_effect_is_named(load):
     assert "typo.env has no effect" in found.warnings[1]
 
 
+def test_a_build_that_expects_to_copy_the_dotenv_is_told_how_to_get_its_values(load):
+    files = {"compose.yaml": f"{WEB}    build: .\n", "Dockerfile": "FROM a\nARG URL\nCOPY . .\n"}
+    [warning] = load(files, variables={"URL": "x"}).warnings
+    assert "`build.args`" in warning
+    found = load({"compose.yaml": f"{WEB}    build: {{context: ., args: [URL]}}\n"}, variables={"URL": "x"})
+    assert (found.sections[0].arguments, found.warnings) == ({"URL": "x"}, ())
+
+
 def test_the_commit_is_interpolated_and_does_not_replace_the_dotenv(load):
     files = {
         "compose.yaml": f"{WEB}    environment: [V=$A-$SWARMPY_COMMIT]\n",

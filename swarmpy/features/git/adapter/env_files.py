@@ -136,7 +136,13 @@ class StoredEnvFiles:
         idle = {name for name, _ in options.variables.items() - passed} - named - names_referred_to(project)
         if idle:
             text = f"stored variables without effect: {', '.join(sorted(idle))}"
-            yield message("", f"{text}. To pass one on, list its name under `environment`, without a value")
+            advice = "To pass one on, list its name under `environment`, without a value"
+            if any("build" in service for service in project.model["services"].values()):
+                advice += (
+                    ". They are not in a build's context as .env: if a build needs one, list it under "
+                    "`build.args` and as ARG in the Dockerfile, or use `build.secrets`"
+                )
+            yield message("", f"{text}. {advice}")
         for path in sorted(options.env.files.keys() - self._used):
             yield message("", f"the stored file {path} has no effect: no `env_file` leads to that path")
 
