@@ -144,7 +144,7 @@ class StoredEnvFiles:
                 )
             yield message("", f"{text}. {advice}")
         for path in sorted(options.env.files.keys() - self._used):
-            yield message("", f"the stored file {path} has no effect: no `env_file` leads to that path")
+            yield message("", f"the stored file {path} has no effect on this commit: no `env_file` names it")
 
 
 def _relative(path: str) -> str:
