@@ -71,6 +71,8 @@ def follow_advice(site: Site, log: str, folder: Path) -> None:
             site.run(*command[1:])
         else:
             site.cluster.exec_on(node, *command)
+        if "scale" in command:
+            wait_until(lambda: not site.cluster.container_ids("shop_db", node), 30, "it has exited")
     site.run("stack", "follow", "shop")
 
 

@@ -158,8 +158,9 @@ def _refusal(state: ClusterState, stack: str, found: list[_Replacement], nodes: 
         place += f", which may be newer than what {first.volume} has"
     return (
         f"it keeps data in {place}, and would get the volume {first.volume} instead. To bring the data "
-        f"along, run {' and '.join(stops)}, then 'tar -C {shlex.quote(first.source)} -cf data.tar .' on that "
-        f"node, and 'swarmpy volume import {flags} {first.volume} data.tar'. To leave it, run "
+        f"along, run {' and '.join(stops)}, and wait until the containers have exited. Then run as root "
+        f"'tar -C {shlex.quote(first.source)} -cf data.tar .' on that node, "
+        f"and 'swarmpy volume import {flags} {first.volume} data.tar'. To leave it, run "
         f"{_leave_command(first.service, [first.source])}. {ending}"
     )
 
@@ -190,9 +191,9 @@ def _check_splits(owner: Owner, specs: list[ServiceSpec], confirmed: set[str]) -
             node = node_name(owner.state, copies[0].node_id)
             message = (
                 f"./{path} would be a new volume, and hide what volume {name} has there. To bring the data "
-                f"along, scale its writers to 0 and run as root 'swarmpy volume export {name} old.tar', "
-                f"'mkdir old', 'tar -C old -xf old.tar', 'tar -C {folder} -cf new.tar .' and 'swarmpy volume "
-                f"import --node {node} {mount.source} new.tar'. To leave it, add the label "
+                f"along, scale its writers to 0 and run as root 'swarmpy volume export --stop {name} "
+                f"old.tar', 'mkdir old', 'tar -C old -xf old.tar', 'tar -C {folder} -cf new.tar .' and "
+                f"'swarmpy volume import --node {node} {mount.source} new.tar'. To leave it, add the label "
                 f"{LEAVE_LABEL}={mount.source} to a service. Then run 'swarmpy stack follow {owner.stack}'"
             )
             raise StackError("service", spec.name, FailedPrecondition(message))
