@@ -39,8 +39,8 @@ COMMANDS = (
             Flag("run", STRING, "Shell command to run as root on each machine before its reboot"),
         ),
         examples={
-            "Patch every machine": "swarmpy node reboot --all --if-required "
-            "--run 'apt-get update && apt-get -y upgrade --with-new-pkgs'"
+            "Patch every machine": "swarmpy node reboot --all --if-required \\\n"
+            "  --run 'apt-get update && apt-get -y upgrade --with-new-pkgs'"
         },
     ),
 )
