@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Protocol
 
@@ -99,6 +99,15 @@ class EnvOverlay(Protocol):
         """Take note of a required file that is missing. Loading goes on without it."""
 
 
+@dataclass(frozen=True, slots=True)
+class EnvSyntax:
+    """What decides whether a short `env_file` has Compose's syntax, or is literal as in Docker's stacks."""
+
+    is_compose: bool = False
+    running: Callable[[], Iterable[Mapping[str, str]]] = tuple
+    """Returns the variables of each deployed service. A file that they got in Compose's syntax keeps it."""
+
+
 @dataclass
 class Context:
     """What is needed to read one file. Copies for other files share the warnings and the budget."""
@@ -115,6 +124,7 @@ class Context:
     uses: list[VariableUse] = field(default_factory=list)
     env_files: list[EnvFile] = field(default_factory=list)
     overlay: EnvOverlay | None = None
+    env_syntax: EnvSyntax = field(default_factory=EnvSyntax)
     problems: Problems = field(default_factory=strict)
 
     def note_passed(self, name: str, value: str | None, where: str, path: str = "") -> None:

@@ -14,6 +14,7 @@ from dataclasses import replace
 from swarmpy.compose.context import Context
 from swarmpy.compose.errors import ComposeError, quote
 from swarmpy.compose.interpolation import interpolate
+from swarmpy.compose.problems import strict
 
 _KEY = re.compile(r"(?:export[ \t]+)?([\w.\[\]-]+)[ \t]*(?:([=:])[ \t]*|(?=\n)|\Z)")
 _QUOTED = re.compile(r""""((?:[^"\\]|\\.)*+)"|'((?:[^'\\]|\\.)*+)'""", re.DOTALL)
@@ -97,20 +98,42 @@ def read_env_file(
 
     Compose's syntax can refer to the variables of `earlier` files.
     """
-    if syntax == "compose":
+    if syntax == "compose" or (syntax == "auto" and _has_compose_syntax(text, context, earlier)):
         return read_dotenv(text, name, context, earlier)
     literal = read_literal(text, name, context)
     if isinstance(literal, int):
-        if syntax == "raw":
-            raise ComposeError(f"{name}:{literal}", "invalid variable name; write NAME=VALUE without spaces")
-        return read_dotenv(text, name, context, earlier)
+        raise ComposeError(f"{name}:{literal}", "invalid variable name; write NAME=VALUE without spaces")
     if syntax == "auto":
         _warn_of_differences(literal, name, context)
     return {key: value for key, (value, _) in literal.items()}
 
 
+def _quiet(context: Context) -> Context:
+    """Return a context for a trial reading, which leaves no warnings or problems behind."""
+    name = replace(context.project_name)
+    return replace(context, warnings={}, uses=[], project_name=name, problems=strict())
+
+
+def _has_compose_syntax(text: str, context: Context, earlier: Mapping[str, str] | None) -> bool:
+    """Return whether a short `env_file` is read as in Compose. That never changes a value that runs."""
+    if context.env_syntax.is_compose:
+        return True
+    literal = read_literal(text, "", _quiet(context))
+    if isinstance(literal, int):
+        return True
+    try:
+        parsed = read_dotenv(text, "", _quiet(context), earlier)
+    except ComposeError:
+        return False
+    as_docker = {(key, value) for key, (value, _) in literal.items()}
+    if as_docker == parsed.items():
+        return False
+    running = {pair for variables in context.env_syntax.running() for pair in variables.items()}
+    return running.isdisjoint(as_docker - parsed.items()) and bool(running & (parsed.items() - as_docker))
+
+
 def _warn_of_differences(literal: dict[str, tuple[str, int]], name: str, context: Context) -> None:
-    quiet = replace(context, warnings={}, uses=[], project_name=replace(context.project_name))
+    quiet = _quiet(context)
     for key, (value, line) in literal.items():
         other = None
         with suppress(ComposeError):

@@ -12,7 +12,15 @@ from typing import Any
 
 from swarmpy.compose import dependencies, document, precedence, schema
 from swarmpy.compose.build import set_default_context
-from swarmpy.compose.context import PROJECT_NAME, Context, EnvFile, EnvOverlay, VariableUse, display_name
+from swarmpy.compose.context import (
+    PROJECT_NAME,
+    Context,
+    EnvFile,
+    EnvOverlay,
+    EnvSyntax,
+    VariableUse,
+    display_name,
+)
 from swarmpy.compose.envfile import read_dotenv, read_env_file
 from swarmpy.compose.errors import ComposeError, quote, suggest
 from swarmpy.compose.merge import KINDS, merge_files, merge_included, merge_service
@@ -40,6 +48,7 @@ def load(  # noqa: PLR0913  all but the files are independent keywords
     commit: str = "",
     overlay: EnvOverlay | None = None,
     problems: Problems | None = None,
+    env_syntax: EnvSyntax | None = None,
 ) -> Project:
     """Load and merge Compose files. "-" is standard input; with no files, look for a default name.
 
@@ -49,6 +58,7 @@ def load(  # noqa: PLR0913  all but the files are independent keywords
     """
     provided = {COMMIT_VARIABLE: commit, **environ} if commit else environ
     context = Context(provided, interpolate=interpolate, overlay=overlay, problems=problems or strict())
+    context.env_syntax = env_syntax or EnvSyntax()
     by_default = not files
     files = files or [_default_file(context)]
     context, from_files = _project_context(context, os.path.dirname(os.path.abspath(files[0])), env_files, "")

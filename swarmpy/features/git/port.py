@@ -12,7 +12,7 @@ from typing import Any, Protocol
 
 import msgspec
 
-from swarmpy.features.git.plan import deployment, preview_hosts, variables
+from swarmpy.features.git.plan import deployment, preview_hosts, status, variables
 from swarmpy.features.git.plan.builds import Section
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.grants import Grant
@@ -44,6 +44,7 @@ class LoadOptions(msgspec.Struct, frozen=True, kw_only=True):
     files: tuple[str, ...] = ()
     variables: dict[str, str] = {}
     env: EnvSettings = EnvSettings()
+    compose_env_files: bool = False
     provided: dict[str, str] = {}
     """swarmpy's own variables. They are interpolated, and are no part of `.env`."""
     erased: dict[str, str] = {}
@@ -71,6 +72,7 @@ class LoadOptions(msgspec.Struct, frozen=True, kw_only=True):
             files=settings.files,
             variables=values,
             env=env,
+            compose_env_files=status.origin_of(state, follow).compose_env_files,
             provided={preview_hosts.VARIABLE: follow.host} if follow.parent else {},
             commit=commit,
             branch=follow.branch,

@@ -170,3 +170,14 @@ def test_an_upgraded_stack_gets_what_it_would_without_the_overlay(load, dotenv, 
     deployed = without_overlay()
     for commit in ({}, {"a.env": "KEY=second"}):
         assert specs(load(commit, variables=STORED, deployed=deployed)) == without_overlay()
+
+
+def test_a_new_stack_reads_quotes_as_compose_does_and_any_stack_keeps_its_reading(load):
+    files = {"compose.yaml": DOTENV, ".env": 'TITLE="My shop" # shown\nURL=db/${TITLE}\n'}
+    new, old = load(files, compose_env_files=True), load(files)
+    assert (env(new), new.warnings) == ({"TITLE": "My shop", "URL": "db/My shop"}, ())
+    assert env(old) == {"TITLE": '"My shop" # shown', "URL": "db/${TITLE}"}
+    for running in (new, old):
+        assert env(load(files, deployed=specs(running))) == env(running)
+    both = specs(old) | {"shop_other": specs(new)["shop_web"]}
+    assert env(load(files, deployed=both)) == env(old)

@@ -518,3 +518,12 @@ def test_no_grant_is_advised_for_a_debuggers_port():
     spec["EndpointSpec"] = {"Ports": [{"PublishedPort": port, "TargetPort": port} for port in (3000, 9229)]}
     with pytest.raises(stacks.StackError, match=r"(?s)debugger on the internet.*grant add shop port=3000$"):
         plan(Harness(), "shop", spec)
+
+
+def test_only_a_stack_that_is_new_gets_composes_syntax_for_env_files():
+    h = Harness()
+    h.put(Put(node("m1", Role.MANAGER, level=4)))
+    h.submit(c.CreateService(id="s", spec=json.dumps(service("bank"))))
+    for stack in ("shop", "bank", "blog"):
+        h.submit(c.FollowStack(stack=stack, repository=REPOSITORY, settings=SETTINGS))
+    assert [item.id for item in h.state.follows if item.compose_env_files] == ["blog"]

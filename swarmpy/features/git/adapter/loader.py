@@ -17,11 +17,11 @@ from swarmpy import compose
 from swarmpy.cli.parser.definitions import CommandError
 from swarmpy.compose import build as sections
 from swarmpy.compose import image_names
-from swarmpy.compose.context import display_name
+from swarmpy.compose.context import EnvSyntax, display_name
 from swarmpy.compose.problems import Problems
 from swarmpy.compose.readers import Section as Definition
 from swarmpy.compose.scope import NAME_KEY, Scope, is_external
-from swarmpy.compose.variables import lost_variables
+from swarmpy.compose.variables import environment_of, lost_variables
 from swarmpy.features.git.adapter import placeholders, sources
 from swarmpy.features.git.adapter.env_files import StoredEnvFiles
 from swarmpy.features.git.adapter.jail import MAX_DATA_BYTES
@@ -131,6 +131,9 @@ def _load_files(options: LoadOptions, env_files: StoredEnvFiles, problems: Probl
             name=options.stack,
             commit=options.commit,
             overlay=env_files,
+            env_syntax=EnvSyntax(
+                options.compose_env_files, lambda: map(environment_of, options.deployed.values())
+            ),
             problems=problems,
         )
     finally:

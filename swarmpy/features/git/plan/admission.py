@@ -59,6 +59,9 @@ def _follow(now: int, state: ClusterState, command: c.FollowStack) -> Admitted:
     user = _deployer(state, old.id)
     new = replace(old, repository=command.repository, settings=command.settings, user_id=user.id, error="")
     new = replace(new, branch=command.settings.branch, changed_at=now, requested_at=now)
+    if old.settings is None and _has_never_run(state, old.id) and levels.is_available(state, STORED_ENV):
+        ledger.apply(levels.require(state, [STORED_ENV]))
+        new = replace(new, compose_env_files=True)
     if command.redeploy:
         new = replace(new, redeploy=True)
         _supersede(ledger, old.id)
@@ -73,6 +76,11 @@ def _follow(now: int, state: ClusterState, command: c.FollowStack) -> Admitted:
         elif old.settings and old.settings.preview_variables != command.settings.preview_variables:
             ledger.apply([Put(replace(preview, redeploy=True), "variables changed")])
     return ledger.changes, c.Result(id=old.id)
+
+
+def _has_never_run(state: ClusterState, stack: str) -> bool:
+    has_volumes = any(volume.name.startswith(f"{stack}_") for volume in state.volumes)
+    return not has_volumes and not owned(state, SERVICE, stack)
 
 
 def _features_of_follow(command: c.FollowStack) -> list[FeatureGate]:

@@ -7,6 +7,7 @@ import sys
 from collections.abc import Collection, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
+from functools import cache
 from typing import Any
 
 from swarmpy import compose
@@ -23,8 +24,9 @@ from swarmpy.cli.format.human import escape_control
 from swarmpy.cli.format.output import echo, warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.client.api import ApiError, Client
+from swarmpy.compose.context import EnvSyntax
 from swarmpy.compose.problems import Problems
-from swarmpy.compose.variables import LostVariable, lost_variables
+from swarmpy.compose.variables import LostVariable, environment_of, lost_variables
 from swarmpy.features.routes.cli import urls
 from swarmpy.features.stacks.cli import (
     built_images,
@@ -61,7 +63,9 @@ def _all_problems() -> Iterator[Problems]:
         raise CommandError("\n".join(problems.errors))
 
 
-def _load_project(parsed: ParsedArgs, problems: Problems, name: str = "") -> compose.Project:
+def _load_project(
+    parsed: ParsedArgs, problems: Problems, name: str = "", env_syntax: EnvSyntax | None = None
+) -> compose.Project:
     files = parsed.get_list("compose-file")
     directory = os.path.dirname(os.path.abspath(files[0])) if files else "."
     return compose.load(
@@ -73,7 +77,12 @@ def _load_project(parsed: ParsedArgs, problems: Problems, name: str = "") -> com
         name=name,
         problems=problems,
         commit=git.head(directory),
+        env_syntax=env_syntax,
     )
+
+
+def _running_variables(client: Client, name: str) -> list[dict[str, str]]:
+    return [environment_of(item["Spec"]) for item in list_stack_objects(client, name, "/services")]
 
 
 def config(parsed: ParsedArgs) -> int:
@@ -94,7 +103,8 @@ def deploy(parsed: ParsedArgs) -> int:
         raise CommandError(f"invalid value {resolve!r} for --resolve-image: use always, changed or never")
     client = Client(parsed.host, timeout=RECREATE_TIMEOUT if parsed.get_bool("recreate") else DEPLOY_TIMEOUT)
     with _all_problems() as problems:
-        project = _load_project(parsed, problems, name)
+        env_syntax = EnvSyntax(running=cache(lambda: _running_variables(client, name)))
+        project = _load_project(parsed, problems, name, env_syntax)
         if is_deployer := deployer.builds_as_deployer(client, project):
             deployer.name_images(client, project, name, builds=parsed.get_bool("build"))
         stack = compose.convert(project, name)
