@@ -67,8 +67,10 @@ def test_one_error_has_the_command_for_each_missing_file(load):
     }
     error = load(files).error
     for flags in ("", "--path 'my api/.env' ", "--path db.env "):
-        assert f"`swarmpy stack env set {flags}--env-file FILE shop`" in error
-    assert "set --previews --env-file FILE main`" in load({}, is_preview=True, parent="main").error
+        assert f"`swarmpy stack env set {flags}--env-file FILE --no-deploy shop`" in error
+    assert (
+        "set --previews --env-file FILE --no-deploy main`" in load({}, is_preview=True, parent="main").error
+    )
     stored = EnvSettings(files={"my api/.env": {"A": "1"}, "db.env": {"B": "2"}})
     found = load({}, variables=STORED, env=stored)
     assert (env(found), env(found, "db"), found.warnings) == (STORED | {"A": "1"}, {"B": "2"}, ())

@@ -87,10 +87,10 @@ class StoredEnvFiles:
         return shlex.join(["swarmpy", "stack", "env", verb, *flags, stack])
 
     def report_missing(self, problems: Problems) -> None:
-        """Add each missing file, with the command that stores it."""
+        """Add each missing file, with a command that stores it even while others are missing."""
         for path, where in self.missing.items():
             target = () if path == self._dotenv else ("--path", path)
-            command = self.command("set", *target, "--env-file", "FILE")
+            command = self.command("set", *target, "--env-file", "FILE", "--no-deploy")
             text = f"env_file {path} is not committed: store it with `{command}`"
             problems.add(compose.ComposeError(where, text))
 

@@ -65,7 +65,7 @@ def load(options: LoadOptions) -> tuple[Project, Contexts]:
     options = _with_preview_hosts(options)
     env_files = StoredEnvFiles(options)
     names: list[str] = []
-    problems = Problems(how_to_set=f"set it with `{env_files.command('set')} NAME=VALUE`")
+    problems = Problems(how_to_set=f"set it with `{env_files.command('set', '--no-deploy')} NAME=VALUE`")
     try:
         project = _load_files(options, env_files, problems)
         names += _names(project, options.stack)

@@ -139,6 +139,10 @@ def _fail(ledger: Ledger, release: Release, admit: AdmitStep, verdict: outcome.V
     failed = ledger.end(release, verdict)
     if not release.atomic:
         return
+    if history.last_successful(ledger.state, release.stack, release.number) is None:
+        reason = f"{failed.reason}; it was not rolled back: no release before it succeeded"
+        ledger.put(replace(failed, reason=reason))
+        return
     attempt = Ledger(ledger.now, ledger.state)
     try:
         target = rollback.choose_target(ledger.state, failed, None)
