@@ -110,3 +110,9 @@ def test_whatever_is_pulled_in_any_order_nothing_of_a_user_is_removable(seed: in
         tags[tag] = key
         for item in books.removable_images(ledger, present, set()):
             assert of_users.isdisjoint({item.id, *item.tags} - {tag})
+
+
+def test_a_pushed_image_that_arrives_during_a_build_is_no_sign_of_another_build() -> None:
+    assert not books.is_foreign(Ledger(), image("a", engine_tag("2" * 64)))
+    assert books.is_foreign(Ledger(), image("a", engine_tag("2" * 64), "mine:1"))
+    assert books.is_foreign(Ledger(), image("a"))

@@ -17,6 +17,7 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
 
 from swarmpy.adapters.docker import DockerEngine
+from swarmpy.features.disks.adapter.storage import DockerStorage
 from swarmpy.features.git.adapter import cgroup
 from swarmpy.features.git.adapter.builder import EngineBuilder
 from swarmpy.features.git.adapter.buildkit import TEMPORARY
@@ -37,7 +38,7 @@ class Workshop:
         self.builder = EngineBuilder(self.engine, url, directory, self._record)
         self.classic = classic
         self.log = ""
-        self.recorded = []
+        self.recorded = {}
 
     def recipe(self, text, stack="shop", limits=LIMITS, **settings):
         section = builds.Section(names=("web",), where="", dockerfile=text, offline=True, **settings)
@@ -84,8 +85,12 @@ class Workshop:
         print(text, end="", flush=True)
         self.log += text
 
-    async def _record(self, _seconds, tags, steps):
-        self.recorded.append((tags, steps))
+    async def _record(self, _seconds, _tags, _steps):
+        self.recorded = await self.cache()
+
+    async def cache(self):
+        records = await DockerStorage(self.engine.client).build_cache()
+        return {record.id: (record.in_use, record.used_at) for record in records}
 
 
 @asynccontextmanager

@@ -97,7 +97,8 @@ async def test_mounts_here_documents_and_modes(url):
             "shift": "8\n",
             "json": "<<EOF\n",
         }
-        assert [steps for _, steps in shop.recorded] == [None]
+        assert shop.recorded
+        assert shop.recorded == await shop.cache()  # or the cleanup would take it for another's
 
 
 async def test_caches_belong_to_one_stack_and_its_secrets(url):

@@ -148,7 +148,7 @@ class DiskMonitor:
         ids = {tag: key for tag, (key, _) in tagged.items()}
         self.ledger = ledger.with_build(self.ledger, now, created, ids)
         if steps is None:
-            unknown = [item for item in await self.storage.images() if item.id not in self.ledger.images]
+            unknown = [item for item in await self.storage.images() if ledger.is_foreign(self.ledger, item)]
             recent = await self._identify(
                 item.id for item in unknown if item.created_at >= started_at - 10**9
             )

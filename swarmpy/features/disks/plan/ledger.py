@@ -174,6 +174,11 @@ def removable_cache(ledger: Ledger, records: Iterable[CacheRecord]) -> list[Cach
     return sorted(own, key=lambda item: (item.used_at, -item.created_at))
 
 
+def is_foreign(ledger: Ledger, image: EngineImage) -> bool:
+    """Return whether someone else may have built the image here: swarmpy did not build, pull or load it."""
+    return image.id not in ledger.images and not _is_own(ledger, image)
+
+
 def _own_tags(ledger: Ledger, image_id: str) -> tuple[str, ...]:
     return own.tags if (own := ledger.images.get(image_id)) else ()
 
