@@ -24,6 +24,8 @@ class Server:
     task_id: str
     address: str
     port: int
+    version: str = ""
+    """See `Endpoint.version`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,12 +46,21 @@ class Backend:
     route: Route
     servers: tuple[Server, ...] = ()
     canary: CanaryServers | None = None
+    versions: tuple[str, ...] = ()
+    """The versions whose pages get their own assets, if there are several. One may have no server yet."""
+    standby: tuple[Server, ...] = ()
+    """Replaced tasks, which get only the requests for their version's assets."""
 
     @property
     def pools(self) -> dict[str, tuple[Server, ...]]:
         """The servers of each version, by the name under which the proxy knows that version's backend."""
         canary = {self.name + CANARY_SUFFIX: self.canary.servers} if self.canary else {}
         return {self.name: self.servers, **canary}
+
+    @property
+    def pools_with_standby(self) -> dict[str, tuple[Server, ...]]:
+        """The same with every server that the proxy may use."""
+        return self.pools | {self.name: self.servers + self.standby}
 
     @property
     def share(self) -> int:

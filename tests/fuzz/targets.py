@@ -1467,6 +1467,8 @@ def proxy_replies(line: str) -> None:
         proxy_sessions.parse_marks,
     ):
         assert len(parse([line])) <= 1
+    assert len(proxy_runtime.parse_weights([line])) <= 1
+    assert len(proxy_runtime.parse_map([f"0x1 {line}"])) <= 1
     assert len(proxy_runtime.parse_shares([f"0x1 {line}"])) <= 1
     assert proxy_runtime.parse_reloads([line])[0] >= 0
     stats = ["# pxname,hrsp_1xx,hrsp_2xx,hrsp_3xx,hrsp_4xx,hrsp_5xx", "web:1,,2"]

@@ -49,6 +49,10 @@ class Endpoint(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc
     """Whether it is a canary task that is ready for its share of the traffic. It is also `serving` only while
     no stable task is, so DNS and nodes from before 0.3.0 leave it out.
     """
+    version: str = ""
+    """Names its template while its routed service has several. Ingress network only."""
+    standby: bool = False
+    """Whether it has been replaced, but still serves the assets of its version's pages."""
 
 
 class CanaryShare(msgspec.Struct, frozen=True, gc=False):
@@ -208,6 +212,14 @@ def digest(table: NetworkTable) -> str:
     return hashlib.blake2b(codec.encode(table), digest_size=8).hexdigest()
 
 
+def before_versions(table: NetworkTable) -> NetworkTable:
+    """Return what a node with 0.4.0 keeps of `table`."""
+    replace = msgspec.structs.replace
+    endpoints = tuple(replace(one, version="", standby=False) for one in table.endpoints)
+    routing = table.routing and replace(table.routing, forwarded_host=False)
+    return replace(table, endpoints=endpoints, routing=routing)
+
+
 def before_full_routes(table: NetworkTable) -> NetworkTable:
     """Return what a node with 0.3.0 keeps of `table`."""
     replace = msgspec.structs.replace
@@ -218,7 +230,7 @@ def before_full_routes(table: NetworkTable) -> NetworkTable:
         proxy_protocol=table.routing.proxy_protocol,
     )
     services = tuple(replace(one, full_routes="") for one in table.services)
-    return replace(table, services=services, routing=routing, isolated=False)
+    return replace(before_versions(table), services=services, routing=routing, isolated=False)
 
 
 def before_routes(table: NetworkTable) -> NetworkTable:

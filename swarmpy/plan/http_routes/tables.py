@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from msgspec.structs import replace
 
 from swarmpy.model.labels.older_routes import older_label
 from swarmpy.model.labels.routes import Route, format_routes
 from swarmpy.model.lifecycle import Availability
-from swarmpy.model.network.tables import NetworkTable, RouteSettings, ServiceEntry
+from swarmpy.model.network.tables import Endpoint, NetworkTable, RouteSettings, ServiceEntry
 from swarmpy.model.objects import Service, Task
 from swarmpy.model.specs import endpoint_view, service_view
 from swarmpy.plan.http_routes.catalog import cluster_routes, cluster_settings
+from swarmpy.plan.http_routes.versions import versioned_endpoints
 from swarmpy.plan.nodes.status import availability, is_emptying, is_shutting_down
 from swarmpy.plan.orchestrator.slots import is_dirty
 from swarmpy.state.cluster_state import ClusterState
@@ -29,12 +32,6 @@ def with_routes(state: ClusterState, table: NetworkTable) -> NetworkTable:
         older = older_label(own)
         full = format_routes(own)
         entries[key] = replace(entry, routes=older, full_routes="" if full == older else full)
-    endpoints = (
-        replace(one, route_ports=task_ports(state.services[one.service_id], state.tasks[one.id]))
-        if (one.serving or one.canary) and one.service_id in routes
-        else one
-        for one in table.endpoints
-    )
     draining = (
         one.id
         for one in state.nodes
@@ -42,10 +39,26 @@ def with_routes(state: ClusterState, table: NetworkTable) -> NetworkTable:
     )
     return replace(
         table,
-        endpoints=tuple(endpoints),
+        endpoints=_endpoints(state, table, routes.keys()),
         services=tuple(entries[key] for key in sorted(entries)),
         routing=RouteSettings(**cluster_settings(state)._asdict(), draining=tuple(sorted(draining))),
     )
+
+
+def _endpoints(state: ClusterState, table: NetworkTable, routed: Iterable[str]) -> tuple[Endpoint, ...]:
+    """Return the table's endpoints, with the versions and ports of those of the `routed` services."""
+    by_service: dict[str, list[Endpoint]] = {key: [] for key in routed}
+    for one in table.endpoints:
+        if one.service_id in by_service:
+            by_service[one.service_id].append(one)
+    found = {one.id: one for one in table.endpoints}
+    for key, own in by_service.items():
+        service = state.services[key]
+        found.update((one.id, one) for one in versioned_endpoints(state, service, own))
+        for one in (found[item.id] for item in own):
+            if one.serving or one.canary or one.standby:
+                found[one.id] = replace(one, route_ports=task_ports(service, state.tasks[one.id]))
+    return tuple(found.values())
 
 
 def task_ports(service: Service, task: Task) -> tuple[tuple[int, int], ...]:

@@ -15,11 +15,17 @@ from swarmpy.model.lifecycle import MESSAGE_LEFT, NodeState
 from swarmpy.model.network.dataplane import L2Endpoint
 from swarmpy.model.network.diagnostics import Finding, NodeReport, UnderlayPath
 from swarmpy.model.network.host_usage import HostUsage
-from swarmpy.model.network.tables import NetworkTable, before_full_routes, before_routes, digest
+from swarmpy.model.network.tables import (
+    NetworkTable,
+    before_full_routes,
+    before_routes,
+    before_versions,
+    digest,
+)
 from swarmpy.model.objects import Node
 from swarmpy.plan.agent.network.probes import PORT, mtu_error_message
 from swarmpy.plan.allocator import ports as published
-from swarmpy.plan.levels import ROUTE_OPTIONS, ROUTES, node_level
+from swarmpy.plan.levels import PAGE_VERSIONS, ROUTE_OPTIONS, ROUTES, node_level
 from swarmpy.plan.network import host_conflicts, tables
 from swarmpy.state.cluster_state import ClusterState
 
@@ -226,7 +232,11 @@ def _check_stale_tables(data: DiagnosticInput) -> Iterable[Finding]:
         digests = [digest(item) for item in data.leader_tables[network_id]]
         older = {  # the level below which a node has that digest
             digest(kept(item)): feature.level
-            for kept, feature in ((before_routes, ROUTES), (before_full_routes, ROUTE_OPTIONS))
+            for kept, feature in (
+                (before_routes, ROUTES),
+                (before_full_routes, ROUTE_OPTIONS),
+                (before_versions, PAGE_VERSIONS),
+            )
             for item in data.leader_tables[network_id]
         }
         for node_id, report in sorted(data.reports.items()):

@@ -1,7 +1,7 @@
 """Standby tasks: the old task of a routed service keeps running while its replacement is monitored.
 
-It gets no traffic meanwhile (see `plan.network.tables.serving_tasks`). If the replacement fails, the old task
-serves again at once, and a rollback has nothing to start.
+It gets no traffic meanwhile (see `plan.network.tables.serving_tasks`), except for the assets of its version's
+pages. If the replacement fails, the old task serves again at once, and a rollback has nothing to start.
 """
 
 from __future__ import annotations

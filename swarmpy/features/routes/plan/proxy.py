@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Iterable, Iterator, Set
+from dataclasses import replace
 
 from swarmpy.model.labels.routes import LABEL, Route, Settings, routes_of
 from swarmpy.model.network.tables import Endpoint, NetworkTable, ServiceEntry
@@ -24,7 +25,10 @@ def proxy_config(
     """
     assert table.routing is not None, "the table must have routes"
     ready: dict[tuple[str, bool], list[Endpoint]] = {}
+    versioned: dict[str, list[Endpoint]] = {}
     for endpoint in table.endpoints:
+        if endpoint.version:
+            versioned.setdefault(endpoint.service_id, []).append(endpoint)
         if endpoint.serving or endpoint.canary:
             ready.setdefault((endpoint.service_id, endpoint.canary), []).append(endpoint)
 
@@ -34,7 +38,8 @@ def proxy_config(
         )
         share = None if route.redirect else service.canary
         canary = CanaryServers(share.version, share.percent, canaries) if share else None
-        return Backend(backend_name(service.name, route), service.name, route, stable, canary)
+        plain = Backend(backend_name(service.name, route), service.name, route, stable, canary)
+        return _with_versions(plain, versioned.get(service.id, []), lost_peers)
 
     backends = (
         backend(service, route)
@@ -49,6 +54,15 @@ def proxy_config(
     )
 
 
+def _with_versions(backend: Backend, endpoints: list[Endpoint], lost_peers: Set[str]) -> Backend:
+    """A sticky route needs none, and its cookie would keep all of a client's requests on a standby task."""
+    if not endpoints or backend.route.sticky or not backend.servers:
+        return backend
+    standby = (one for one in endpoints if one.standby and one.vtep not in lost_peers)
+    versions = tuple(sorted({one.version for one in endpoints}))
+    return replace(backend, versions=versions, standby=tuple(_servers(backend.route, standby)))
+
+
 def backend_name(service: str, route: Route) -> str:
     """Return SERVICE:HASH, where the hash stands for the route's host and path."""
     return f"{service}:{hashlib.blake2b(route.address.encode(), digest_size=6).hexdigest()}"
@@ -58,4 +72,4 @@ def _servers(route: Route, endpoints: Iterable[Endpoint]) -> Iterator[Server]:
     for endpoint in () if route.redirect else endpoints:
         port = dict(endpoint.route_ports).get(route.port, route.port)
         if port and endpoint.addresses:
-            yield Server(endpoint.id, endpoint.addresses[0], port)
+            yield Server(endpoint.id, endpoint.addresses[0], port, endpoint.version)

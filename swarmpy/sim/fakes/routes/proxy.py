@@ -66,7 +66,8 @@ class SimProxy:
     async def busy_tasks(self) -> frozenset[str]:
         """See `Proxy.busy_tasks`."""
         entries = self._in_progress + self._streams
-        return frozenset(entry.task_id for entry in entries if entry.task_id) - self._servers()
+        standby = {server.task_id for backend in self._backends() for server in backend.standby}
+        return frozenset(entry.task_id for entry in entries if entry.task_id) - self._servers() - standby
 
     def _servers(self) -> set[str]:
         pools = (pool for backend in self._backends() for pool in backend.pools.values())

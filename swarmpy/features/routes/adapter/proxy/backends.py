@@ -64,6 +64,11 @@ def server_arguments(backend: Backend, server: Server) -> str:
     return f"{word(server.address)}:{server.port:d} {_CONNECTION_POOL}{check}{protocol}"
 
 
+def weight(backend: Backend, server: Server) -> int:
+    """Return a server's weight. With 0, it gets only the requests that `txn.server` directs to it."""
+    return 0 if server in backend.standby else 1
+
+
 def cookie_name(backend: Backend) -> str:
     """Return the name of the cookie that keeps a client on one task."""
     return f"swarmpy-{word(backend.name).rpartition(':')[2]}"
@@ -78,7 +83,7 @@ def render(backend: Backend, settings: Settings, directory: str) -> Iterator[str
         for user, _, password in (entry.partition(":") for entry in route.basic_auth):
             yield f" user {word(user)} password '{word(password)}'"
     resumed = "{ var(txn.hops) -m found }"
-    for pool, servers in backend.pools.items():
+    for pool, servers in backend.pools_with_standby.items():
         yield f"backend {pool}"
         yield f" description {word(route.address)} {word(route.protocol)}"
         yield f" timeout server {route.idle_timeout:d}s"
@@ -95,8 +100,10 @@ def render(backend: Backend, settings: Settings, directory: str) -> Iterator[str
             yield f" http-request allow unless {_VACANT}"
             yield from with_lua([*_hold(route), *_resume_server(route, directory)])
         yield from with_lua(_unanswered(route))
+        yield " use-server %[var(txn.server)] if { var(txn.server) -m found }"
         for server in servers:
-            yield f" server {server_name(server)} {server_arguments(backend, server)}"
+            arguments = server_arguments(backend, server)
+            yield f" server {server_name(server)} {arguments} weight {weight(backend, server):d}"
 
 
 def _restrictions(backend: Backend, settings: Settings, *, has_table: bool) -> Iterator[str]:

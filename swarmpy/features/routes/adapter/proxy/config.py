@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from importlib import resources
 
-from swarmpy.features.routes.adapter.proxy import access_log
+from swarmpy.features.routes.adapter.proxy import access_log, versions
 from swarmpy.features.routes.adapter.proxy import backends as route_backends
 from swarmpy.features.routes.adapter.proxy.backends import RESUME, cookie_name, stream_marks
 from swarmpy.features.routes.adapter.proxy.syntax import TLS, page, with_lua, word
@@ -64,7 +64,7 @@ _PLAIN_PATH = "^(/[^./%;][^/%;]*)*/?$"
 
 @dataclass(frozen=True, slots=True)
 class Rendered:
-    """The files by name. `generation` changes with more than the servers and shares, which needs a reload."""
+    """The files by name. `generation` changes with whatever needs a reload."""
 
     files: Mapping[str, str]
     generation: str
@@ -91,6 +91,7 @@ def render(
             for host, path in sorted(certificates.items())
         ),
         SCRIPT_FILE: _SCRIPT,
+        versions.SCRIPT_FILE: versions.SCRIPT,
     }
     lines = [
         *_globals(word(directory), config.settings),
@@ -102,6 +103,7 @@ def render(
         *([] if canaries else _dispatch_plain(directory)),
         *_health(config),
         *_dispatch(directory, thumbprint, config),
+        *versions.request_rules(directory),
         *_choose_version(canaries, directory),
         f" use_backend %[var(txn.route,{HANDOVER})]",
         f" default_backend {NO_ROUTE}",
@@ -119,6 +121,7 @@ def render(
     structure = [*files.values(), *(line for line in lines if not line.startswith(" server "))]
     generation = hashlib.sha256("\n".join(structure).encode()).hexdigest()[:16]
     files[SHARES_FILE] = "".join(f"{word(name)} {share:d}\n" for name, share in shares(config).items())
+    files[versions.MAP_FILE] = "".join(f"{name} {one}\n" for name, one in versions.entries(config).items())
     files[MAIN_FILE] = "\n".join(["global", f" description {generation}", *lines, ""])
     return Rendered(files, generation)
 
@@ -152,6 +155,7 @@ def _globals(directory: str, settings: Settings) -> list[str]:
         f" setenv MAX_HELD {MAX_HELD}",
         f" setenv MAX_HELD_PER_ROUTE {MAX_HELD_PER_ROUTE}",
         *with_lua([f" lua-load {directory}/{SCRIPT_FILE}"]),
+        *versions.global_lines(directory),
         f"ring {access_log.RING}",
         " format raw",
         " maxlen 1024",
@@ -247,6 +251,7 @@ def _dispatch_plain(directory: str) -> Iterator[str]:
         f" http-request set-var(txn.route) var(txn.host),{_lookup(directory)}"
         f" if {{ var(txn.path) -m reg '{_PLAIN_PATH}' }}"
     )
+    yield from versions.request_rules(directory)
     yield " http-request allow if { var(txn.route) -m found }"
 
 
@@ -316,7 +321,7 @@ def _choose_version(backends: Sequence[Backend], directory: str) -> Iterator[str
         yield f"{choose} str(stable) if {{ req.{source}({PREVIEW}) -m str -i never }}"
         yield f"{choose} str(preview) if {{ {share} ge 0 }} {{ req.{source}({PREVIEW}) -m str -i always }}"
     yield " acl chosen var(txn.version) -m found"
-    yield " acl canary var(txn.version) -m str sticky preview share"
+    yield " acl canary var(txn.version) -m str sticky asset preview share"
     yield f"{choose} str(share) if {{ {share} eq {ALL_REQUESTS} }} !canary"
     yield f" http-request track-sc1 var(txn.route) table {TURNS_TABLE} if {{ {share} gt 0 }} !chosen"
     yield " http-request set-var(txn.turn) sc_inc_gpc0(1),sub(1) if { sc_tracked(1) }"
@@ -330,6 +335,7 @@ def _response_rules(directory: str) -> Iterator[str]:
     bucket = f"map_int({directory}/latency.map,{len(LATENCY_BOUNDS_MS)})"  # the first range that matches
     key = f"date(0,ms),sub(txn.start),{bucket},concat(/,txn.route)"
     yield f" http-response track-sc0 {key} table {LATENCY_TABLE}"
+    yield from versions.response_rules()
     yield from stream_marks()
 
 

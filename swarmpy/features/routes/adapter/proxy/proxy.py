@@ -1,6 +1,6 @@
 """The `Proxy` port on HAProxy.
 
-Servers and canaries' shares change through the runtime API. Any other change is a reload, after which the old
+Servers, versions and shares change through the runtime API. Any other change is a reload, after which the old
 worker only finishes its requests. The files always hold the whole state, and the running process is compared
 with them, so a restarted daemon adopts it without a reload. A reload also executes the program again, which
 is how an update of HAProxy or of its libraries takes effect.
@@ -17,7 +17,7 @@ from contextlib import aclosing, suppress
 from pathlib import Path
 from typing import TypeVar
 
-from swarmpy.features.routes.adapter.proxy import access_log, backends, certificates, runtime
+from swarmpy.features.routes.adapter.proxy import access_log, backends, certificates, runtime, versions
 from swarmpy.features.routes.adapter.proxy import config as files
 from swarmpy.features.routes.adapter.proxy.counters import RequestTotals
 from swarmpy.features.routes.adapter.proxy.lost_tasks import abort_connections
@@ -222,10 +222,10 @@ class HAProxy:
         wanted = {
             (pool, backends.server_name(server)): (backend, server)
             for backend in config.backends
-            for pool, servers in backend.pools.items()
+            for pool, servers in backend.pools_with_standby.items()
             for server in servers
         }
-        retired = {current: await self._set_servers(current, wanted, files.shares(config))}
+        retired = {current: await self._set_servers(current, wanted, config)}
         for pid in await self._workers():
             if pid != current:
                 retired[pid] = await self._busy_servers(pid) - wanted.keys()
@@ -233,34 +233,51 @@ class HAProxy:
         self._synced = (config, current)
         self._retired = retired
 
+    async def _set_versions(self, pid: int, config: ProxyConfig) -> None:
+        path = str(self._process.directory / versions.MAP_FILE)
+        present = runtime.parse_map(await runtime.ask_worker(self._process.socket, pid, [f"show map {path}"]))
+        for command in versions.commands(path, present, versions.entries(config)):
+            await runtime.ask_worker(self._process.socket, pid, [command])  # one may fill a line
+
     async def _set_servers(
-        self, pid: int, wanted: Mapping[runtime.ServerKey, tuple[Backend, Server]], shares: Mapping[str, int]
+        self, pid: int, wanted: Mapping[runtime.ServerKey, tuple[Backend, Server]], config: ProxyConfig
     ) -> set[runtime.ServerKey]:
-        """Give the current worker these servers and shares. Return the servers that it still has besides.
+        """Give the current worker these servers. Return those that it still has besides.
 
         Shares are set between additions and removals, so no request goes to a version without a server.
+        Versions are set once their servers exist, and before those have a weight and can answer a page.
         """
 
         async def run(*commands: str) -> list[str]:
             return await runtime.ask_worker(self._process.socket, pid, commands)
 
-        present = runtime.parse_servers(await run("show servers state"))
-        commands: list[str] = []
+        listing = await run("show servers state")
+        present = runtime.parse_servers(listing)
+        weights = runtime.parse_weights(listing)
+        shares = files.shares(config)
+        additions: list[str] = []
         for key, (backend, server) in wanted.items():
             if key not in present:
-                commands.append(f"add server {'/'.join(key)} {backends.server_arguments(backend, server)}")
-                commands += [f"enable dynamic-cookie backend {key[0]}"] * backend.route.sticky
-                commands += [f"enable health {'/'.join(key)}"] * backends.is_checked(backend.route)
+                weights[key] = 0 if backend.versions else 1
+                arguments = backends.server_arguments(backend, server)
+                additions.append(f"add server {'/'.join(key)} {arguments} weight {weights[key]:d}")
+                additions += [f"enable dynamic-cookie backend {key[0]}"] * backend.route.sticky
+                additions += [f"enable health {'/'.join(key)}"] * backends.is_checked(backend.route)
             if not present.get(key):
-                commands.append(f"enable server {'/'.join(key)}")
+                additions.append(f"enable server {'/'.join(key)}")
+        replies = await run(*additions)
+        await self._set_versions(pid, config)
+        commands = _weight_commands(weights, wanted)
         commands += await self._share_commands(pid, shares)
         for key in sorted(present.keys() - wanted.keys()):
             commands += [f"{verb} server {'/'.join(map(word, key))}" for verb in ("disable", "del")]
-        if commands:
-            replies = await run(*commands)
-            present = runtime.parse_servers(await run("show servers state"))
+        if additions or commands:
+            replies += await run(*commands)
+            listing = await run("show servers state")
+            present = runtime.parse_servers(listing)
+            unweighted = _weight_commands(runtime.parse_weights(listing), wanted)
             in_use = {key for key, enabled in present.items() if enabled}
-            if in_use != wanted.keys() or await self._share_commands(pid, shares):
+            if in_use != wanted.keys() or unweighted or await self._share_commands(pid, shares):
                 raise ProxyError(f"HAProxy did not accept a change of servers: {' '.join(replies)[:300]}")
         return present.keys() - wanted.keys()
 
@@ -346,6 +363,14 @@ class HAProxy:
                         yield text
                     elif (await self._identify())[0] != pid:
                         return
+
+
+def _weight_commands(
+    present: Mapping[runtime.ServerKey, int], wanted: Mapping[runtime.ServerKey, tuple[Backend, Server]]
+) -> list[str]:
+    """Return the commands that take servers off standby, and then those that put others on it."""
+    weights = sorted(((backends.weight(*wanted[key]), key) for key in wanted if key in present), reverse=True)
+    return [f"set weight {'/'.join(key)} {weight:d}" for weight, key in weights if weight != present[key]]
 
 
 async def _in_thread(job: Callable[[], T]) -> T:

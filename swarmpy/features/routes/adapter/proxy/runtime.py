@@ -77,6 +77,19 @@ def parse_servers(lines: Sequence[str]) -> dict[ServerKey, bool]:
     return {(match[1], match[2]): match[3] == "0" for match in matches if match}
 
 
+def parse_weights(lines: Sequence[str]) -> dict[ServerKey, int]:
+    """Parse `show servers state` into the weights of the tasks' servers."""
+    pattern = r"\d+ (\S+:\S+) \d+ (\S+\.\d+) \S+ \d+ \d+ (\d{1,3}) "
+    matches = (re.match(pattern, line, re.ASCII) for line in lines)
+    return {(match[1], match[2]): int(match[3]) for match in matches if match}
+
+
+def parse_map(lines: Sequence[str]) -> dict[str, str]:
+    """Parse `show map` into its values by backend."""
+    matches = (re.fullmatch(r"0x\S+ (\S+:\S+) (\S+)", line) for line in lines)
+    return {match[1]: match[2] for match in matches if match}
+
+
 def parse_shares(lines: Sequence[str]) -> dict[str, int]:
     """Parse `show map` into the canaries' shares by backend."""
     matches = (re.fullmatch(r"0x\S+ (\S+:\S+) (-?\d{1,3})", line, re.ASCII) for line in lines)

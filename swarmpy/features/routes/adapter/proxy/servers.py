@@ -73,7 +73,7 @@ def parse_stats(lines: Sequence[str]) -> dict[str, ServerStats]:
     """Parse `show stat` into the tasks' servers, by BACKEND/SERVER."""
     return {
         name: ServerStats(
-            enabled=not (row.get("status") or "").startswith("MAINT"),
+            enabled=not (row.get("status") or "").startswith("MAINT") and row.get("weight") != "0",
             sent=_sum(row, "stot"),
             answered=_sum(row, "hrsp_other", *(f"hrsp_{status}" for status in STATUS_CLASSES)),
             errors=_sum(row, "hrsp_5xx"),
