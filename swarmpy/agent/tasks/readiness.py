@@ -29,6 +29,8 @@ UNREADABLE_TIMEOUT = 1.0
 """Seconds for which an unreadable namespace is assumed to belong to a container that just exited. After that,
 it is treated as inaccessible.
 """
+EXIT_TIMEOUT = 30.0
+"""The same for a routed task, and once any namespace has been read. A busy Engine reports an exit late."""
 
 ProcessKey = tuple[str, int]
 """(container ID, PID). A restarted container is tracked afresh."""
@@ -44,8 +46,9 @@ class ReadinessMonitor:
         self._first_seen: dict[ProcessKey, float] = {}
         """When each running process was first seen."""
         self._open_ports: dict[ProcessKey, frozenset[int]] = {}
-        self._unreadable_since: dict[ProcessKey, float] = {}
-        """When each namespace became unreadable."""
+        self._hidden_at: dict[ProcessKey, float] = {}
+        """When each namespace that cannot be read starts to count as inaccessible."""
+        self._has_read = False
         self._awaited: dict[ProcessKey, AwaitPorts] = {}
         self._deadlines: dict[ProcessKey, float] = {}
         self._has_work = asyncio.Event()
@@ -56,7 +59,7 @@ class ReadinessMonitor:
         alive = {_process_key(container) for container in containers if container.alive}
         self._first_seen = {key: self._first_seen.get(key, now) for key in alive}
         self._open_ports = {key: ports for key, ports in self._open_ports.items() if key in alive}
-        self._unreadable_since = {key: since for key, since in self._unreadable_since.items() if key in alive}
+        self._hidden_at = {key: at for key, at in self._hidden_at.items() if key in alive}
         self._awaited = {key: one for key, one in self._awaited.items() if key in alive}
 
     def annotate(self, container: Container) -> Container:
@@ -66,7 +69,7 @@ class ReadinessMonitor:
         since = self._first_seen.get(key)
         if since is None:
             return container
-        hidden = now - self._unreadable_since.get(key, now) >= UNREADABLE_TIMEOUT
+        hidden = key in self._hidden_at and now >= self._hidden_at[key]
         sockets = SocketState(self._open_ports.get(key, frozenset()), now - since, hidden)
         return replace(container, sockets=sockets)
 
@@ -98,16 +101,18 @@ class ReadinessMonitor:
                 await asyncio.sleep(max(POLL_INTERVAL, IDLE_FACTOR * (now - started)))
 
     def _record_poll(self, key: ProcessKey, ports: frozenset[int] | None, now: float) -> None:
+        wait = self._awaited[key]
         if ports is not None:
-            self._unreadable_since.pop(key, None)
+            self._has_read = True
+            self._hidden_at.pop(key, None)
             self._open_ports[key] = ports
-            wait = self._awaited[key]
             done = wait.ports <= ports if wait.needs_all else bool(wait.ports & ports)
         else:
-            if key not in self._unreadable_since:
-                self._unreadable_since[key] = now
+            if key not in self._hidden_at:
+                timeout = EXIT_TIMEOUT if wait.routed or self._has_read else UNREADABLE_TIMEOUT
+                self._hidden_at[key] = now + timeout
                 self._refresh()
-            done = now - self._unreadable_since[key] >= UNREADABLE_TIMEOUT
+            done = now >= self._hidden_at[key]
             if done:
                 logger.warning("cannot inspect listening sockets, assuming ready: container=%s", key[0])
         if done or now >= self._deadlines[key]:

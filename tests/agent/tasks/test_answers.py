@@ -13,6 +13,7 @@ from swarmpy.plan.agent.tasks import answers, readiness
 from swarmpy.plan.agent.tasks.model import Container
 from swarmpy.sim.fakes.containers import Behaviour
 from tests.agent.rig import AgentRig, make_task
+from tests.agent.tasks.test_readiness import UnreadableSockets
 
 HANGS = 0
 
@@ -146,3 +147,17 @@ def test_an_unreachable_listener_fails_within_seconds(health):
 def test_a_healthy_task_is_ready_once_its_listeners_were_looked_at():
     assert [wait.probe.passive for wait in verdict("healthy", Answer(), 0).waits] == [True]
     assert verdict("healthy", NOT_ASKED, 0) == answers.Verdict()
+
+
+def test_a_task_that_has_exited_is_not_ready_while_the_engine_has_yet_to_say_so():
+    rig = AgentRig()
+    rig.sockets = UnreadableSockets(rig.dockerd)
+
+    async def scenario():
+        await rig.leader.assign(routed())
+        await rig.boot()
+        await asyncio.sleep(20)
+        assert rig.leader.state("t1") == "starting"
+        await rig.wait_until(lambda: rig.leader.state("t1") == "running", 20)  # so it is merely hidden
+
+    rig.run(scenario)

@@ -65,6 +65,7 @@ class AwaitPorts:
     timeout: float
     needs_all: bool = True
     """If false, one of the ports is enough."""
+    routed: bool = False
 
 
 def parse_wait(text: str) -> float | None:
@@ -154,11 +155,9 @@ def check_ready(assigned: AssignedTask, one: StartedContainer) -> AwaitPorts | s
     if not closed:
         return ""
     ports = _task_ports(assigned, one.exposed_ports)
-    return (
-        AwaitPorts(assigned.id, one.id, one.pid, ports, remaining)
-        if remaining
-        else _timeout_message(assigned, closed)
-    )
+    if not remaining:
+        return _timeout_message(assigned, closed)
+    return AwaitPorts(assigned.id, one.id, one.pid, ports, remaining, routed=bool(served_routes(assigned)))
 
 
 def _await_first_port(assigned: AssignedTask, one: StartedContainer) -> AwaitPorts | None:
@@ -169,7 +168,8 @@ def _await_first_port(assigned: AssignedTask, one: StartedContainer) -> AwaitPor
     remaining = (AWAITED_WAIT if timeout is None else timeout) - one.sockets.elapsed
     if not ports or ports & one.sockets.ports or remaining <= CLOCK_TOLERANCE:
         return None
-    return AwaitPorts(assigned.id, one.id, one.pid, ports, remaining, needs_all=False)
+    routed = bool(served_routes(assigned))
+    return AwaitPorts(assigned.id, one.id, one.pid, ports, remaining, needs_all=False, routed=routed)
 
 
 def describe_wait(assigned: AssignedTask, one: StartedContainer) -> str:
