@@ -8,12 +8,14 @@ OPTIONAL, ANSWER, PREFER_PASS, PASS = "", "answer", "prefer-pass", "pass"
 """What a starting task must do for a route: nothing, answer with any status, or pass. With OPTIONAL it still
 gets time to answer, and with PREFER_PASS time to pass.
 """
+SUCCEED = "succeed"
+"""It must answer its health path with 2xx or 3xx. An agent from before 0.5.0 takes this as PASS."""
 GRPC_HEALTH_PATH = "/grpc.health.v1.Health/Check"
 
 
-def passes(status: int) -> bool:
+def passes(status: int, demand: str = PASS) -> bool:
     """Return whether an answer with this HTTP status passes the probe. 0 stands for no answer."""
-    return 0 < status < 500
+    return 0 < status < (400 if demand == SUCCEED else 500)
 
 
 @dataclass(frozen=True, slots=True)

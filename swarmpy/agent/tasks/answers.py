@@ -106,7 +106,7 @@ class AnswerMonitor:
             if answer != series.answer:
                 series.answer = answer
                 self._wake()
-            if passes(answer.status):
+            if passes(answer.status, series.wait.demand):
                 return
             longest = MAX_INTERVAL if series.wait.timeout is None else MAX_STARTING_INTERVAL
             await asyncio.sleep(min(longest, max(MIN_INTERVAL, BACKOFF * (loop.time() - series.started_at))))

@@ -9,10 +9,10 @@ from __future__ import annotations
 
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task
-from swarmpy.model.route_probes import ANSWER, OPTIONAL, PASS, PREFER_PASS, passes
-from swarmpy.model.specs import endpoint_view
+from swarmpy.model.route_probes import ANSWER, OPTIONAL, PASS, PREFER_PASS, SUCCEED, passes
+from swarmpy.model.specs import endpoint_view, service_view
 from swarmpy.plan.orchestrator.probe_history import has_run, last_to_pass
-from swarmpy.plan.orchestrator.update_failures import PAUSED, ROLLBACK_PAUSED, is_updating
+from swarmpy.plan.orchestrator.update_failures import PAUSED, ROLLBACK_PAUSED, UPDATING, is_updating
 from swarmpy.state.cluster_state import ClusterState
 
 
@@ -25,7 +25,26 @@ def expected_answers(state: ClusterState, service: Service, task: Task) -> tuple
     ]
     predecessors = _predecessors(service, task, earlier)
     spec = service.requested.view if task.is_canary else service.view
-    return tuple((route.address, _demand(route.address, earlier, predecessors)) for route in spec.routes)
+    demands = {route.address: _demand(route.address, earlier, predecessors) for route in spec.routes}
+    for route in spec.routes:
+        if route.health and _must_succeed(route.address, service, task, earlier):
+            demands[route.address] = SUCCEED
+    return tuple(demands.items())
+
+
+def _must_succeed(route: str, service: Service, task: Task, earlier: list[Task]) -> bool:
+    """Return whether the task has a new spec, and the last version answered a health path with 2xx or 3xx.
+
+    This holds in a paused update too, or a restarted task would run and lower the demand on the next version.
+    """
+    is_unfinished = service.update is not None and service.update.state in (UPDATING, PAUSED)
+    if not task.is_canary and not (is_unfinished and task.spec_version == service.spec_version):
+        return False
+    before = service.view if task.is_canary else service_view(service.previous_spec or "{}")
+    if not any(one.health and one.address == route for one in before.routes):
+        return False
+    last = last_to_pass(route, [other for other in earlier if other.spec_version != task.spec_version])
+    return last is not None and passes(dict(last.status.answers)[route], SUCCEED)
 
 
 def _demand(route: str, earlier: list[Task], predecessors: list[Task]) -> str:

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from swarmpy.model.labels import ROUTES_LABEL
 from swarmpy.model.objects import Attachment
-from swarmpy.model.route_probes import ANSWER, NOT_ASKED, OPTIONAL, PASS, PREFER_PASS, Answer
+from swarmpy.model.route_probes import ANSWER, NOT_ASKED, OPTIONAL, PASS, PREFER_PASS, SUCCEED, Answer
 from swarmpy.plan.agent.tasks import answers, readiness
 from swarmpy.plan.agent.tasks.model import Container
 from swarmpy.sim.fakes.containers import Behaviour
@@ -81,6 +81,20 @@ def test_the_status_says_what_the_task_answers(start):
     }
     assert "GET shop.test/ on port 80 got status 500 for 10 s" in status.err
     assert "health=/PATH" in status.err
+
+
+@pytest.mark.parametrize(
+    ("demand", "statuses", "state"),
+    [
+        (SUCCEED, [(0, 404)], "failed"),
+        (SUCCEED, [(0, 404), (5, 302)], "running"),
+        (PASS, [(0, 401)], "running"),
+    ],
+)
+def test_a_health_path_that_succeeded_must_not_answer_4xx(start, demand, statuses, state):
+    _, status, _ = start(routed("shop.test,port=80,health=/up", demand), *statuses)
+    assert status.state.api_name == state
+    assert ("status 404 for 10 s, unlike with the previous version" in status.err) == (state == "failed")
 
 
 def test_health_must_pass_even_without_a_predecessor(start):

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from swarmpy.manager.dispatcher.session import build_assignment
 from swarmpy.model.commands import UpdateCluster
 from swarmpy.model.lifecycle import NodeState, TaskState
-from swarmpy.model.route_probes import ANSWER, OPTIONAL, PASS, PREFER_PASS
+from swarmpy.model.route_probes import ANSWER, OPTIONAL, PASS, PREFER_PASS, SUCCEED
 from swarmpy.model.specs import service_view
 from swarmpy.model.specs.defaults import service_with_defaults
 from swarmpy.plan.diagnostics.drain_progress import departures
@@ -20,6 +20,7 @@ from tests.features.routes.test_plan import Cluster
 from tests.plan.harness import make_node
 
 ROUTE = "shop.test,port=80"
+HEALTH = f"{ROUTE},health=/up"
 VOLUME = {"Type": "volume", "Source": "data", "Target": "/data"}
 BIND = {"Type": "bind", "Source": "/srv/data", "Target": "/data"}
 
@@ -80,6 +81,29 @@ def test_a_new_version_must_answer_as_well_as_the_old_one(answer, demand):
     site = Site(answer)
     site.release("app:2")
     assert site.demand() == demand
+
+
+@pytest.mark.parametrize(
+    ("before", "answer", "demand"),
+    [(HEALTH, 200, SUCCEED), (HEALTH, 302, SUCCEED), (HEALTH, 401, PASS), (ROUTE, 200, PASS)],
+)
+def test_a_health_path_must_succeed_if_it_did(before, answer, demand):
+    site = Site(answer, routes=before)
+    site.routes = HEALTH
+    site.release("app:2")
+    assert site.demand() == demand
+
+
+def test_a_failed_update_does_not_lower_the_demand_on_a_health_path():
+    site = Site(routes=HEALTH, Order="stop-first", FailureAction="pause")
+    site.release("app:2")
+    site.stop_old()
+    for _ in range(8):
+        site.crash(site.newest())
+        site.advance(10)
+    assert (site.service.update.state, site.demand()) == ("paused", SUCCEED)
+    site.release("app:3")
+    assert site.demand() == SUCCEED
 
 
 def test_a_first_task_must_answer():

@@ -20,6 +20,7 @@ from swarmpy.model.route_probes import (
     OPTIONAL,
     PASS,
     PREFER_PASS,
+    SUCCEED,
     Answer,
     Probe,
     passes,
@@ -68,6 +69,7 @@ class AwaitAnswer:
     pid: int
     probe: Probe
     timeout: float | None = None
+    demand: str = PASS
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,9 +103,11 @@ def judge(assigned: AssignedTask, one: ProbedContainer) -> Verdict:
             elif seen.answer.unreachable_listener:
                 return Verdict(error=_describe_unreachable(probe, seen.answer))
             continue
-        demand = PASS if route.health else dict(assigned.expected_answers).get(probe.route, OPTIONAL)
+        demand = dict(assigned.expected_answers).get(probe.route, OPTIONAL)
+        if route.health and demand != SUCCEED:
+            demand = PASS
         status = seen.answer.status
-        if passes(status) or (status and demand in (OPTIONAL, ANSWER)):
+        if passes(status, demand) or (status and demand in (OPTIONAL, ANSWER)):
             continue
         timeout = _timeout(assigned, demand, status)
         remaining = min(
@@ -111,9 +115,9 @@ def judge(assigned: AssignedTask, one: ProbedContainer) -> Verdict:
         )
         outcome = _describe(probe, seen.answer)
         if remaining > readiness.CLOCK_TOLERANCE:
-            waits.append(AwaitAnswer(assigned.id, one.id, one.pid, probe, remaining))
+            waits.append(AwaitAnswer(assigned.id, one.id, one.pid, probe, remaining, demand))
             waiting = waiting or outcome
-        elif demand == PASS or (not status and demand != OPTIONAL):
+        elif demand in (PASS, SUCCEED) or (not status and demand != OPTIONAL):
             return Verdict(error=f"{outcome} for {timeout:g} s{_advice(route, status)}")
         else:
             warning = warning or f"{outcome} for {timeout:g} s"
@@ -195,7 +199,9 @@ def _timeout(assigned: AssignedTask, demand: str, status: int) -> float:
         return PREFERRED_NOT_READY_WAIT
     if not status or status in NOT_READY:
         return _limit(assigned)
-    raised = readiness.parse_wait(assigned.service_labels.get(readiness.LABEL, "")) if demand == PASS else 0
+    if demand not in (PASS, SUCCEED):
+        return ERROR_WAIT
+    raised = readiness.parse_wait(assigned.service_labels.get(readiness.LABEL, ""))
     return max(ERROR_WAIT, raised or 0)
 
 
@@ -215,7 +221,7 @@ def _describe_unreachable(probe: Probe, answer: Answer) -> str:
 
 def _advice(route: Route, status: int) -> str:
     longer = f"if it needs longer to start, raise the label {readiness.LABEL}"
-    if route.health:
+    if route.health and not passes(status):
         return f": see its logs; {longer}"
     cause = ", unlike with the previous version" if status else ""
     return f"{cause}: see its logs; {longer}, or name another path with the route option health=/PATH"
