@@ -1351,6 +1351,8 @@ class Release(Object, frozen=True, kw_only=True, tag="release"):
     """The keys of a deployment's warnings; see model/warning_keys.py."""
     optional_keys: tuple[str, ...] = ()
     """The IDs of a deployment's services and their optional Compose keys."""
+    already_failing: tuple[tuple[str, int], ...] = ()
+    """The services that were failing when it began, each with its number of healthy slots."""
 
 
 class VolumeSnapshot(StrictStruct, frozen=True, kw_only=True, gc=False):

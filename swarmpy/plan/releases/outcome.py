@@ -14,7 +14,7 @@ from swarmpy.plan.dependencies.release import hold_status
 from swarmpy.plan.diagnostics.failures import Failing, find_failing
 from swarmpy.plan.orchestrator import progress
 from swarmpy.plan.orchestrator.slots import service_slots
-from swarmpy.plan.releases import history, specs
+from swarmpy.plan.releases import earlier_failures, history, specs
 from swarmpy.plan.volumes import conversions
 from swarmpy.state.cluster_state import ClusterState
 
@@ -27,6 +27,8 @@ class Verdict:
     text: str = ""
     failed: tuple[str, ...] = ()
     """For a release, the services that have failed."""
+    excused: bool = False
+    """For a service, whether it counts as succeeded only because it was failing before the release."""
 
 
 def judge(now: int, state: ClusterState, release: Release) -> Verdict:
@@ -35,19 +37,26 @@ def judge(now: int, state: ClusterState, release: Release) -> Verdict:
     if failed := tuple(name for name, one in verdicts.items() if one.state == "failed"):
         return Verdict("failed", f"service {failed[0]}: {verdicts[failed[0]].text}", failed)
     done = not release.steps and all(one.state == "succeeded" for one in verdicts.values())
-    return Verdict("succeeded" if done else "running")
+    if not done:
+        return Verdict("running")
+    notes = (f"service {name}: {one.text}" for name, one in verdicts.items() if one.excused)
+    return Verdict("succeeded", "; ".join(notes))
 
 
 def judge_services(now: int, state: ClusterState, release: Release) -> dict[str, Verdict]:
-    """Return the state of each service, by name. Unchanged services count too, or a later change would make
-    a broken stack a rollback's target. Jobs that the release did not start do not.
+    """Return the state of each service, by name. Unchanged services count too, unless they were failing
+    before and are no worse. Jobs that the release did not start do not.
     """
     kept = history.specs_of(state, release)
     verdicts = {}
     for name in sorted({*kept, *release.changed}):
         service = state.service_named(name)
         if service and service.runs is None and (name in release.changed or not service.view.is_job):
-            verdicts[name] = _judge_service(now, state, release, service, kept.get(name))
+            verdict = _judge_service(now, state, release, service, kept.get(name))
+            if verdict.state != "succeeded" and earlier_failures.is_excused(now, state, release, service):
+                text = f"it was failing before this release ({verdict.text})"
+                verdict = Verdict("succeeded", text, excused=True)
+            verdicts[name] = verdict
     return verdicts
 
 
@@ -98,7 +107,7 @@ def _judge_tasks(
     if not converged or phase == "updating" or (failing and failing.looping):
         return Verdict("running", text + (f", {failing.summary}" if failing else ""))
     started = (task.state_since for task in state.tasks_of(service.id) if task.desired == TaskState.RUNNING)
-    monitored = failing or (service.name in release.changed and not phase.endswith("completed"))
+    monitored = failing or service.name in release.changed or release.restores
     if monitored and counts.current and now - max(started) < service.view.update.monitor:
         return Verdict("running", f"{text}, verifying")
     return Verdict("succeeded", text)

@@ -70,6 +70,22 @@ async def test_refused_variable_is_not_said_to_be_empty(deploy, flags):
     assert "PW is not set; using an empty string" in text
 
 
+@pytest.mark.parametrize("flags", [(), ("--atomic",)])
+async def test_a_service_that_was_failing_is_named_and_not_awaited(rig, deploy, tmp_path, flags):
+    text = FILE + "  side: {image: 'side:1', deploy: {placement: {constraints: [node.labels.ssd==1]}}}\n"
+    await deploy(text=text % 1)
+    (file := tmp_path / "compose.yaml").write_text(text % 2)
+    command = asyncio.create_task(
+        stack(rig, "deploy", "--resolve-image=never", "-c", str(file), *flags, "shop")
+    )
+    while not command.done():
+        await finish(rig)
+        await asyncio.sleep(0.2)
+    code, output = command.result()
+    assert code == 0, output
+    assert output.count("Warning: service shop_side: it was failing before this release") == 1
+
+
 async def test_env_add_takes_no_value_away(rig, deploy):
     await deploy(password="hunter2")
     command = ("-m", "swarmpy", "-H", f"unix://{rig.socket}", "service", "update", "--env-add", "PASSWORD")

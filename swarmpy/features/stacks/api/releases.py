@@ -29,7 +29,7 @@ from swarmpy.plan import levels
 from swarmpy.plan.access.admission import admit_step
 from swarmpy.plan.access.roles import DEPLOY, LOGS, READ
 from swarmpy.plan.dependencies.conditions import awaits_promotion
-from swarmpy.plan.releases import history, outcome, specs
+from swarmpy.plan.releases import earlier_failures, history, outcome, specs
 from swarmpy.state.cluster_state import ClusterState
 
 NOT_RECORDED = (
@@ -206,6 +206,7 @@ def _summary(state: ClusterState, release: Release) -> render.Json:
         "changed",
     )
     return {name: getattr(release, name) for name in fields} | {
+        "already_failing": list(earlier_failures.unrelated_services(release)),
         "restores": release.restores or None,
         "created_at": render.timestamp(release.created_at),
         "ended_at": render.timestamp(release.ended_at) if release.ended_at else None,

@@ -132,7 +132,9 @@ def deploy(parsed: ParsedArgs) -> int:
             if release and parsed.get_bool("atomic") and not parsed.get_bool("detach"):
                 releases.wait_atomic(client, name, release, log, quiet=parsed.get_bool("quiet"))
             elif not parsed.get_bool("detach"):
-                _wait(client, steps, known, log, quiet=parsed.get_bool("quiet"))
+                unrelated = releases.already_failing(client, name, release)
+                awaited = [step for step in steps if step["name"] not in unrelated]
+                _wait(client, awaited, known, log, quiet=parsed.get_bool("quiet"))
                 releases.check_outcome(client, name, release)
     if routed := {spec["Name"] for spec in stack.services if spec.get("Labels", {}).get(ROUTES_LABEL)}:
         urls.print_urls(client, routed, wait=not parsed.get_bool("detach"))

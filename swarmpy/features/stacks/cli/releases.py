@@ -172,13 +172,19 @@ def wait_atomic(client: Client, name: str, number: int, log: WarningLog, *, quie
     )
 
 
+def already_failing(client: Client, name: str, number: int | None) -> list[str]:
+    """Return the services that were failing before a release, and that it leaves unchanged."""
+    listed = _read_patiently(client, name) if number else []
+    return next((item.get("already_failing", []) for item in listed if item["number"] == number), [])
+
+
 def check_outcome(client: Client, name: str, number: int | None) -> None:
     """After a deployment's services have converged, raise CommandError if its release has failed all the
     same. Say what it is waiting for if it has not ended.
     """
     listed = _read_patiently(client, name) if number else []
     for release in (item for item in listed if item["number"] == number):
-        if release["state"] == "failed":
+        if release["state"] in ("failed", "succeeded"):
             _check(name, release)
         elif release["state"] == "running" and not release.get("awaits_promotion"):
             waits = "; ".join(f"{service}: {text}" for service, text in release["progress"].items())
@@ -192,6 +198,8 @@ def _check(name: str, release: Release) -> None:
             f"release {release['number']} {ending}: {escape_control(release['reason'])}\n"
             f"  see 'swarmpy stack history {name}' and 'swarmpy stack ps --no-trunc {name}'"
         )
+    if release["reason"]:
+        warn(escape_control(f"Warning: {release['reason']}; see 'swarmpy stack ps --no-trunc {name}'"))
 
 
 def wait(client: Client, name: str, number: int, *, quiet: bool) -> tuple[Release, Release | None]:

@@ -49,6 +49,7 @@ def start(ledger: Ledger, release: Release, admit: AdmitStep, follows: int | Non
         raise FailedPrecondition(
             f"stack {release.stack} has changed meanwhile: see 'swarmpy stack history {release.stack}'"
         )
+    release = ledger.with_earlier_failures(release)
     _apply_steps(ledger, replace(release, number=number + 1, applied_at=ledger.now), admit, at_least=0)
 
 

@@ -10,8 +10,9 @@ from swarmpy.features.stacks.plan.releases.steps import MAX_BYTES
 from swarmpy.model.ids import derive_id
 from swarmpy.model.kinds import NETWORK
 from swarmpy.model.objects import Release, ReleaseSpec
+from swarmpy.plan import levels
 from swarmpy.plan.lookup.stacks import owned
-from swarmpy.plan.releases import history, outcome, specs
+from swarmpy.plan.releases import earlier_failures, history, outcome, specs
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.cluster_state import ClusterState
 
@@ -60,6 +61,15 @@ class Ledger:
             elif verdict.state == "succeeded" or last.state == "running":
                 self.end(last, verdict)
         return last.number
+
+    def with_earlier_failures(self, release: Release) -> Release:
+        """Return a new release with the services that are failing now, if all managers can store that."""
+        if not levels.is_available(self.state, levels.EARLIER_FAILURES):
+            return release
+        failing = earlier_failures.survey(self.now, self.state, release)
+        if failing:
+            self.apply(levels.require(self.state, [levels.EARLIER_FAILURES]))
+        return replace(release, already_failing=failing)
 
     def end(self, release: Release, verdict: outcome.Verdict) -> Release:
         """Record how a release ended."""

@@ -9,6 +9,7 @@ from swarmpy.model import commands as c
 from swarmpy.model.audit import Caller
 from swarmpy.model.objects import Release, Service
 from swarmpy.model.specs import SECOND
+from swarmpy.plan import levels
 from swarmpy.plan.releases import history, outcome, specs
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.cluster_state import ClusterState
@@ -83,7 +84,10 @@ def _open(ledger: Ledger, stack: str, names: set[str], caller: Caller | None) ->
     number = ledger.close_latest(stack) + 1
     author = author_of(ledger.state, caller)
     key = ledger.new_id(stack, number)
-    return Release(id=key, stack=stack, number=number, source="api", author=author, process=process)
+    release = Release(id=key, stack=stack, number=number, source="api", author=author, process=process)
+    if not levels.is_in_use(ledger.state, levels.EARLIER_FAILURES):  # an ordinary update raises no level
+        return release
+    return ledger.with_earlier_failures(release)
 
 
 def _store(ledger: Ledger, release: Release, names: set[str]) -> None:

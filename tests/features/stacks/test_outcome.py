@@ -1,0 +1,110 @@
+"""A release is judged on what it changed or made worse, and succeeds only on tasks that have stayed up."""
+
+import pytest
+
+from swarmpy.features.stacks.plan import deploy as stack
+from swarmpy.model.lifecycle import TaskState
+from swarmpy.plan import levels
+from swarmpy.plan.releases import outcome
+from tests.features.stacks.harness import node
+from tests.features.stacks.test_releases import Releases, app
+
+CRASHING = app("crash", "side")
+
+
+class Shop(Releases):
+    """The tasks of `side` also fail in the slots of `doomed`, and while `web` runs app:hostile."""
+
+    doomed = ()
+
+    def run_agents(self):
+        super().run_agents()
+        for task in self.running(self.state.service_named("side").id):
+            if task.slot in self.doomed or "app:hostile" in self.images():
+                self.report(task, TaskState.FAILED, "task: non-zero exit (1)")
+
+
+def shop(*doomed):
+    h = Shop()
+    h.deploy(app(1), app(1, "side"))
+    h.doomed = doomed
+    h.settle(10)
+    return h
+
+
+@pytest.mark.parametrize("doomed", [(1,), (1, 2)])
+def test_a_service_that_was_crashing_is_reported_and_the_release_stays(doomed):
+    h = shop(*doomed)
+    h.deploy(app(2), app(1, "side"), atomic=True)
+    assert (h.states, h.images()) == (["succeeded"] * 2, {"app:2"})
+    assert "service side: it was failing before this release" in h.releases[1].reason
+    assert "exit code 1" in h.releases[1].reason
+
+
+def test_a_service_that_had_no_node_is_reported_too():
+    h = Releases()
+    for version in (1, 2):
+        h.deploy(app(version), app(1, "side", constraints=["node.labels.ssd==1"]))
+    assert h.states == ["failed", "succeeded"]
+    assert "service side: it was failing" in h.releases[1].reason
+
+
+@pytest.mark.parametrize("doomed", [(), (1,)])
+def test_a_release_that_makes_another_service_worse_fails(doomed):
+    h = shop(*doomed)
+    h.deploy(app("hostile"), app(1, "side"), atomic=True)
+    h.advance(300)  # by which any slot has recovered
+    h.settle(1)
+    assert (h.states[1:], h.releases[1].failed, h.images()) == (["failed", "succeeded"], ("side",), {"app:1"})
+
+
+def test_a_crashing_service_counts_if_the_release_changes_it_or_nothing():
+    h = shop(1, 2)
+    h.deploy(app(1), app(1, "side"))
+    h.deploy(app(2), app(2, "side"))
+    assert h.states[1:] == ["failed", "failed"]
+
+
+def test_a_rollback_is_not_failed_by_a_service_that_it_has_nothing_to_do_with():
+    h = shop(1, 2)
+    h.deploy(app("crash"), app(1, "side"), atomic=True)
+    assert (h.states[1:], h.releases[1].failed) == (["failed", "succeeded"], ("web",))
+
+
+@pytest.mark.parametrize("atomic", [True, False])
+def test_a_rollback_fails_if_the_damage_remains(atomic):
+    h = shop()
+    h.start(h.steps(stack.Stack("s", services=(app(2), app(1, "side")))), source="deploy", atomic=atomic)
+    h.doomed = (1, 2)
+    h.settle(60)
+    if not atomic:
+        h.roll_back()
+    assert h.states[1:] == ["failed", "failed"]
+
+
+@pytest.mark.parametrize(("level", "state"), [(3, "failed"), (4, "succeeded")])
+def test_the_record_needs_upgraded_managers(level, state):
+    h = Releases(node("m1", level), level=0)
+    for step in h.steps(stack.Stack("s", services=(app(1), CRASHING))):
+        h.submit(step.command)
+    h.settle()
+    h.deploy(app(2), CRASHING)
+    assert h.states[-1] == state
+    assert levels.is_in_use(h.state, levels.EARLIER_FAILURES) == bool(h.releases[-1].already_failing)
+
+
+def test_a_task_that_has_just_started_is_monitored_although_its_update_has_completed():
+    h = Releases()
+    h.deploy(app(1))
+    h.start(h.steps(stack.Stack("s", services=(app(2),))), source="rollback", restores=1)
+    for _ in range(10):
+        h.run_agents()
+        h.advance(3)
+    web = h.state.service_named("web")
+    h.set_node(h.nodes_of("web")[0], availability="drain")
+    for _ in range(4):
+        h.run_agents()
+    assert web.update.state == "completed"
+    assert outcome.judge_services(h.now, h.state, h.releases[-1])["web"].text == "2/2 up to date, verifying"
+    h.advance(5)
+    assert outcome.judge(h.now, h.state, h.releases[-1]).state == "succeeded"
