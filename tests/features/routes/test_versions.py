@@ -1,7 +1,12 @@
 """Which versions a node's proxy is told about, from the start of an update to its end."""
 
+import pytest
+from msgspec.structs import replace
+
 from swarmpy.features.routes.plan.proxy import proxy_config
 from swarmpy.model.network.tables import before_versions
+from swarmpy.state.changes import Put
+from tests.plan.canary.test_split import Split
 from tests.plan.orchestrator.test_routed_updates import ROUTE, Site
 
 
@@ -46,3 +51,11 @@ def test_a_sticky_route_has_no_standby_server():
     site.release("app:2")
     site.start(site.newest())
     assert (backend(site).versions, backend(site).standby) == ((), ())
+
+
+@pytest.mark.parametrize(("percent", "count"), [(10, 2), (0, 0)])
+def test_a_canary_is_a_version_unless_it_gets_only_previews(percent, count):
+    split = Split(percent)
+    template = split.canary.template.replace('"web"', '"web:2"')
+    split.state = split.state.with_changes([Put(replace(split.canary, template=template))])
+    assert (len(backend(split).versions), backend(split).share) == (count, percent)
