@@ -182,7 +182,7 @@ async def test_nothing_is_deployed_without_its_content(load, project, compose, i
 async def test_an_env_file_that_is_not_committed_gets_advice(load):
     found = await load({"compose.yaml": f"{WEB}    env_file: .env\n"}, variables={"A": "1"})
     assert found.error == ""
-    assert "swarmpy stack env set --env-file FILE shop" in (await load({})).error
+    assert "swarmpy stack env set --env-file FILE --no-deploy shop" in (await load({})).error
 
 
 @pytest.mark.parametrize(
