@@ -25,6 +25,7 @@ from swarmpy.model.objects import (
     InternalCA,
     NodeDescription,
     Notification,
+    Override,
     RebalanceStatus,
     Receiver,
     Release,
@@ -670,6 +671,8 @@ class FollowStack(Command, frozen=True, kw_only=True, tag="follow-stack"):
     settings: FollowSettings | None = None
     redeploy: bool = True
     """Whether the newest commit is deployed even if it has been tried."""
+    repeat_running: bool = False
+    """Whether the commit that runs is deployed again, with the new settings."""
 
 
 class ChangeVariables(Command, frozen=True, kw_only=True, tag="change-variables"):
@@ -727,6 +730,8 @@ class UpdateBuild(Command, frozen=True, kw_only=True, tag="update-build"):
     digests: dict[str, str] = {}
     outcome: Literal["", "deployed", "failed", "expired"] = ""
     release: Release | None = None
+    overrides: tuple[Override, ...] = ()
+    """The stack's overrides when `release` was planned. It is refused if they have changed since."""
 
 
 class SettleBuilds(Command, frozen=True, kw_only=True, tag="settle-builds"):

@@ -46,6 +46,11 @@ INITIAL_SCRIPTS = "/docker-entrypoint-initdb.d"
 DATA_DIRECTORIES = ("/var/lib/postgresql", "/var/lib/mysql", "/data/db")
 
 
+def of_image(repository: str) -> str:
+    """Return the database or queue that an image is named after, or ""."""
+    return _BY_IMAGE.get(repository.rpartition("/")[2], "")
+
+
 def listening_on(port: int, repository: str) -> str:
     """Return the database or queue that is probably behind a container's port, or ""."""
-    return _BY_IMAGE.get(repository.rpartition("/")[2]) or _BY_PORT.get(port, "")
+    return of_image(repository) or _BY_PORT.get(port, "")

@@ -1311,6 +1311,17 @@ class ReleaseSpec(Object, frozen=True, kw_only=True, tag="release-spec"):
 ReleaseState = Literal["running", "succeeded", "failed", "superseded"]
 
 
+class Override(StrictStruct, frozen=True, kw_only=True):
+    """A manual change to a service of a followed stack that outlasts commits."""
+
+    service: str
+    kind: Literal["maintenance", "stopped", "suspended"]
+    route: str = ""
+    """The address of the route that shows the maintenance page."""
+    replicas: int = 0
+    """The count that a stopped service has in its file."""
+
+
 class Release(Object, frozen=True, kw_only=True, tag="release"):
     """A numbered change to a stack. `source` is deploy, rollback, api (any other request), or existing (the
     stack as it was before its first recorded change).
@@ -1353,6 +1364,10 @@ class Release(Object, frozen=True, kw_only=True, tag="release"):
     """The IDs of a deployment's services and their optional Compose keys."""
     already_failing: tuple[tuple[str, int], ...] = ()
     """The services that were failing when it began, each with its number of healthy slots."""
+    overrides: tuple[Override, ...] = ()
+    """Those that a commit or a rollback has kept, so that `specs` include them."""
+    finished: tuple[str, ...] | None = None
+    """The services, other than jobs, that had run to completion when the next release began, if known."""
 
 
 class VolumeSnapshot(StrictStruct, frozen=True, kw_only=True, gc=False):

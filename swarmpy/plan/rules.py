@@ -13,10 +13,9 @@ from swarmpy.model.objects import Service
 from swarmpy.plan.admission.declaration import Admitted, CommandTable, Declaration
 from swarmpy.plan.diagnostics.explanation import Explanation
 from swarmpy.plan.problems.model import Source
-from swarmpy.state.changes import Change
 from swarmpy.state.cluster_state import ClusterState
 
-Recorder = Callable[[int, ClusterState, AnyCommand, list[Change], Caller | None], list[Change]]
+Recorder = Callable[[int, ClusterState, AnyCommand, Admitted, Caller | None], Admitted]
 Amendment = Callable[[int, ClusterState, AnyCommand, Admitted], Admitted]
 """Takes the cluster time (ns), the state before a command, the command and its outcome so far."""
 Notes = Callable[[int, ClusterState, Service], Iterable[str]]
@@ -57,7 +56,7 @@ class Rules:
     gauges: tuple[Callable[[int, ClusterState], Iterable[Gauge]], ...] = ()
     """The metrics that the leader adds, given the wall time (ns)."""
     recorders: tuple[Recorder, ...] = ()
-    """Extend the changes of a command that is no step of another, knowing who sent it."""
+    """Extend the outcome of a command that is no step of another, knowing who sent it."""
     problems: tuple[Source, ...] = ()
     """What is wrong now. These run several times a second, so they must not visit every task."""
     risks: tuple[Source, ...] = ()

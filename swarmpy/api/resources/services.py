@@ -121,9 +121,11 @@ class ServicesApi:
         """DELETE /services/{id}."""
         state = await self._context.control().read_state()
         found = lookup.service(state, request.match_info["id"])
-        await self._context.submit(
+        result = await self._context.submit(
             RemoveService(request_id=self._context.request_id(request), service=found.id)
         )
+        if result.warnings:
+            return render.json_response({"Warnings": list(result.warnings)})
         return web.Response()
 
     async def _read_spec(self, request: web.Request) -> str:

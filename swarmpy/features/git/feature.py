@@ -35,11 +35,12 @@ class Git(Feature):
     @staticmethod
     def rules() -> Rules:
         """Return the commands of followed stacks, their problems, and their lines in `explain`."""
-        from swarmpy.features.git.plan import admission, shared_paths, status, variables
+        from swarmpy.features.git.plan import admission, manual, shared_paths, status, variables
         from swarmpy.plan.rules import Rules
 
         return Rules(
             commands=admission.COMMANDS,
+            recorders=(manual.with_warning,),
             risks=(shared_paths.shared_path_risks,),
             problems=(
                 status.follow_problems,

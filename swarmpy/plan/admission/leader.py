@@ -37,5 +37,5 @@ def admit(
         return [*feature_changes, *changes], result
     changes, result = access.admit(now, state, command, voters, user, rules=rules)
     for record in rules.recorders:
-        changes = record(now, state, command, changes, caller)
+        changes, result = record(now, state, command, (changes, result), caller)
     return changes, result

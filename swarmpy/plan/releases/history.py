@@ -1,4 +1,4 @@
-"""Queries on the release history, and which releases are kept."""
+"""Queries on the release history."""
 
 from __future__ import annotations
 
@@ -65,16 +65,23 @@ def last_deployment(state: ClusterState, stack: str) -> Release | None:
     return next((item for item in reversed(releases_of(state, stack)) if item.source == "deploy"), None)
 
 
+def lineage(state: ClusterState, stack: str, *, past_deployments: bool = False) -> Iterator[Release]:
+    """Yield the releases that the stack's specs result from, newest first, back to a deployment.
+
+    Those that a rollback has undone are left out. It ends early at a rollback whose target has expired.
+    """
+    restored = 0
+    for item in reversed(releases_of(state, stack)):
+        if restored in (0, item.number):
+            yield item
+            restored = item.restores
+            if item.source == "deploy" and not past_deployments:
+                return
+
+
 def variables_in_use(state: ClusterState, stack: str) -> tuple[str, ...] | None:
     """Return the variables of the deployment that the stack's specs go back to, or None if unknown."""
-    limit = None
-    for item in reversed(releases_of(state, stack)):
-        if limit is not None and item.number > limit:
-            continue
-        if item.source == "deploy":
-            return item.variables
-        limit = item.restores or limit
-    return None
+    return next((item.variables for item in lineage(state, stack) if item.source == "deploy"), None)
 
 
 def keeps_file(state: ClusterState, file_id: str) -> bool:
@@ -99,17 +106,11 @@ def check_limit(labels: Mapping[str, str]) -> bool:
         raise InvalidArgument(str(error)) from None
 
 
-def _limit(state: ClusterState) -> int:
+def limit(state: ClusterState) -> int:
+    """Return the number of releases that a stack keeps."""
     with suppress(ValueError):  # an older leader stores any value
         return label.parse_limit(state.cluster.view.labels.get(label.LABEL, "") if state.cluster else "")
     return label.DEFAULT_LIMIT
-
-
-def expired(state: ClusterState, stack: str) -> list[Release]:
-    """Return the releases beyond the limit. The one that a rollback would return to always stays."""
-    releases = releases_of(state, stack)
-    target = last_successful(state, stack, releases[-1].number)
-    return [item for item in releases[: -_limit(state)] if item is not target]
 
 
 def drop(state: ClusterState, stack: str, dropped: list[Release], unused: set[str]) -> Iterator[Delete]:

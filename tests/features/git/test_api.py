@@ -8,6 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from swarmpy.features.git.port import Listing
+from swarmpy.model.objects import Build, Release
 from swarmpy.sim.fakes.git import SimGit
 from swarmpy.state.changes import Put
 from tests.features.users.conftest import head, read_to_end, remote
@@ -134,3 +135,28 @@ async def test_a_webhooks_connection_serves_nothing_else(remote):
         answers = (await read_to_end(reader)).split(b"HTTP/1.1 ")[1:]
     assert [int(answer[:3]) for answer in answers] == [401, 401, 202, 401, 401]
     assert remote.rig.control.current.follows["shop"].version > before
+
+
+@pytest.mark.parametrize(
+    ("body", "ends"),
+    [
+        ({}, True),
+        ({"url": HTTPS["url"]}, True),
+        (HTTPS | {"url": "https://git.test/other.git"}, True),
+        ({"settings": {"files": ["other.yaml"]}, "limits": {"memory": 1 << 30}}, True),
+        (HTTPS, False),
+        ({"settings": {"branch": "trunk"}, "limits": {"memory": 1 << 30}}, False),
+    ],
+)
+async def test_only_another_source_ends_a_rollback(rig, body, ends):
+    await follow(rig, HTTPS)
+    rig.control.evolve(
+        [
+            Put(replace(rig.control.current.follows["shop"], redeploy=False)),
+            Put(Build(id="b", stack="shop", number=1, commit="a" * 40, state="succeeded", ended_at=-1)),
+            Put(Release(id="r", stack="shop", source="rollback", state="succeeded")),
+        ]
+    )
+    reply = (await follow(rig, body))[1]
+    assert rig.control.current.follows["shop"].redeploy == ends
+    assert ("a rollback holds" in str(reply)) != ends

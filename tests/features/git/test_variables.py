@@ -53,7 +53,8 @@ class Upgraded(Harness):
     def deploy(self, commit, state="succeeded"):
         self.poll(commit)
         self.end(
-            release=Release(id=commit, stack="shop", source="deploy", commit=commit), digests={"web:1": "1"}
+            release=Release(id=commit, stack="shop", source="deploy", commit=commit, applied=1),
+            digests={"web:1": "1"},
         )
         self.put(Put(replace(self.state.releases[commit], state=state, ended_at=self.now)))
         self.submit(c.SettleBuilds())

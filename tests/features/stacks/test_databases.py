@@ -41,3 +41,15 @@ def test_a_port_that_needs_no_grant_is_pointed_out_once():
     h = StackHarness()
     texts = [warnings(h, {}, EndpointSpec={"Ports": [{"TargetPort": 5432}]}) for _ in range(2)]
     assert ["opens PostgreSQL" in text for text in texts] == [True, False]
+
+
+@pytest.mark.parametrize(("image", "is_database"), [("postgres:17", True), ("app:1", False)])
+def test_a_restart_names_its_variable(image, is_database):
+    h = StackHarness()
+    notes = []
+    for port in (2525, 2525, 587):
+        [step] = h.deploy(service("db", container={"Image": image, "Env": ["A=1", f"SMTP_PORT={port}"]}))
+        notes.append(" ".join(step.notes))
+    assert notes[:2] == ["", ""]
+    assert ("PostgreSQL restarts for the change of SMTP_PORT, and" in notes[2]) == is_database
+    assert "587" not in notes[2]

@@ -71,11 +71,12 @@ class Releases(StackHarness):
         return planned
 
     def roll_back(self, to=None, **options):
-        target = rollback.choose_target(self.state, self.releases[-1], to)
+        target = rollback.choose_target(self.state, self.releases[-1], to, **options)
         planned = rollback.plan(
             self.now, self.state, target, f"s{self.state.version}", admit=ADMIT_STEP, **options
         )
-        self.start(planned, source="rollback", restores=target.number)
+        kept = rollback.kept_overrides(self.state, target)
+        self.start(planned, source="rollback", restores=target.number, overrides=kept)
         self.settle()
         return planned
 

@@ -203,9 +203,13 @@ def ps(parsed: ParsedArgs) -> int:
 def remove(parsed: ParsedArgs) -> int:
     """Remove services, continuing after failures."""
     client = Client(parsed.host)
-    return remove_each(
-        parsed.args, lambda reference: client.call("DELETE", f"/services/{path_segment(reference)}")
-    )
+
+    def remove_one(reference: str) -> None:
+        response = client.call("DELETE", f"/services/{path_segment(reference)}")
+        for warning in (response or {}).get("Warnings") or []:
+            warn(warning)
+
+    return remove_each(parsed.args, remove_one)
 
 
 def send_update(

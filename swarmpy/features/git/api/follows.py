@@ -23,6 +23,7 @@ from swarmpy.features.git.api.trial import Trial
 from swarmpy.features.git.plan import settings as rules
 from swarmpy.features.git.plan import status, variables, webhooks
 from swarmpy.features.git.port import GitPorts
+from swarmpy.features.stacks.plan.releases import overrides
 from swarmpy.model.commands import FollowStack, RequestPoll, UnfollowStack
 from swarmpy.model.objects import Build, BuildLimits, Follow, FollowSettings, GitRepository
 from swarmpy.plan import levels
@@ -53,8 +54,19 @@ class _Changes(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     @property
     def deploys(self) -> bool:
-        """Whether it asks for a deployment, which repeats a failed commit and ends a rollback."""
+        """Whether it asks for a deployment, which repeats a failed commit and may end a rollback."""
         return self == _Changes() or bool(self.url or self.limits or self.settings.keys() - _NOT_DEPLOYED)
+
+    def keeps_source(self, old: Follow) -> bool:
+        """Return whether it gives variables, logins or limits, and no other URL, branch or files."""
+        if old.repository is None or old.settings is None:
+            return False
+        source = {"branch": old.settings.branch, "files": list(old.settings.files)}
+        return (
+            bool(self.limits or self.settings.keys() & {"variables", "logins"})
+            and self.url in ("", old.repository.url)
+            and all(self.settings.get(key, value) == value for key, value in source.items())
+        )
 
 
 class FollowsApi:
@@ -92,6 +104,9 @@ class FollowsApi:
         last = status.last_build(state, name)
         deploys = changes.deploys or old.settings is None
         reply: render.Json = {"last_build": last.number if last else 0, "deploys": deploys}
+        holds = changes.keeps_source(old) and status.rollback_holds(state, old)
+        if holds:
+            reply |= _held_reply(state, old)
         with plain_errors():
             levels.require(state, [levels.FOLLOWS])
             if old.parent:
@@ -109,11 +124,13 @@ class FollowsApi:
                 for field, previews in (("variables", False), ("preview_variables", True)):
                     if field in changes.settings:
                         accepted = variables.replaced(state, name, accepted, previews=previews)
-                await self._try_variables(state, old, repository, accepted, listing.heads[accepted.branch])
+                commit = reply.get("kept_commit") or listing.heads[accepted.branch]
+                await self._try_variables(state, old, repository, accepted, commit)
             if accepted or repository.private_key:
-                await self._context.submit(
-                    FollowStack(stack=name, repository=repository, settings=accepted, redeploy=deploys)
-                )
+                command = FollowStack(stack=name, repository=repository, settings=accepted, redeploy=deploys)
+                if holds:
+                    command = replace(command, redeploy=False, repeat_running=reply["deploys"])
+                await self._context.submit(command)
         if not accepted and not listing.error:
             advice = "push it, or choose another with --branch"
             raise HttpError(424, f"{repository.url} has no branch {settings.branch}: {advice}")
@@ -122,7 +139,8 @@ class FollowsApi:
             message = f"cannot read {repository.url}: {listing.error}"
             return render.json_response(reply | {"message": message}, 424)
         if not settings.previews and any(key.startswith("preview_") for key in changes.settings):
-            reply["warnings"] = ["the options for previews have no effect until you give --previews PATTERN"]
+            warning = "the options for previews have no effect until you give --previews PATTERN"
+            reply.setdefault("warnings", []).append(warning)
         port = state.cluster.api.port if state.cluster and state.cluster.api else 0
         webhook = {"webhook_secret": settings.webhook_secret, "webhook_port": port} if changes.webhook else {}
         return render.json_response(reply | webhook)
@@ -220,6 +238,15 @@ class FollowsApi:
         return web.Response(status=202)
 
 
+def _held_reply(state: ClusterState, follow: Follow) -> render.Json:
+    """Say what becomes of new settings while a rollback holds."""
+    commit = status.running_commit(state, follow)
+    deploys = bool(commit) and levels.is_available(state, levels.STORED_ENV)
+    effect = f"commit {commit[:7]} keeps running" if deploys else "the change is only stored"
+    warning = f"a rollback holds, so {effect}: 'swarmpy stack follow {follow.id}' deploys the newest commit"
+    return {"deploys": deploys, "kept_commit": commit, "warnings": [warning]}
+
+
 def _find(state: ClusterState, request: web.Request) -> Follow:
     follow = state.follows.get(name := request.match_info["name"])
     if follow is None or not follow.branch:
@@ -248,6 +275,15 @@ def _follow(state: ClusterState, follow: Follow) -> render.Json:
         "summary": status.summary(state, follow),
         "polled_at": render.timestamp(origin.polled_at) if origin.polled_at else None,
         "error": origin.error,
+        "overrides": [
+            {
+                "service": item.service,
+                "kind": item.kind,
+                "route": item.route,
+                "summary": overrides.describe(item),
+            }
+            for item in overrides.active(state, follow.id)
+        ],
         "build": _build(state, last) if last else None,
     }
 

@@ -16,6 +16,7 @@ from swarmpy.features.git.leader.pinning import Pinning
 from swarmpy.features.git.plan import (
     builds,
     deployment,
+    manual,
     preview_grants,
     preview_hosts,
     preview_specs,
@@ -30,6 +31,7 @@ from swarmpy.features.images.port import BlobStore
 from swarmpy.features.stacks.plan import deploy as stacks
 from swarmpy.features.stacks.plan.deploy.model import optional_key_ids
 from swarmpy.features.stacks.plan.obstacles import Obstacles
+from swarmpy.features.stacks.plan.releases import overrides
 from swarmpy.features.stacks.plan.releases import steps as stored
 from swarmpy.features.stacks.streams import create_directory, inspect_sources
 from swarmpy.manager.leader_loop import LeaderContext
@@ -39,7 +41,7 @@ from swarmpy.model.commands import RecordImage, ReviseFile, UpdateBuild
 from swarmpy.model.errors import ClusterError, FailedPrecondition, InvalidArgument, Unavailable
 from swarmpy.model.ids import random_id
 from swarmpy.model.images import canonical_name, repository_of
-from swarmpy.model.objects import Build, Image, Release, User
+from swarmpy.model.objects import Build, Image, Override, Release, User
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.access.ownership import Owner
 from swarmpy.plan.admission.declaration import AdmitStep
@@ -86,6 +88,8 @@ class Deployment:
         self._project = Project(author=build.author, subject=build.subject)
         self._digests: dict[str, str] = {}
         self._waits_for = ""
+        self._found_overrides: tuple[Override, ...] = ()
+        self._kept_overrides: tuple[Override, ...] = ()
 
     async def run(self, slots: AsyncExitStack | None = None) -> None:
         """Deploy the commit, or record why it failed. Raises Unavailable if it should be tried again.
@@ -122,6 +126,7 @@ class Deployment:
             digests=self._digests,
             outcome=outcome,
             release=release,
+            overrides=self._found_overrides,
         )
         await self._leader.submit(command)
 
@@ -207,7 +212,12 @@ class Deployment:
             )
             survey = await inspect_sources(self._leader.open_stream, self._leader.state, stack)
             seed = random_id(self._leader.entropy.token)
-            return deployment.plan(self._leader.state, stack, seed, survey, self._site.admit)
+            state = self._leader.state
+            self._found_overrides = overrides.active(state, stack.name)
+            self._kept_overrides = manual.surviving(state, stack)
+            stack = manual.respected(state, stack, self._build)
+            steps = deployment.plan(state, stack, seed, survey, self._site.admit)
+            return manual.annotated(state, stack.name, steps, self._kept_overrides)
         except stacks.StackError as error:
             if error.kind == "stack":
                 raise error.error from None
@@ -282,6 +292,7 @@ class Deployment:
             message=deployment.release_message(self._build, self._project.subject),
             commit=self._build.commit,
             atomic=True,
+            overrides=self._kept_overrides,
             steps=encoded,
             variables=request.variables if len(request.variables) <= MAX_RECORDED else None,
             optional_keys=keys if len(keys) <= MAX_RECORDED else (),

@@ -5,12 +5,12 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from swarmpy.features.git.plan import preview_grants, previews, settings, status, variables
-from swarmpy.features.stacks.plan.releases import execution
+from swarmpy.features.stacks.plan.releases import execution, overrides
 from swarmpy.features.stacks.plan.releases.ledger import Ledger
 from swarmpy.features.users.plan.admission import check_stack_name
 from swarmpy.model import commands as c
 from swarmpy.model.audit import Caller
-from swarmpy.model.errors import AlreadyExists, FailedPrecondition, NotFound
+from swarmpy.model.errors import AlreadyExists, FailedPrecondition, NotFound, Unavailable
 from swarmpy.model.ids import derive_id
 from swarmpy.model.kinds import SERVICE, USER
 from swarmpy.model.objects import Build, BuildState, Follow, User
@@ -18,7 +18,7 @@ from swarmpy.plan import levels
 from swarmpy.plan.admission.declaration import ROUTINE, AdmitStep, Admitted, Compound, Declaration
 from swarmpy.plan.levels import FOLLOWS, STORED_ENV, FeatureGate
 from swarmpy.plan.lookup.stacks import owned
-from swarmpy.plan.releases import history
+from swarmpy.plan.releases import history, outcome
 from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.cluster_state import ClusterState
 
@@ -66,6 +66,8 @@ def _follow(now: int, state: ClusterState, command: c.FollowStack) -> Admitted:
         new = replace(new, redeploy=True)
         _supersede(ledger, old.id)
     ledger.apply([Put(user, "stack followed"), Put(new, "stack followed")])
+    if command.repeat_running:
+        _deploy_variables(ledger, new)
     for preview in status.previews_of(state, old.id):
         if not command.settings.previews or preview.host.partition(".")[2] != command.settings.preview_domain:
             _remove_preview(ledger, preview)
@@ -85,7 +87,9 @@ def _has_never_run(state: ClusterState, stack: str) -> bool:
 
 def _features_of_follow(command: c.FollowStack) -> list[FeatureGate]:
     features = [FOLLOWS]
-    if command.settings and (command.settings.env or command.settings.preview_env):
+    if command.repeat_running or (
+        command.settings and (command.settings.env or command.settings.preview_env)
+    ):
         features.append(STORED_ENV)
     if command.settings and command.settings.preview_grants:
         features.append(levels.PREVIEW_GRANTS)
@@ -300,8 +304,13 @@ def _update_build(
     elif command.outcome == "failed":
         ledger.apply([_ended(now, build, "failed", command.reason)])
     elif command.release is not None:
+        if overrides.active(state, follow.id) != command.overrides:
+            raise Unavailable("the stack was changed by hand meanwhile, so the commit is planned again")
         execution.start(ledger, replace(command.release, stack=follow.id, user_id=follow.user_id), admit)
         started = ledger.state.releases[command.release.id]
+        previous = history.latest(state, follow.id)
+        if not command.release.steps and previous is not None and previous.state == "succeeded":
+            ledger.end(started, outcome.Verdict("succeeded"))  # it has nothing to prove, or to roll back
         ledger.apply([Put(replace(build, state="deploying", release_id=started.id, release=started.number))])
     elif command.outcome == "deployed":
         ledger.apply([_ended(now, build, "succeeded", "")])

@@ -63,9 +63,8 @@ def running_commit(state: ClusterState, follow: Follow) -> str:
     if not owned(state, SERVICE, follow.id):
         return ""
     origin = None
-    for release in reversed(history.releases_of(state, follow.id)):
-        is_undone = origin is not None and release.number > origin.restores
-        if release.source in ("deploy", "rollback") and not is_undone:
+    for release in history.lineage(state, follow.id):
+        if release.source in ("deploy", "rollback"):
             origin = release
     if origin is None or origin.dirty:
         return ""
@@ -75,6 +74,20 @@ def running_commit(state: ClusterState, follow: Follow) -> str:
         return ""
     is_built = any(build.commit == origin.commit for build in builds_of(state, follow.id))
     return origin.commit if is_built or origin.user_id == follow.user_id else ""
+
+
+def rollback_holds(state: ClusterState, follow: Follow) -> bool:
+    """Return whether a person has rolled back the last commit that was tried, whatever variables changed."""
+    builds = builds_of(state, follow.id)
+    if not builds or follow.redeploy:
+        return False
+    pushed = next((build for build in reversed(builds) if not build.head), None)
+    if pushed is None:
+        return builds[-1].head != builds[-1].commit
+    was_released = bool(pushed.release) and pushed.state != "failed"
+    return is_held(state, pushed) or (
+        was_released and running_commit(state, follow) not in ("", pushed.commit)
+    )
 
 
 def watched_images(state: ClusterState, follow: Follow) -> dict[str, str]:

@@ -87,7 +87,7 @@ class ReleasesApi:
             listed[-1]["awaits_promotion"] = bool(running) and all(
                 service and awaits_promotion(now, state, service) for service in running
             )
-        target = history.last_successful(state, stack, releases[-1].number) if releases else None
+        target = await self._default_target(state, stack) if releases else None
         notice = "" if levels.is_in_use(state, levels.RELEASES) else NOT_RECORDED
         reply = {"releases": listed, "rollback_target": target.number if target else None, "notice": notice}
         deployment = history.last_deployment(state, stack)
@@ -96,6 +96,13 @@ class ReleasesApi:
             "warnings": deployment.warnings if deployment else (),
         }
         return render.json_response(reply | recorded)
+
+    async def _default_target(self, state: ClusterState, stack: str) -> Release | None:
+        """Releases may differ only in values that a viewer's state lacks."""
+        user = restricted_user()
+        if user is not None and user.role == "viewer":
+            state = await self._context.unfiltered_control().read_state()
+        return rollback.default_target(state, _latest(state, stack))
 
     async def inspect(self, request: web.Request) -> web.Response:
         """Return one release with its specs, images and the revisions of its secrets and configs."""
@@ -145,7 +152,7 @@ class ReleasesApi:
         current = _latest(state, stack)
         key = self._context.new_id()
         with plain_errors():
-            target = rollback.choose_target(state, current, params.to)
+            target = rollback.choose_target(state, current, params.to, run_jobs=params.run_jobs)
         applied: list[Step] = []
         number = None
         try:
@@ -168,6 +175,7 @@ class ReleasesApi:
                     source="rollback",
                     message=params.message,
                     restores=target.number,
+                    overrides=rollback.kept_overrides(state, target),
                     commit=target.commit,
                     dirty=target.dirty,
                 )

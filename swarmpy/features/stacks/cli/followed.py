@@ -15,6 +15,7 @@ HEADERS = {
     "State": "STATE",
     "LastPoll": "LAST POLL",
     "Preview": "PREVIEW",
+    "Overrides": "OVERRIDES",
 }
 
 
@@ -39,5 +40,6 @@ def cells(follow: dict[str, Any] | None) -> dict[str, str]:
         "State": follow["state"],
         "LastPoll": time_ago(follow["polled_at"]) if follow["polled_at"] else "",
         "Preview": follow["host"],
+        "Overrides": ", ".join(item["summary"] for item in follow.get("overrides", ())),
     }
     return {key: escape_control(value) for key, value in row.items()}

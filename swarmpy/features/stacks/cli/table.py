@@ -25,7 +25,7 @@ _ROLLBACK_FLAGS = (
     Flag("plan", BOOL, "Show what would change and restart, without applying it"),
     Flag("quiet", BOOL, "Suppress progress output", short="q"),
     Flag("run-jobs", BOOL, "Also restore the jobs that have changed, which runs them again"),
-    Flag("to", UINT, "Number of the release (default: the last successful one before the current one)"),
+    Flag("to", UINT, "Number of the release (default: the last successful one that differs)"),
 )
 _DEPLOY_FLAGS = (
     *_FILE_FLAGS,
@@ -149,7 +149,7 @@ GROUP = CommandGroup(
             flags=_ROLLBACK_FLAGS,
             completes="stack",
             examples={
-                "Return to the last successful release before the current one": (
+                "Return to the last successful release that differs from the current one": (
                     "swarmpy stack rollback shop"
                 ),
                 "Show what a return to release 3 would change": "swarmpy stack rollback --plan --to 3 shop",

@@ -1,13 +1,16 @@
-"""Warnings about databases: a port that is open to the world, and changes that existing data ignores."""
+"""Warnings about databases: an open port, restarts, and changes that existing data ignores."""
 
 from __future__ import annotations
 
 import posixpath
 from collections.abc import Iterator
 
+from swarmpy.features.stacks.plan.deploy.model import Step
 from swarmpy.model import databases
 from swarmpy.model.images import repository_of
 from swarmpy.model.specs import ContainerSpec, ServiceSpec
+
+_VARIABLE = "TaskTemplate.ContainerSpec.Env["
 
 
 def warnings(old: ServiceSpec | None, new: ServiceSpec) -> Iterator[str]:
@@ -28,6 +31,21 @@ def warnings(old: ServiceSpec | None, new: ServiceSpec) -> Iterator[str]:
             f"the change of {', '.join(changed)} has no effect on its existing database, because the image "
             "reads that only to create one: make the same change in the database itself"
         )
+
+
+def restart_notes(spec: ServiceSpec, step: Step) -> Iterator[str]:
+    """Say which variables restart a database, and how to avoid that for those that are not its own."""
+    container = spec.task_template.container
+    product = databases.of_image(repository_of(container.image))
+    paths = [item.path for item in step.differences if item.path.startswith(_VARIABLE)]
+    names = [path.removeprefix(_VARIABLE).removesuffix("]") for path in paths]
+    if spec.is_job or not (step.restarts and names and (product or _data(container))):
+        return
+    yield (
+        f"{product or 'the database'} restarts for the change of {', '.join(names)}, and its clients fail "
+        "meanwhile. To avoid that, give it only the variables that it reads, in `environment` or in an "
+        "`env_file` of its own"
+    )
 
 
 def _data(container: ContainerSpec) -> set[str]:

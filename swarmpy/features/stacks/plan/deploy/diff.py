@@ -28,6 +28,15 @@ def differences(old: Any, new: Any, path: str = "") -> Iterator[Difference]:
         yield Difference(path, msgspec.to_builtins(old), msgspec.to_builtins(new))
 
 
+def changed_paths(old: Any, new: Any) -> set[str]:
+    """Return the paths of the `differences`, without the empty sections that Docker's CLI adds unasked."""
+    return {item.path for item in differences(old, new) if item.old is not None or not _is_blank(item.new)}
+
+
+def _is_blank(value: Any) -> bool:
+    return isinstance(value, dict) and all(not item or _is_blank(item) for item in value.values())
+
+
 def _index_entries(path: str, *lists: tuple[Any, ...]) -> list[dict[str, Any]] | None:
     """Key environment variables by name and files by path. Return None if that would hide the difference."""
     if path.endswith(".Env"):

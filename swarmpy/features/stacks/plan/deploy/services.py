@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
+from dataclasses import replace
 from functools import partial
 from typing import Any
 
@@ -100,6 +101,11 @@ def _release_ports(draft: Draft, desired: ServiceSpec, waiting: list[ServiceSpec
 
 def _deploy_service(draft: Draft, text: str, auth: str, placement: Placement | None) -> None:
     name = service_view(text).name
+    if name in draft.stack.skipped_jobs:
+        job = draft.state.service_named(name)
+        note = "the job is left as it is, because the stack was rolled back"
+        draft.add(Step("service", name, "keep", job.id if job else "", notes=(note,)))
+        return
     spec = parse_spec(text)
     if not draft.stack.exact_files:
         _resolve_files(draft, name, spec)
@@ -114,6 +120,9 @@ def _deploy_service(draft: Draft, text: str, auth: str, placement: Placement | N
     if policy_of(view := stored.requested.view) and view.replicas != service_view(text).replicas:
         draft.amend(notes=(f"the autoscaler sets its replica count, which is {view.replicas} now",))
     draft.amend(warnings=tuple(databases.warnings(old and old.requested.view, stored.requested.view)))
+    draft.amend(notes=tuple(databases.restart_notes(view, draft.steps[-1])))
+    if any(job.lower() in dependencies.from_labels(view.labels) for job in draft.stack.skipped_jobs):
+        draft.steps[-1] = replace(draft.steps[-1], ignores_dependencies=True)
     if note := _canary_note(draft, old, stored):
         draft.amend(notes=(note,))
     if remarks := draft.stack.remarks.get(name):

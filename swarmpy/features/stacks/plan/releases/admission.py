@@ -11,7 +11,6 @@ from swarmpy.model.audit import Caller
 from swarmpy.plan import levels
 from swarmpy.plan.access.roles import calling_user
 from swarmpy.plan.admission.declaration import ROUTINE, AdmitStep, Admitted, Compound, Declaration, Permission
-from swarmpy.state.changes import Change
 from swarmpy.state.cluster_state import ClusterState
 
 
@@ -36,19 +35,20 @@ def _advance(
 
 
 def with_record(
-    now: int, state: ClusterState, command: c.AnyCommand, changes: list[Change], caller: Caller | None
-) -> list[Change]:
-    """Return the changes of a command that is no step of a release, with those that record it as one.
+    now: int, state: ClusterState, command: c.AnyCommand, admitted: Admitted, caller: Caller | None
+) -> Admitted:
+    """Return the outcome of a command that is no step of a release, with the changes that record it as one.
 
     Commands are recorded only once the cluster uses the feature level of releases, so that an ordinary update
     never rules out a downgrade.
     """
     if not isinstance(command, recording.RECORDED) or not levels.is_in_use(state, levels.RELEASES):
-        return changes
+        return admitted
+    changes, result = admitted
     ledger = Ledger(now, state)
     if isinstance(command, c.RemoveService):
         recording.cancel_steps(ledger, state.services[command.service])
-    return [*ledger.changes, *recording.record(now, ledger.state, changes, caller)]
+    return [*ledger.changes, *recording.record(now, ledger.state, changes, caller)], result
 
 
 COMMANDS = (

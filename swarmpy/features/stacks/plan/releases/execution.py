@@ -19,6 +19,7 @@ from swarmpy.model.errors import ClusterError, FailedPrecondition, InvalidArgume
 from swarmpy.model.lifecycle import TaskState, holds_resources
 from swarmpy.model.objects import Release, Service, User
 from swarmpy.model.specs import SECOND
+from swarmpy.plan import levels
 from swarmpy.plan.access.roles import calling_user
 from swarmpy.plan.admission.declaration import AdmitStep
 from swarmpy.plan.dependencies.release import without_hold
@@ -44,6 +45,8 @@ def check_idle(state: ClusterState, stack: str) -> None:
 def start(ledger: Ledger, release: Release, admit: AdmitStep, follows: int | None = None) -> None:
     """Number a release and apply its first steps. Raises ClusterError if one of those is rejected."""
     check_idle(ledger.state, release.stack)
+    if release.overrides:
+        ledger.apply(levels.require(ledger.state, [levels.OVERRIDES]))
     number = ledger.close_latest(release.stack)
     if follows not in (None, number):
         raise FailedPrecondition(
@@ -146,7 +149,7 @@ def _fail(ledger: Ledger, release: Release, admit: AdmitStep, verdict: outcome.V
         return
     attempt = Ledger(ledger.now, ledger.state)
     try:
-        target = rollback.choose_target(ledger.state, failed, None)
+        target = rollback.last_good(ledger.state, failed)
         key = ledger.new_id(release.stack, release.number + 1)
         user = _user_of(ledger.state, release)
         planned = steps.from_plan(
@@ -162,6 +165,7 @@ def _fail(ledger: Ledger, release: Release, admit: AdmitStep, verdict: outcome.V
             commit=target.commit,
             dirty=target.dirty,
             restores=target.number,
+            overrides=rollback.kept_overrides(ledger.state, target),
             steps=steps.encode(planned),
         )
         start(attempt, undo, admit)

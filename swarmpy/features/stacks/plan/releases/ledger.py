@@ -6,6 +6,7 @@ from collections.abc import Iterable
 
 from msgspec.structs import replace
 
+from swarmpy.features.stacks.plan.releases import retention, run_once
 from swarmpy.features.stacks.plan.releases.steps import MAX_BYTES
 from swarmpy.model.ids import derive_id
 from swarmpy.model.kinds import NETWORK
@@ -53,6 +54,8 @@ class Ledger:
                 return 0
             first = Release(id=self.new_id(stack, 1), stack=stack, number=1, source="existing")
             last = self.store_specs(replace(first, applied_at=self.now), found)
+        if (finished := run_once.finished_services(self.state, last)) is not None:
+            last = self.put(replace(last, finished=finished))
         if last.state == "running" or (last.state == "failed" and last.specs):
             verdict = outcome.judge(self.now, self.state, last)
             if verdict.state == "running" and last.state == "running":
@@ -67,6 +70,7 @@ class Ledger:
         if not levels.is_available(self.state, levels.EARLIER_FAILURES):
             return release
         failing = earlier_failures.survey(self.now, self.state, release)
+        failing = tuple(sorted({*failing, *run_once.left_failing(self.now, self.state, release)}))
         if failing:
             self.apply(levels.require(self.state, [levels.EARLIER_FAILURES]))
         return replace(release, already_failing=failing)
@@ -75,7 +79,10 @@ class Ledger:
         """Record how a release ended."""
         reason = verdict.text[:MAX_REASON_LENGTH]
         ended = replace(release, state=verdict.state, reason=reason, failed=verdict.failed)
-        return self.put(replace(ended, steps=b"", ended_at=self.now))
+        ended = self.put(replace(ended, steps=b"", ended_at=self.now))
+        if retention.is_empty(self.state, ended):
+            self._expire(release.stack, set())
+        return ended
 
     def stack_specs(self, stack: str) -> list[ReleaseSpec]:
         """Return the present specs of the stack's services, and of its networks if it has services."""
@@ -94,6 +101,8 @@ class Ledger:
             Put(spec, "release") for spec in found if spec.id not in known or known[spec.id].auth != spec.auth
         )
         stored = self.put(replace(release, specs=tuple(sorted(spec.id for spec in found))))
-        expired = history.expired(self.state, release.stack)
-        self.apply(history.drop(self.state, release.stack, expired, set(release.specs)))
+        self._expire(release.stack, set(release.specs))
         return stored
+
+    def _expire(self, stack: str, unused: set[str]) -> None:
+        self.apply(history.drop(self.state, stack, retention.expired(self.state, stack), unused))

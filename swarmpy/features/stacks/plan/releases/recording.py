@@ -39,7 +39,7 @@ def record(now: int, state: ClusterState, changes: list[Change], caller: Caller 
 
     A stack ends with its last service, and so does its history.
     """
-    if not (changed := _changed_services(state, changes)):
+    if not (changed := changed_services(state, changes)):
         return changes
     ledger = Ledger(now, state)
     opened = {stack: _open(ledger, stack, names, caller) for stack, names in sorted(changed.items())}
@@ -52,7 +52,7 @@ def record(now: int, state: ClusterState, changes: list[Change], caller: Caller 
     return ledger.changes
 
 
-def _changed_services(before: ClusterState, changes: list[Change]) -> dict[str, set[str]]:
+def changed_services(before: ClusterState, changes: list[Change]) -> dict[str, set[str]]:
     """Return, by stack, the names of the services whose spec changes."""
     changed: dict[str, set[str]] = {}
     for change in (change for change in changes if change.key[0] == "service"):

@@ -7,12 +7,15 @@ from dataclasses import replace
 import msgspec
 
 from swarmpy.features.stacks.plan.deploy import Stack, StackError, Step, networks, services
+from swarmpy.features.stacks.plan.deploy.diff import changed_paths
 from swarmpy.features.stacks.plan.deploy.draft import Draft
+from swarmpy.features.stacks.plan.deploy.model import Remarks
+from swarmpy.features.stacks.plan.releases import overrides, run_once
 from swarmpy.model import commands as c
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.kinds import REGISTRY, SERVICE
-from swarmpy.model.labels import cron, dependencies
-from swarmpy.model.objects import Release, ReleaseSpec, Service, User
+from swarmpy.model.labels import dependencies
+from swarmpy.model.objects import Override, Release, ReleaseSpec, Service, User
 from swarmpy.model.specs import ServiceSpec, service_view
 from swarmpy.plan.admission.declaration import AdmitStep
 from swarmpy.plan.admission.network import without_removed
@@ -24,8 +27,10 @@ from swarmpy.plan.volumes.mounts import is_disposable
 from swarmpy.state.cluster_state import ClusterState
 
 
-def choose_target(state: ClusterState, current: Release, number: int | None) -> Release:
-    """Return the release `number`, or the last successful one before `current`. Raises ClusterError."""
+def choose_target(
+    state: ClusterState, current: Release, number: int | None, *, run_jobs: bool = False
+) -> Release:
+    """Return the release `number`, or else the `default_target`. Raises ClusterError."""
     stack = current.stack
     if number is not None:
         target = history.numbered(state, stack, number)
@@ -37,12 +42,69 @@ def choose_target(state: ClusterState, current: Release, number: int | None) -> 
             f"stack {stack} is being rolled back to release {current.restores}: wait for that, or name "
             "a release with --to"
         )
+    if found := default_target(state, current, run_jobs=run_jobs):
+        return found
+    same = last_good(state, current)
+    raise FailedPrecondition(
+        f"stack {stack} already runs the services of release {same.number}, and no successful one before "
+        f"differs: see 'swarmpy stack history {stack}', and name one with --to"
+    )
+
+
+def last_good(state: ClusterState, current: Release) -> Release:
+    """Return the last successful release before `current`, to undo just that one. Raises ClusterError."""
+    stack = current.stack
     if (found := history.last_successful(state, stack, current.number)) is None:
         raise FailedPrecondition(
             f"no release of stack {stack} before release {current.number} succeeded: see 'swarmpy stack "
             f"history {stack}', and name one with --to"
         )
     return found
+
+
+def default_target(state: ClusterState, current: Release, *, run_jobs: bool = False) -> Release | None:
+    """Return the last successful release that differs from `current` in what a rollback restores.
+
+    If a job has made `current` fail, that is difference enough: the release before it is the good one.
+    """
+    with_jobs = run_jobs or current.state == "failed"
+    found = history.last_successful(state, current.stack, current.number)
+    while found is not None and not _differs(state, found, current, with_jobs=with_jobs):
+        found = history.last_successful(state, current.stack, found.number)
+    return found
+
+
+def _differs(state: ClusterState, target: Release, current: Release, *, with_jobs: bool) -> bool:
+    old = _declared(state, target, leave_out=current.specs)
+    new = _declared(state, current, leave_out=target.specs)
+    added = (service_view(text) for name, text in new.items() if name not in old)
+    if any(with_jobs or not run_once.is_unscheduled_job(spec) for spec in added):
+        return True
+    # A route that is added again for its maintenance page often loses its other options.
+    ignored = {item.route for release in (target, current) for item in overrides.of_release(state, release)}
+    return any(
+        name not in new
+        or changed_paths(overrides.comparable(text, ignored), overrides.comparable(new[name], ignored))
+        for name, text in old.items()
+        if with_jobs or not run_once.runs_once(state, target, service_view(text))
+    )
+
+
+def _declared(state: ClusterState, release: Release, leave_out: tuple[str, ...] = ()) -> dict[str, str]:
+    """Return a release's specs by name, without the overrides of its time. `leave_out` has IDs of specs."""
+    found = overrides.of_release(state, release)
+    wanted = set(release.specs).difference(leave_out)
+    kept = history.specs_of(state, release).values()
+    return {spec.name: overrides.undo(specs.text_of(spec), found) for spec in kept if spec.id in wanted}
+
+
+def kept_overrides(state: ClusterState, target: Release) -> tuple[Override, ...]:
+    """Return the overrides after a rollback: the present ones, or those from before a failed commit."""
+    last = history.latest(state, target.stack)
+    before = None
+    if last is not None and last.state == "failed" and last.atomic:
+        before = last.number
+    return overrides.carried(overrides.active(state, target.stack, before), _declared(state, target).values())
 
 
 def plan(
@@ -57,11 +119,17 @@ def plan(
 ) -> list[Step]:
     """Return the steps in submission order. New IDs derive from `seed`. Raises StackError."""
     kept = history.specs_of(state, target)
-    texts = {name: specs.text_of(spec) for name, spec in kept.items()}
-    skipped = {name for name, text in texts.items() if _runs_once(service_view(text)) and not run_jobs}
+    manual = kept_overrides(state, target)
+    texts = {name: overrides.apply(text, manual) for name, text in _declared(state, target).items()}
+    skipped = {
+        name
+        for name, text in texts.items()
+        if not run_jobs and run_once.runs_once(state, target, service_view(text))
+    }
     restored = {name: text for name, text in texts.items() if name not in skipped}
     wanted = tuple((text, _auth(state, kept[name])) for name, text in restored.items())
-    stack = Stack(target.stack, services=wanted, exact_files=True, user=user)
+    remarks = {name: Remarks(notes=tuple(overrides.notes(name, manual))) for name in restored}
+    stack = Stack(target.stack, services=wanted, exact_files=True, user=user, remarks=remarks)
     draft = Draft(now, without_removed(state), stack, seed, admit)
     for service in owned(state, SERVICE, target.stack):
         if service.name not in kept:
@@ -82,10 +150,6 @@ def plan(
     return [_finish(state, step, restored.get(step.name, ""), jobs) for step in draft.steps]
 
 
-def _runs_once(spec: ServiceSpec) -> bool:
-    return spec.is_job and cron.LABEL not in spec.labels
-
-
 def _auth(state: ClusterState, kept: ReleaseSpec) -> str:
     """Return the credentials to set. The service's present ones stay if they are for the same registry or
     account, because the old ones may have expired.
@@ -100,7 +164,7 @@ def _remove(draft: Draft, service: Service, *, run_jobs: bool) -> None:
     """Remove a service that was added later, unless that would delete data or interrupt a migration."""
     mounts = [mount for mount in service.view.task_template.container.mounts if not is_disposable(mount)]
     anonymous = any(mount.type in ("", "volume") and not mount.source for mount in mounts)
-    if _runs_once(service.view) and not run_jobs:
+    if run_once.is_unscheduled_job(service.view) and not run_jobs:
         note = "the job was added later, and is left as it is"
         draft.add(Step("service", service.name, "keep", service.id, notes=(note,)))
     elif anonymous or any(map(unkept_paths, draft.state.tasks_of(service.id))):

@@ -1,0 +1,160 @@
+"""What a commit does to the manual changes of its stack: it keeps overrides, and reverts and names others."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import replace
+
+import msgspec
+
+from swarmpy.features.stacks.plan.deploy import Stack, Step
+from swarmpy.features.stacks.plan.deploy.diff import changed_paths
+from swarmpy.features.stacks.plan.releases import overrides, recording, run_once
+from swarmpy.model.audit import Caller
+from swarmpy.model.commands import AnyCommand
+from swarmpy.model.kinds import REGISTRY
+from swarmpy.model.labels import NAMESPACE_LABEL
+from swarmpy.model.objects import Build, Override, Release, ReleaseSpec
+from swarmpy.model.specs import service_view
+from swarmpy.plan.admission.declaration import Admitted
+from swarmpy.plan.releases import history, specs
+from swarmpy.state.cluster_state import ClusterState
+
+
+def surviving(state: ClusterState, stack: Stack) -> tuple[Override, ...]:
+    """Return the overrides of the settings that a commit leaves as they were in the file."""
+    active = overrides.active(state, stack.name)
+    carried = overrides.carried(active, (text for text, _ in stack.services))
+    return tuple(item for item in active if item in carried)
+
+
+def respected(state: ClusterState, stack: Stack, build: Build) -> Stack:
+    """Return a commit's stack with the overrides that survive it, and without undoing a rollback."""
+    kept = surviving(state, stack)
+    services = tuple((overrides.apply(text, kept), auth) for text, auth in stack.services)
+    return replace(stack, services=services, skipped_jobs=_skipped_jobs(state, stack, build))
+
+
+def _skipped_jobs(state: ClusterState, stack: Stack, build: Build) -> frozenset[str]:
+    """New variables for a commit that the stack was rolled back to must not run its old migrations."""
+    if build.head in ("", build.commit):
+        return frozenset()
+    for release in reversed(history.releases_of(state, stack.name)):
+        if release.restores:
+            *_, origin = history.lineage(state, stack.name)
+            views = (service_view(text) for text, _ in stack.services)
+            return frozenset(view.name for view in views if run_once.runs_once(state, origin, view))
+        if release.source == "deploy" and release.commit != build.commit:
+            break
+    return frozenset()
+
+
+def annotated(state: ClusterState, stack: str, steps: list[Step], kept: tuple[Override, ...]) -> list[Step]:
+    """Return a commit's steps with what they do to manual changes. No text has a value."""
+    ended = [item for item in overrides.active(state, stack) if item not in kept]
+    result = []
+    for step in steps:
+        if step.kind != "service":
+            result.append(step)
+            continue
+        notes = list(overrides.notes(step.name, kept))
+        notes += (
+            f"this commit changes the setting, and so replaces a manual change ({overrides.describe(item)})"
+            for item in ended
+            if item.service == step.name
+        )
+        warnings = (*step.warnings, *_reverted(state, stack, step))
+        result.append(replace(step, notes=(*step.notes, *notes), warnings=warnings))
+    return result
+
+
+def _reverted(state: ClusterState, stack: str, step: Step) -> Iterator[str]:
+    base, manual = _since_commit(state, stack)
+    causes = [item for item in manual if step.name in item.changed]
+    if base is None or not causes:
+        return
+    declared = history.specs_of(state, base).get(step.name)
+    actual = _present(state, step.name)
+    what = ""
+    if declared and actual:
+        planned = {item.path for item in step.differences}
+        if paths := sorted(planned & _departures(state, base, declared, actual)):
+            what = f"the manual change of {', '.join(paths)}"
+    elif declared and step.action == "create":
+        what = "its manual removal"
+    elif actual and step.action == "remove":
+        what = "its manual creation"
+    if what:
+        authors = ", ".join(sorted({item.author or "an unknown user" for item in causes}))
+        yield f"this commit reverts {what} (by {authors})"
+
+
+def _since_commit(state: ClusterState, stack: str) -> tuple[Release | None, list[Release]]:
+    """Return the release that stands for the repository's files, and the manual ones that build on it."""
+    base = None
+    manual: list[Release] = []
+    for release in history.lineage(state, stack, past_deployments=True):
+        if overrides.is_pushed(state, release):
+            return release, manual
+        if release.restores:
+            base = release
+        else:
+            manual.append(release)
+    return base, manual
+
+
+def _present(state: ClusterState, name: str) -> ReleaseSpec | None:
+    service = state.service_named(name)
+    return specs.of_service(state, service) if service else None
+
+
+def _departures(state: ClusterState, base: Release, declared: ReleaseSpec, actual: ReleaseSpec) -> set[str]:
+    """Return the fields in which a service differs from its file, apart from overrides."""
+    wanted = overrides.undo(specs.text_of(declared), base.overrides)
+    text = specs.text_of(actual)
+    text = overrides.undo(text, overrides.between(state, wanted, text))
+    return changed_paths(overrides.comparable(wanted), overrides.comparable(text))
+
+
+def with_warning(
+    now: int, state: ClusterState, command: AnyCommand, admitted: Admitted, caller: Caller | None
+) -> Admitted:
+    """Add a warning to the result of a manual change that the next commit reverts."""
+    if not isinstance(command, recording.RECORDED) or not state.follows.rows:
+        return admitted
+    changes, result = admitted
+    warnings = list(result.warnings)
+    for stack, names in sorted(recording.changed_services(state, changes).items()):
+        follow = state.follows.get(stack)
+        if follow is None or not follow.branch or (caller and caller.user_id == follow.user_id):
+            continue
+        after = state.with_changes(changes, at=now)
+        warnings += (
+            f"stack {stack} follows a repository, so the next commit reverts this change to service {name}: "
+            "make it there too"
+            for name in sorted(names)
+            if _departs(state, after, stack, name)
+        )
+    return changes, msgspec.structs.replace(result, warnings=tuple(warnings))
+
+
+def _departs(before: ClusterState, after: ClusterState, stack: str, name: str) -> bool:
+    """Return whether a change takes a service away from its file, in a way that a commit undoes."""
+    base, _ = _since_commit(before, stack)
+    if base is None:
+        return True
+    declared = history.specs_of(before, base).get(name)
+    old = _present(before, name)
+    new = _present(after, name)
+    if declared is None or new is None:
+        return declared is not new
+    paths = _departures(before, base, declared, new)
+    if old is not None:
+        views = [service_view(specs.text_of(item)) for item in (old, new)]
+        paths &= changed_paths(*views)
+        for file in views[1].task_template.container.files:  # an external one keeps its new revision
+            stored = after.table(REGISTRY[file.kind]).get(file.id)
+            is_external = stored is not None and stored.view.labels.get(NAMESPACE_LABEL) != stack
+            if is_external and file.id not in before.table(REGISTRY[file.kind]):
+                return False
+    return bool(paths)

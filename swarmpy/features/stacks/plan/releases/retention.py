@@ -1,0 +1,46 @@
+"""Which releases a stack's history keeps."""
+
+from __future__ import annotations
+
+from itertools import pairwise
+
+from swarmpy.features.stacks.plan.releases import overrides, rollback
+from swarmpy.model.objects import Release
+from swarmpy.plan.releases import history
+from swarmpy.state.cluster_state import ClusterState
+
+
+def is_empty(state: ClusterState, release: Release) -> bool:
+    """Return whether the release is that of a commit that changed nothing. It only records what runs."""
+    has_steps = release.applied or release.steps
+    return overrides.is_pushed(state, release) and not has_steps and release.state in ("running", "succeeded")
+
+
+def expired(state: ClusterState, stack: str) -> list[Release]:
+    """Return the releases to delete. Empty ones do not count, and of several in a row the last stays."""
+    releases = history.releases_of(state, stack)
+    repeated = [
+        item
+        for item, following in pairwise(releases)
+        if is_empty(state, item)
+        and is_empty(state, following)
+        and (following.state, following.specs) == ("succeeded", item.specs)
+    ]
+    counted = [item for item in releases if not is_empty(state, item)]
+    limit = history.limit(state)
+    if len(counted) <= limit:
+        return repeated
+    needed = _needed(state, releases[-1])
+    old = [item for item in releases if item.number < counted[-limit].number and item.id not in needed]
+    return [*repeated, *old]
+
+
+def _needed(state: ClusterState, latest: Release) -> set[str]:
+    """Return the IDs of the releases that a rollback would return to, and of the baselines of overrides."""
+    automatic = history.last_successful(state, latest.stack, latest.number)
+    targets = [automatic, rollback.default_target(state, latest)]
+    if automatic is not None and latest.atomic and latest.state == "running":  # it may yet be undone
+        targets.append(rollback.default_target(state, automatic))
+    kept = [latest, *filter(None, targets)]
+    baselines = [overrides.baseline(state, item) for item in kept]
+    return {item.id for item in (*kept, *baselines) if item}

@@ -1,0 +1,255 @@
+"""What commits and rollbacks do to an operator's changes, and which release a rollback chooses."""
+
+from __future__ import annotations
+
+import json
+import random
+
+import pytest
+
+from swarmpy.features.git.plan import deployment, manual, status
+from swarmpy.features.stacks.plan.deploy import Stack
+from swarmpy.features.stacks.plan.releases import overrides, steps
+from swarmpy.model import commands as c
+from swarmpy.model.errors import FailedPrecondition, Unavailable
+from swarmpy.model.labels import ROUTES_LABEL, cron
+from swarmpy.model.lifecycle import TaskState
+from swarmpy.model.objects import FollowSettings, Release, StackGrants
+from swarmpy.state import serialization
+from swarmpy.state.changes import Put
+from tests.features.git.test_plan import REPOSITORY
+from tests.features.stacks.harness import node, service
+from tests.features.stacks.test_releases import ALICE, JOB, Releases
+
+ROUTE = "shop.test,tls=off,port=80"
+KINDS = ("maintenance", "stopped", "suspended")
+
+
+def member(name, image, replicas=1, restart="any", env=(), **fields):
+    container = {"Image": image, "CapabilityDrop": ["CAP_NET_RAW"], "Env": list(env)}
+    template = {"ContainerSpec": container, "RestartPolicy": {"Condition": restart}}
+    return service(f"s_{name}", replicas, TaskTemplate=template, **fields)
+
+
+def files(version, workers=2):
+    return (
+        member("web", f"app:{version}", labels={ROUTES_LABEL: ROUTE}),
+        member("worker", f"app:{version}", workers),
+        member("report", f"app:{version}", restart="none", Mode=JOB, labels={cron.LABEL: "0 3 1 6 *"}),
+    )
+
+
+class Followed(Releases):
+    """Tasks of the image "migrate" complete, unless they crash. `migrations` has the image of each run."""
+
+    def __init__(self, *nodes, level=4):
+        super().__init__(*nodes, level=level)
+        self.migrations = []
+        self.put(Put(StackGrants(id="s", grants=("host=shop.test",))))
+        self.follow()
+
+    def follow(self, **fields):
+        self.submit(
+            c.FollowStack(stack="s", repository=REPOSITORY, settings=FollowSettings(branch="main"), **fields)
+        )
+
+    def run_agents(self):
+        super().run_agents()
+        for task in self.state.tasks:
+            image = task.view.container.image
+            if task.status.state == TaskState.RUNNING and image.startswith("migrate"):
+                self.migrations.append(image)
+                self.report(task, TaskState.FAILED if image.endswith("crash") else TaskState.COMPLETE)
+
+    def push(self, *services, **options):
+        self.submit(c.RecordPoll(stack="s", at=self.now, heads={"main": f"c{self.state.version}"}))
+        return self.build(*services, **options)
+
+    def build(self, *services, meanwhile=lambda: None):
+        """Release the last build as the leader does, and return its log."""
+        build = status.last_build(self.state, "s")
+        stack = Stack("s", services=services, prune=True)
+        found = overrides.active(self.state, "s")
+        kept = manual.surviving(self.state, stack)
+        planned = manual.annotated(
+            self.state, "s", self.steps(manual.respected(self.state, stack, build)), kept
+        )
+        encoded = steps.encode(steps.from_plan(planned))
+        release = Release(
+            id=build.id,
+            stack="s",
+            source="deploy",
+            commit=build.commit,
+            atomic=True,
+            steps=encoded,
+            overrides=kept,
+        )
+        meanwhile()
+        self.submit(c.UpdateBuild(id=build.id, outcome="deployed", release=release, overrides=found))
+        self.settle()
+        self.submit(c.SettleBuilds())
+        return "\n".join(deployment.report("s", deployment.Request(), planned))
+
+    def edit(self, name, replicas=None, labels=None):
+        spec = json.loads(self.state.service_named(f"s_{name}").spec)
+        spec["Labels"] |= labels or {}
+        if replicas is not None:
+            spec["Mode"] = {"Replicated": {"Replicas": replicas}}
+        warnings = self.change((json.dumps(spec), "")).warnings
+        self.settle(12)
+        return " ".join(warnings)
+
+    def switch(self, kind, on=True):
+        if kind == "stopped":
+            return self.edit("worker", 0 if on else 2)
+        if kind == "maintenance":
+            return self.edit("web", labels={ROUTES_LABEL: f"{ROUTE},maintenance={json.dumps(on)}"})
+        return self.edit("report", labels={overrides.SUSPEND_LABEL: json.dumps(on)})
+
+    def view(self, name):
+        return self.state.service_named(f"s_{name}").view
+
+    def in_effect(self):
+        found = (
+            self.view("web").routes[0].maintenance,
+            self.view("worker").replicas == 0,
+            self.view("report").labels.get(overrides.SUSPEND_LABEL) == "true",
+        )
+        return {kind for kind, is_on in zip(KINDS, found, strict=True) if is_on}
+
+
+@pytest.fixture
+def h():
+    found = Followed()
+    found.push(*files(1))
+    return found
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_only_the_operator_starts_and_ends_overrides(h, seed):
+    rng = random.Random(seed)
+    h.set_limit(str((1, 2, 10)[seed]))
+    h.push(*files(2))
+    expected = set()
+    for version in range(3, 28):
+        event = rng.choice((*KINDS, "commit", "crash", "readme", "rollback"))
+        before = h.images("s_web")
+        if event in KINDS:
+            expected ^= {event}
+            assert "reverts" not in h.switch(event, event in expected)
+        elif event == "rollback":
+            h.roll_back()
+        elif event == "crash":
+            h.push(*files(f"{version}-crash", workers=3))
+        elif event == "readme":
+            assert "reverts" not in h.push(*files(min(before).removeprefix("app:")))
+        else:
+            assert "reverts" not in h.push(*files(version))
+        assert (h.images("s_web") != before) == (event in ("commit", "rollback")), event
+        assert h.in_effect() == {item.kind for item in overrides.active(h.state, "s")} == expected, event
+    assert serialization.load(serialization.save(h.state)).releases == h.state.releases
+
+
+@pytest.mark.parametrize("counts", [(3,), (0, 2)])
+def test_a_commit_that_changes_the_setting_takes_over(h, counts):
+    h.edit("worker", 5)
+    h.switch("stopped")
+    assert "'swarmpy service scale s_worker=2' ends it" in h.push(*files(1))
+    logs = [h.push(*files(1, count)) for count in counts]
+    assert "replaces a manual change (s_worker scaled to 0)" in logs[0]
+    assert (h.view("worker").replicas, overrides.active(h.state, "s")) == (counts[-1], ())
+
+
+def test_an_override_after_the_plan_is_not_lost(h):
+    with pytest.raises(Unavailable, match="planned again"):
+        h.push(*files(2), meanwhile=lambda: h.switch("stopped"))
+    h.build(*files(2))
+    assert (h.in_effect(), h.images("s_web")) == ({"stopped"}, {"app:2"})
+
+
+def test_other_changes_warn_and_are_named_even_after_a_failed_commit(h):
+    assert "next commit reverts" in h.edit("worker", 5)
+    extra = c.CreateService(id="extra", spec=member("extra", "app:1")[0])
+    for command in (extra, c.RemoveService(service=h.state.service_named("s_report").id)):
+        assert "next commit reverts" in h.submit(command, ALICE).warnings[-1]
+    h.settle()
+    for version in ("2-crash", 3):
+        log = h.push(*files(version))
+        assert (
+            "s_worker: this commit reverts the manual change of Mode.Replicated.Replicas (by alice@m1)" in log
+        )
+        assert "s_extra: this commit reverts its manual creation" in log
+        assert "s_report: this commit reverts its manual removal" in log
+    assert "reverts" not in h.push(*files(4))
+
+
+def test_overrides_wait_for_the_last_manager():
+    h = Followed(node("m1"), node("m2", level=3), level=3)
+    h.push(*files(1))
+    assert "next commit reverts" in h.switch("stopped")
+    h.push(*files(2))
+    assert (h.in_effect(), h.state.cluster.feature_level) == (set(), 3)
+    h.switch("stopped")
+    h.put(Put(node("m2")))
+    h.push(*files(3))
+    assert (h.in_effect(), h.state.cluster.feature_level) == ({"stopped"}, 4)
+
+
+def test_commits_that_change_nothing_neither_count_nor_are_returned_to(h):
+    h.set_limit("3")
+    h.push(*files(1))
+    with pytest.raises(FailedPrecondition, match="already runs the services of release 1"):
+        h.roll_back()
+    for version in (2, 3, 3, 3, 3, 3):
+        h.push(*files(version))
+    assert [item.number for item in h.releases] == [1, 2, 3, 4, 8]
+    h.edit("web", labels={ROUTES_LABEL: "shop.test,port=80,maintenance=true"})
+    h.roll_back()
+    assert (h.images("s_web"), h.in_effect()) == ({"app:2"}, {"maintenance"})
+
+
+def test_a_commit_that_changes_nothing_is_not_blamed_for_an_outage():
+    h = Followed()
+    server = member("server", "app:1", restart="none")
+    h.push(server)
+    [task] = h.running(h.state.service_named("s_server").id)
+    h.report(task, TaskState.FAILED)
+    for _ in range(3):
+        h.push(server)
+    assert h.states == ["succeeded", "succeeded"]
+
+
+def with_migration(version, **fields):
+    return member("server", f"app:{version}", restart="none"), member(
+        "migrate", f"migrate:{version}", **fields
+    )
+
+
+@pytest.mark.parametrize("level", [3, 4])
+@pytest.mark.parametrize("fields", [{"restart": "none"}, {"restart": "on-failure"}, {"Mode": JOB}])
+def test_neither_a_rollback_nor_new_variables_repeat_a_migration(level, fields):
+    h = Followed(level=level)
+    fields = fields | {"UpdateConfig": None if "Mode" in fields else {"FailureAction": "continue"}}
+    for version in (1, 2):
+        h.push(*with_migration(version, **fields))
+    assert not status.rollback_holds(h.state, h.state.follows["s"])
+    h.roll_back()
+    for value in "12":
+        assert status.rollback_holds(h.state, h.state.follows["s"])
+        h.follow(redeploy=False, repeat_running=True)
+        assert status.last_build(h.state, "s").commit == h.releases[0].commit
+        h.build(*with_migration(1, env=[f"A={value}"], **fields))
+    assert (h.images("s_server"), h.migrations) == ({"app:1"}, ["migrate:1", "migrate:2"])
+    h.roll_back(1, run_jobs=True)
+    assert h.migrations[2:] == ["migrate:1"]
+
+
+def test_a_failed_or_removed_migration_is_not_repeated_but_a_crashed_server_returns():
+    h = Followed()
+    for version in (1, "2-crash", "3-crash"):
+        h.push(*with_migration(version, restart="none"))
+        assert (h.images("s_server"), h.states[-1]) == ({"app:1"}, "succeeded")
+    h.push(member("other", "app:4"))
+    h.roll_back(1)
+    assert h.images("s_server") == {"app:1"}
+    assert h.migrations == ["migrate:1", "migrate:2-crash", "migrate:3-crash"]
