@@ -142,6 +142,12 @@ def test_only_a_release_that_stays_advises_a_rollback(atomic):
     assert h.images() == ({"app:1"} if atomic else set())
 
 
+def test_a_scripts_rollback_after_a_failed_atomic_deployment_keeps_the_good_version(h):
+    for version in (1, 2, "3-crash"):
+        h.deploy(app(version), atomic=True)
+    assert rollback.choose_target(h.state, h.releases[-1], None).number == 2
+
+
 def test_atomic_first_release_says_that_nothing_was_rolled_back(h):
     h.deploy(app("crash"), atomic=True)
     assert h.states == ["failed"]

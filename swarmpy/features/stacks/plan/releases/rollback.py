@@ -42,12 +42,27 @@ def choose_target(
             f"stack {stack} is being rolled back to release {current.restores}: wait for that, or name "
             "a release with --to"
         )
+    if _has_undone_a_deployment(state, current):
+        return last_good(state, current)
     if found := default_target(state, current, run_jobs=run_jobs):
         return found
     same = last_good(state, current)
     raise FailedPrecondition(
         f"stack {stack} already runs the services of release {same.number}, and no successful one before "
         f"differs: see 'swarmpy stack history {stack}', and name one with --to"
+    )
+
+
+def _has_undone_a_deployment(state: ClusterState, current: Release) -> bool:
+    """Return whether `current` is the automatic rollback of a `stack deploy --atomic`.
+
+    Scripts roll back after any failed deployment, and must not take the good version away too.
+    """
+    if current.source != "rollback" or current.stack in state.follows:
+        return False
+    return any(
+        release.number == current.number - 1 and release.atomic and release.state == "failed"
+        for release in history.releases_of(state, current.stack)
     )
 
 
