@@ -125,6 +125,7 @@ nav:
           - docs/design/security.md
           - docs/design/problems.md
           - docs/design/maintenance.md
+          - docs/design/one-off.md
           - docs/design/dashboard.md
           - docs/design/testing.md
           - docs/design/adding-a-kind.md

@@ -70,6 +70,8 @@ from swarmpy.features.images.feature import Images
 from swarmpy.features.images.port import ImagePorts
 from swarmpy.features.notifications.adapter.messenger import AppriseMessenger
 from swarmpy.features.notifications.feature import Notifications
+from swarmpy.features.oneoff.adapter import EngineConsoles
+from swarmpy.features.oneoff.feature import OneOffs
 from swarmpy.features.replication.adapter.host import DrbdHost
 from swarmpy.features.replication.feature import Replication
 from swarmpy.features.routes.adapter.acme import AcmeClient
@@ -201,6 +203,7 @@ class SystemDependencies:
             Routes(HAProxyHost(), AcmeClient()),
             WireGuard(make_tunnels, lambda: has_interface(DEVICE)),
             Users(),
+            OneOffs(EngineConsoles(self.task_access, self.engine.client)),
             Stacks(),
             Snapshots(self.snapshots.restic, self.snapshots.live_volumes, blobs),
             Replication(drbd),

@@ -82,7 +82,7 @@ class TaskStreams:
             try:
                 params = call.decode_request(body)
                 await self._check(params.target)
-                await tunnel.race(_keep_alive(channel), run(channel, params))
+                await tunnel.race(keep_alive(channel), run(channel, params))
             except msgspec.ValidationError as error:
                 raise InvalidArgument(f"malformed request: {error}") from None
             except EngineUnavailableError as error:
@@ -148,7 +148,7 @@ async def _relay(channel: Channel, sock: socket, *, await_input: bool) -> None:
     await channel.send({"end": True})
 
 
-async def _keep_alive(channel: Channel) -> None:
+async def keep_alive(channel: Channel) -> None:
     """Raise TransportError once the channel has closed."""
     while True:
         await asyncio.sleep(KEEPALIVE_INTERVAL)

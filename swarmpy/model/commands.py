@@ -198,6 +198,34 @@ class RunJob(Command, frozen=True, kw_only=True, tag="run-job"):
     replace: bool = False
 
 
+class CreateOneOff(Command, frozen=True, kw_only=True, tag="create-one-off"):
+    """Prepare the task `id` of a one-off command. `service` is a full ID, and `slot` a number or a node."""
+
+    id: str
+    service: str
+    slot: str = ""
+    args: tuple[str, ...] = ()
+    entrypoint: tuple[str, ...] | None = None
+    env: tuple[str, ...] = ()
+    user: str = ""
+    workdir: str = ""
+    stdin: bool = False
+    tty: bool = False
+    no_volumes: bool = False
+    hold: bool = False
+
+
+OneOffStep = Literal["start", "renew", "delivered", "remove"]
+
+
+class AdvanceOneOff(Command, frozen=True, kw_only=True, tag="advance-one-off"):
+    """Take an idempotent step with the one-off task `id`, which was made from `service`."""
+
+    id: str
+    service: str
+    step: OneOffStep
+
+
 class RebalanceServices(Command, frozen=True, kw_only=True, tag="rebalance-services"):
     """POST /swarmpy/v1/rebalance. The caller plans the moves; `plans` has them by service ID."""
 
@@ -864,6 +892,8 @@ AnyCommand = (
     | DecideCanary
     | JudgeUpdate
     | RunJob
+    | CreateOneOff
+    | AdvanceOneOff
     | RebalanceServices
     | RemoveService
     | ReportTasks

@@ -136,6 +136,7 @@ TASK: Kind[Task] = Kind(
         "service": lambda item: (item.service_id,),
         "node": _by_node,
         "network": _by_network,
+        "one-off": lambda item: ("",) if item.one_off else (),
         "unplaced": lambda item: ("",) if item.status.state < TaskState.ASSIGNED else (),
     },
     redacted=("auth",),

@@ -796,6 +796,19 @@ class TaskStatus(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, 
     """The volumes for lack of which no container was created."""
 
 
+class OneOff(StrictStruct, frozen=True, kw_only=True, gc=False):
+    """What a task of `swarmpy run` has beyond other tasks."""
+
+    service: str
+    """The ID of the service that it was made from."""
+    until: int
+    """When it is removed unless its client renews it (cluster time, ns)."""
+    hold: bool = False
+    """Whether it may stop the tasks that use its single-writer volumes."""
+    delivered: bool = False
+    """Whether all its output was sent to the client."""
+
+
 class Task(Object, frozen=True, kw_only=True, tag="task"):
     """One run of one slot of a service.
 
@@ -840,6 +853,13 @@ class Task(Object, frozen=True, kw_only=True, tag="task"):
     """Whether it replaces a task that a volume hold stopped. It follows the volume, whatever its affinity."""
     volumes_surveyed: bool = False
     """Whether the nodes have been asked which of them has its volumes."""
+    one_off: OneOff | None = None
+    """Set for a one-off command. `service_id` is then its own ID, so it gets no replacement or traffic."""
+
+    @property
+    def source_id(self) -> str:
+        """The ID of the service whose labels and permissions apply to it."""
+        return self.one_off.service if self.one_off else self.service_id
 
     @property
     def slot_key(self) -> int | str:

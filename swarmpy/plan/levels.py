@@ -15,7 +15,16 @@ from msgspec.structs import replace
 from swarmpy.model import project_mounts
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.images import pushed_id, pushed_variants
-from swarmpy.model.labels import ROUTES_LABEL, autoscale, canary, cron, dependencies, replication, volumes
+from swarmpy.model.labels import (
+    ONE_OFF_LABEL,
+    ROUTES_LABEL,
+    autoscale,
+    canary,
+    cron,
+    dependencies,
+    replication,
+    volumes,
+)
 from swarmpy.model.labels.devices import NOTHING, request_of
 from swarmpy.model.labels.snapshots import COMMAND_LABEL as SNAPSHOT_COMMAND_LABEL
 from swarmpy.model.lifecycle import Role
@@ -94,6 +103,7 @@ FOLLOWS = FeatureGate("stacks that follow a git repository", 3)
 REPLICATION = FeatureGate("replicated volumes", 3)
 PAGE_VERSIONS = FeatureGate("routes that give a page the assets of its version", 4)
 EARLIER_FAILURES = FeatureGate("records of the services that were failing before a release", 4)
+ONE_OFFS = FeatureGate("one-off commands", 4)
 FORWARDED_HOSTS = FeatureGate("routes that pass on X-Forwarded-Host", 4)
 REGISTRY_ERRORS = FeatureGate("records of a followed tag that cannot be looked up", 4)
 OVERRIDES = FeatureGate("manual changes that outlast commits", 4)
@@ -126,6 +136,7 @@ def used_by_template(template: TaskTemplate) -> list[FeatureGate]:
     container = template.container
     used = (
         (FILES, container.files),
+        (ONE_OFFS, ONE_OFF_LABEL in container.labels),
         (PROJECT_MOUNTS, project_mounts.LABEL in container.labels),
         (DEVICES, request_of(container.labels) != NOTHING),
         (IMAGES, pushed_id(container)),

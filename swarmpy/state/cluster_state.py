@@ -207,6 +207,11 @@ class ClusterState:
         """Return the volumes that a slot uses or has left behind, sorted by ID."""
         return self._volumes("user", user.name)
 
+    def one_off_tasks(self) -> list[Task]:
+        """Return the tasks of one-off commands."""
+        rows = self.indexes["task", "one-off"].get("", _EMPTY)
+        return [rows[key] for key in sorted(rows)]
+
     def held_volumes(self) -> list[Volume]:
         """Return the volumes with a hold, sorted by ID."""
         return self._volumes("held", "")

@@ -8,6 +8,7 @@ from swarmpy.features.git.port import GitPorts
 from swarmpy.features.images.feature import Images
 from swarmpy.features.notifications.adapter.messenger import AppriseMessenger
 from swarmpy.features.notifications.feature import Notifications
+from swarmpy.features.oneoff.feature import OneOffs
 from swarmpy.features.replication.feature import Replication
 from swarmpy.features.routes.feature import Routes
 from swarmpy.features.snapshots.feature import Snapshots
@@ -34,6 +35,7 @@ def api_server(local, engine_url, clock=None, listener=LOOPBACK, images=None):
         Routes(host=None, acme=None),
         WireGuard(open_port=None, has_device=bool),
         Users(listener),
+        OneOffs(consoles=None),
         Stacks(),
         Snapshots(lambda: restic(), live_volumes=None, blobs=None),  # noqa: PLW0108  tests replace it
         Replication(None),

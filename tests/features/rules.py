@@ -6,6 +6,7 @@ from swarmpy.features.disks.feature import Disks
 from swarmpy.features.git.feature import Git
 from swarmpy.features.images.feature import Images
 from swarmpy.features.notifications.feature import Notifications
+from swarmpy.features.oneoff.feature import OneOffs
 from swarmpy.features.replication.feature import Replication
 from swarmpy.features.routes.feature import Routes
 from swarmpy.features.snapshots.feature import Snapshots
@@ -21,6 +22,7 @@ FEATURES = [
     Routes,
     WireGuard,
     Users,
+    OneOffs,
     Stacks,
     Snapshots,
     Replication,

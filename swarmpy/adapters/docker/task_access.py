@@ -63,11 +63,15 @@ class EngineTaskAccess:
             raise self._client.gone_error(str(error) or type(error).__name__) from error
 
     async def start_exec(self, exec_id: str, options: Mapping[str, Any]) -> socket.socket:
-        """Start an exec instance, and return the upgraded connection. aiohttp cannot half-close one."""
+        """Start an exec instance, and return the upgraded connection."""
+        return await self.upgrade(f"/exec/{exec_id}/start", options)
+
+    async def upgrade(self, path: str, options: Mapping[str, Any] | None = None) -> socket.socket:
+        """POST a request, and return the upgraded connection. aiohttp cannot half-close one."""
         loop = asyncio.get_running_loop()
-        body = json.dumps(options).encode()
+        body = b"" if options is None else json.dumps(options).encode()
         request = (
-            f"POST /exec/{exec_id}/start HTTP/1.1\r\nHost: docker\r\nConnection: Upgrade\r\nUpgrade: tcp\r\n"
+            f"POST {path} HTTP/1.1\r\nHost: docker\r\nConnection: Upgrade\r\nUpgrade: tcp\r\n"
             f"Content-Type: application/json\r\nContent-Length: {len(body)}\r\n\r\n"
         )
         with ExitStack() as on_error:

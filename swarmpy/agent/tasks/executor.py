@@ -108,6 +108,8 @@ class TaskExecutor:
                 async with self._starts.acquire():
                     if action.mounts is not None:
                         await self._complete_mounts(action, action.mounts)
+                    for hook in self._hooks:
+                        hook.check_start(action)
                     await self._engine.start(action.container_id)
             case Stop():
                 await self._engine.stop(action.container_id, action.grace)

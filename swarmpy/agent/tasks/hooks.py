@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping
 from contextlib import AbstractAsyncContextManager, nullcontext
 from typing import Any, Protocol
 
-from swarmpy.plan.agent.tasks.model import Create
+from swarmpy.plan.agent.tasks.model import Create, Start
 
 Progress = Callable[[str], None]
 """Sets the message of a task that waits for its image."""
@@ -35,6 +35,9 @@ class TaskHooks:
     async def amend_container(self, _action: Create, config: Mapping[str, Any], /) -> Mapping[str, Any]:
         """Return the request that creates a task's container. Raises EngineError."""
         return config
+
+    def check_start(self, _action: Start, /) -> None:
+        """Raise EngineError if the task's container must not start."""
 
     def engine_disconnected(self) -> None:
         """Forget what is known about the Engine, which may be restarting."""

@@ -59,6 +59,7 @@ TOP_LEVEL = {
     ),
     "stats": ("Display the live resource usage of tasks on all nodes", "swarmpy.cli.commands.system.table"),
     "exec": ("Run a command in a task on any node", "swarmpy.cli.commands.task_access.table"),
+    "run": ("Run a one-off command in a new task of a service", "swarmpy.features.oneoff.cli.table"),
     "cp": (
         "Copy files between a task on any node and this machine",
         "swarmpy.cli.commands.task_access.table",
@@ -85,7 +86,7 @@ TOP_LEVEL = {
 }
 
 SECTIONS = {
-    "Deploy": ("stack", "service", "route", "secret", "config", "volume", "network", "image"),
+    "Deploy": ("stack", "service", "route", "secret", "config", "volume", "network", "image", "run"),
     "Observe and debug": (
         "dashboard",
         "explain",

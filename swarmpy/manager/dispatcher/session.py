@@ -58,7 +58,7 @@ def build_assignment(task: Task, service: Service | None, state: ClusterState) -
         state=task.status.state,
         networks=tuple(network for network in task.networks if network.addresses),
         generic=task.generic,
-        job=bool(task.job),
+        job=bool(task.job or task.one_off),
         node_networks=tuple(node_local),
         exclusive_volumes=tuple(sorted(guarded_volumes(state, service, task))),
         marks=start_marks(state, service, task),
@@ -152,7 +152,7 @@ class Session:
         cache = {}
         for key, task in (state.task_map_on(self.node_id) or {}).items():
             if task.status.state >= TaskState.ASSIGNED:
-                service = state.services.get(task.service_id)
+                service = state.services.get(task.source_id)
                 entry = self.assignment_cache.get(key)
                 if entry is None or entry[0] is not task or entry[1] is not service:
                     entry = (task, service, build_assignment(task, service, state))

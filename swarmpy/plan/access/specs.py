@@ -224,7 +224,7 @@ def keeps_net_raw_dropped(state: ClusterState, old: Service, desired: ServiceSpe
 
 def check_task_access(state: ClusterState, user: User, task: Task) -> None:
     """Refuse exec in a task that has more than its stack's grants. Raises PermissionDenied."""
-    if (service := state.services.get(task.service_id)) is None:
+    if (service := state.services.get(task.source_id)) is None:
         raise PermissionDenied("the task's service has been removed")
     check_stack(user, stack := stack_of(service), f"service {service.name}")
     if powerful := _powers(Owner(state, stack), service, [task]):

@@ -70,6 +70,8 @@ def _with_assumed_spec(service: Service, task: Task, image: str) -> Task:
 def _is_adoptable(state: ClusterState, service: Service, task: Task) -> bool:
     if task.id in state.tasks or task.id in state.standalone_containers or service.view.is_job:
         return False
+    if task.service_id == task.id:  # a one-off command
+        return False
     if not (task.id.isascii() and task.id.isalnum() and len(task.id) == ID_LENGTH):
         return False
     if task.slot < 0 or task.is_canary or mode_of(service).per_node != (task.slot == 0):

@@ -59,6 +59,7 @@ def restore(
         *_unconfirmed_volumes(now, state),
         *(Put(_unconfirmed_copies(item)) for item in state.replicated_volumes if item.is_live),
         *_abandoned_snapshots(state),
+        *(Put(retire(task, now, TaskState.REMOVE)) for task in state.one_off_tasks()),
     ]
     state = state.with_changes(changes, index, now)
     former = state.nodes.get(manager.id)

@@ -53,6 +53,7 @@ def is_displaced(state: ClusterState, task: Task) -> bool:
     """
     if (
         task.job
+        or task.one_off
         or not task.slot
         or (task.desired, task.status.state) != (TaskState.RUNNING, TaskState.RUNNING)
     ):

@@ -36,6 +36,7 @@ def plan(now: int, state: ClusterState) -> Plan:
             continue
         expiries.append(volume.hold.until)
         users = tasks_using(state, volume.name, volume.node_id)
+        users = [task for task in users if task.id != volume.hold.holder]  # a one-off task holds its own
         stopping |= {task.id: task for task in users if task.desired <= TaskState.RUNNING}
     for task in stopping.values():
         cause = f"task {task.name} mounts a held volume"

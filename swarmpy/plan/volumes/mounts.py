@@ -110,7 +110,7 @@ def task_mounts(
     mounts = volume_mounts(task.template)
     if not mounts or "{{" not in task.template:
         return mounts
-    service = service or state.services.get(task.service_id)
+    service = service or state.services.get(task.source_id)
     first, second = (_expand(state, service, task, node_id, letter * ID_LENGTH) for letter in "ab")
     return tuple(one for one, other in zip(first, second, strict=False) if one.source == other.source)
 

@@ -17,6 +17,7 @@ from swarmpy.features.git.feature import Git
 from swarmpy.features.git.port import GitPorts
 from swarmpy.features.images.feature import Images
 from swarmpy.features.notifications.feature import Notifications
+from swarmpy.features.oneoff.feature import OneOffs
 from swarmpy.features.replication.feature import Replication
 from swarmpy.features.routes.feature import Routes
 from swarmpy.features.snapshots.feature import Snapshots
@@ -47,6 +48,7 @@ from swarmpy.ports import (
 from swarmpy.sim.fakes.channel import SimChannel, fail_future
 from swarmpy.sim.fakes.environment import SimMachine
 from swarmpy.sim.fakes.mounts import SimMounts
+from swarmpy.sim.fakes.oneoff import SimConsoles
 from swarmpy.sim.fakes.snapshots.restic import SimLiveVolumes, frozen_containers
 from swarmpy.sim.fakes.transport import ANONYMOUS_PEER, SimTransport
 from swarmpy.sim.fakes.volumes import SimVolumes
@@ -187,6 +189,7 @@ class SimDependencies:
             Routes(machine.kernel.proxy, machine.sim.acme),
             WireGuard(lambda: machine.tunnel, lambda: machine.tunnel.table is not None),
             Users(),
+            OneOffs(SimConsoles(machine.dockerd)),
             Stacks(),
             Snapshots(lambda: self.restic, lambda: self.live_volumes, blobs=None),
             Replication(machine.replicas),

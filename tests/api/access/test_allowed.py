@@ -117,6 +117,15 @@ ROUTES = {
         "GET /exec/{id}/json",
         "POST /exec/{id}/resize",
         "GET /swarmpy/v1/targets/{id}",
+        # These check their task in the handler: see tests/features/oneoff/test_api.py.
+        "POST /swarmpy/v1/one-offs",
+        "GET /swarmpy/v1/one-offs/{id}",
+        "DELETE /swarmpy/v1/one-offs/{id}",
+        "POST /swarmpy/v1/one-offs/{id}/attach",
+        "POST /swarmpy/v1/one-offs/{id}/kill",
+        "POST /swarmpy/v1/one-offs/{id}/renew",
+        "POST /swarmpy/v1/one-offs/{id}/resize",
+        "POST /swarmpy/v1/one-offs/{id}/start",
     },
     ("exec", Target.CONTAINER): {
         "GET /containers/{id}/archive",
@@ -140,7 +149,14 @@ ROUTES = {
 
 DEPLOYER_COMMANDS = {
     Permission.NEW_SERVICE: {"create-service"},
-    Permission.OWN_SERVICE: {"update-service", "remove-service", "restart-service", "run-job"},
+    Permission.OWN_SERVICE: {
+        "update-service",
+        "remove-service",
+        "restart-service",
+        "run-job",
+        "create-one-off",
+        "advance-one-off",
+    },
     Permission.OWN_SERVICES: {"control-update"},
     Permission.NEW_NETWORK: {"create-network"},
     Permission.OWN_NETWORK: {"remove-network"},

@@ -58,20 +58,21 @@ def run(parsed: ParsedArgs) -> int:
     with ExitStack() as stack:
         sock = stack.enter_context(upgrade(client, f"{path}/start", options)[0])
         if terminal:
-            stack.enter_context(_following_size(parsed.host, path))
+            stack.enter_context(following_size(parsed.host, path))
         if terminal and interactive:
-            stack.enter_context(_raw_terminal())
+            stack.enter_context(raw_terminal())
         if interactive:
-            threading.Thread(target=_copy_input, args=(sock,), daemon=True).start()
-        chunks = _receive(sock)
+            threading.Thread(target=copy_input, args=(sock,), daemon=True).start()
+        chunks = receive(sock)
         for kind, data in (
             ((STDOUT, chunk) for chunk in chunks) if terminal else _frames(client, path, chunks)
         ):
-            _write(STDOUT if kind == STDOUT else STDERR, data)
+            write(STDOUT if kind == STDOUT else STDERR, data)
     return _exit_code(client, path)
 
 
-def _receive(sock: socket.socket) -> Iterator[bytes]:
+def receive(sock: socket.socket) -> Iterator[bytes]:
+    """Yield a command's output until it ends."""
     with suppress(ConnectionResetError):  # the command ended without reading all of its input
         while data := sock.recv(CHUNK_BYTES):
             yield data
@@ -91,7 +92,7 @@ def _frames(client: Client, path: str, chunks: Iterator[bytes]) -> Iterator[tupl
     yield from frames
 
 
-def _write(descriptor: int, data: bytes) -> None:
+def write(descriptor: int, data: bytes) -> None:
     """Write all of `data`, even if another process has made the descriptor non-blocking."""
     rest = memoryview(data)
     while rest:
@@ -115,7 +116,7 @@ def _wait_for(descriptor: int, event: int) -> None:
     poller.poll()
 
 
-def _copy_input(sock: socket.socket) -> None:
+def copy_input(sock: socket.socket) -> None:
     """Send stdin, and then half-close the connection so that the command reads the end of its input."""
     with suppress(OSError):
         while data := _read(STDIN):
@@ -134,7 +135,7 @@ def _exit_code(client: Client, path: str) -> int:
 
 
 @contextmanager
-def _raw_terminal() -> Iterator[None]:
+def raw_terminal() -> Iterator[None]:
     """Put the terminal into raw mode for the block. A fatal signal ends the block, so that it is restored."""
 
     def leave(number: int, _frame: object) -> None:
@@ -162,7 +163,7 @@ def _terminal_size() -> tuple[int, int] | None:
 
 
 @contextmanager
-def _following_size(host: str, path: str) -> Iterator[None]:
+def following_size(host: str, path: str) -> Iterator[None]:
     """Give the command's terminal the size of this one, now and whenever that changes."""
     client = Client(host)
     changes: queue.SimpleQueue[bool] = queue.SimpleQueue()  # safe to use in a signal handler

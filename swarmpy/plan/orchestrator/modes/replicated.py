@@ -28,6 +28,7 @@ def remove_tasks(now: int, slot: Slot) -> Plan:
         tuple(
             Put(retire(task, now, TaskState.REMOVE), f"service {task.service_name} was removed")
             for task in slot.tasks
+            if task.one_off is None
         )
     )
 

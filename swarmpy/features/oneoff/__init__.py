@@ -1,0 +1,1 @@
+"""One-off commands: `swarmpy run`. docs/design/one-off.md has the design."""

@@ -1,0 +1,186 @@
+"""Handler for `swarmpy run`: takes a one-off task through its steps, and connects it to this process."""
+
+from __future__ import annotations
+
+import os
+import signal
+import socket
+import threading
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import Future
+from contextlib import ExitStack, contextmanager, suppress
+from typing import Any
+
+from swarmpy.cli.commands.task_access import execute
+from swarmpy.cli.commands.task_access.connection import upgrade
+from swarmpy.cli.commands.task_access.execute import STDERR, STDIN, STDOUT
+from swarmpy.cli.format.output import warn
+from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
+from swarmpy.client.api import ApiError, Client
+from swarmpy.client.frames import split_frames
+
+PATH = "/swarmpy/v1/one-offs"
+POLL_INTERVAL = 0.15
+QUIET_TIME = 3.0
+"""Seconds before a wait is explained."""
+RENEW_INTERVAL = 10.0
+TIMEOUT = 60.0
+"""Seconds to wait for a leader, and for the exit code after the output has ended."""
+FORWARDED = (signal.SIGINT, signal.SIGTERM, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2)
+MAX_INTERRUPTS = 3
+"""How many SIGINTs or SIGTERMs remove the task. As PID 1, a command ignores those it does not handle."""
+
+
+def run(parsed: ParsedArgs) -> int:
+    """Run a one-off command, and return its exit code."""
+    options = _options(parsed)
+    client = Client(parsed.host)
+    created = client.call("POST", PATH, options)
+    path = f"{PATH}/{created['id']}"
+    for warning in created["warnings"]:
+        warn(warning)
+    with _leased(parsed.host, path):
+        _wait_while("preparing", lambda: client.get(path))
+        with upgrade(client, f"{path}/attach")[0] as sock:
+            _run_attached(parsed, client, path, sock)
+        return _exit_code(client, path)
+
+
+def _options(parsed: ParsedArgs) -> dict[str, Any]:
+    reference, *command = parsed.args
+    if command[:1] == ["--"]:
+        del command[0]
+    elif command and command[0].startswith("-") and not parsed.has("entrypoint"):
+        raise CommandError(
+            f"{command[0]} is not a command: options go before the service, and those for the image's "
+            f"entrypoint after --, as in `{parsed.path} [OPTIONS] {reference} -- ARG`"
+        )
+    if parsed.get_bool("interactive") and parsed.get_bool("tty") and not os.isatty(STDIN):
+        raise CommandError("the input device is not a TTY: leave out -t to pass a file or a pipe")
+    return {
+        "Service": reference,
+        "Args": command,
+        "Entrypoint": parsed.get_list("entrypoint") if parsed.has("entrypoint") else None,
+        "Env": parsed.get_list("env"),
+        "User": parsed.get_str("user"),
+        "Workdir": parsed.get_str("workdir"),
+        "Stdin": parsed.get_bool("interactive"),
+        "Tty": parsed.get_bool("tty"),
+        "NoVolumes": parsed.get_bool("no-volumes"),
+        "Hold": parsed.get_bool("hold"),
+    }
+
+
+@contextmanager
+def _leased(host: str, path: str) -> Iterator[None]:
+    """Keep the task for the block, and then remove it."""
+    ended = threading.Event()
+
+    def renew() -> None:
+        while not ended.wait(RENEW_INTERVAL):
+            with suppress(CommandError):  # the lease outlasts an election
+                Client(host, timeout=RENEW_INTERVAL).call("POST", f"{path}/renew")
+
+    threading.Thread(target=renew, daemon=True).start()
+    try:
+        yield
+    finally:
+        ended.set()
+        with suppress(CommandError):  # it is gone already, or its lease expires
+            Client(host, timeout=RENEW_INTERVAL).call("DELETE", path)
+
+
+def _run_attached(parsed: ParsedArgs, client: Client, path: str, sock: socket.socket) -> None:
+    """Start the command, and return when its output has ended."""
+    terminal = parsed.get_bool("tty")
+    output: Future[None] = Future()
+    threading.Thread(target=_copy_output, args=(sock, terminal, output), daemon=True).start()
+    _wait_while("ready", lambda: client.call("POST", f"{path}/start"))
+    with ExitStack() as stack:
+        stack.enter_context(_forwarding_signals(parsed.host, path))
+        _wait_while("starting", lambda: client.get(path))
+        if terminal:
+            stack.enter_context(execute.following_size(parsed.host, path))
+        if parsed.get_bool("interactive"):
+            if terminal:
+                stack.enter_context(execute.raw_terminal())
+            threading.Thread(target=execute.copy_input, args=(sock,), daemon=True).start()
+        output.result()
+
+
+def _copy_output(sock: socket.socket, terminal: bool, outcome: Future[None]) -> None:
+    chunks = execute.receive(sock)
+    frames = ((STDOUT, chunk) for chunk in chunks) if terminal else split_frames(chunks)
+    try:
+        for kind, data in frames:
+            execute.write(STDOUT if kind == STDOUT else STDERR, data)
+    except (OSError, CommandError) as error:
+        outcome.set_exception(error)
+    else:
+        outcome.set_result(None)
+
+
+@contextmanager
+def _forwarding_signals(host: str, path: str) -> Iterator[None]:
+    interrupts = 0
+
+    def forward(number: int, _frame: object) -> None:
+        nonlocal interrupts
+        if number in (signal.SIGINT, signal.SIGTERM):
+            interrupts += 1
+        if interrupts >= MAX_INTERRUPTS:
+            raise CommandError("interrupted: the command is being stopped", 128 + number)
+        name = signal.Signals(number).name
+        try:
+            Client(host).call("POST", f"{path}/kill", query={"signal": name})
+        except CommandError as error:
+            warn(f"{name} was not delivered: {error.message}")
+
+    handlers = {number: signal.signal(number, forward) for number in FORWARDED}
+    try:
+        yield
+    finally:
+        for number, handler in handlers.items():
+            signal.signal(number, handler)
+
+
+def _wait_while(state: str, ask: Callable[[], Any]) -> None:
+    """Repeat `ask` while the task is in `state`, and say why if that takes long. Raises CommandError."""
+    explain_at = time.monotonic() + QUIET_TIME
+    shown = ""
+    while (found := _progress(ask))["state"] == state:
+        if time.monotonic() > explain_at and found["message"] not in ("", shown):
+            shown = found["message"]
+            warn(f"Waiting: {shown}")
+        time.sleep(POLL_INTERVAL)
+
+
+def _progress(ask: Callable[[], Any]) -> Any:
+    """Return the task's progress, outlasting an election. Raises CommandError if it has failed."""
+    deadline = time.monotonic() + TIMEOUT
+    while True:
+        try:
+            found = ask()
+        except ApiError as error:
+            if error.status == 404:
+                raise CommandError(
+                    "the task was removed because it lost its client, node, service or volume; the command "
+                    "may have run in part"
+                ) from None
+            if error.status != 503 or time.monotonic() > deadline:
+                raise
+            time.sleep(POLL_INTERVAL)
+            continue
+        if found["state"] == "failed":
+            raise CommandError(f"the command did not finish: {found['message']}")
+        return found
+
+
+def _exit_code(client: Client, path: str) -> int:
+    deadline = time.monotonic() + TIMEOUT
+    while (found := _progress(lambda: client.get(path)))["delivered"] and time.monotonic() < deadline:
+        if found["state"] == "exited":
+            return int(found["exit_code"])
+        time.sleep(POLL_INTERVAL)
+    raise CommandError("the connection to the command broke: it is stopped, and its output may be incomplete")

@@ -1,0 +1,36 @@
+"""Command definition for `swarmpy run`."""
+
+from __future__ import annotations
+
+from swarmpy.cli.parser.definitions import Command, CommandGroup, Flag
+from swarmpy.cli.parser.values import BOOL, COMMAND, ENV_VARS, STRING
+
+GROUP = CommandGroup(
+    "",
+    "",
+    (
+        Command(
+            "run",
+            "Run a one-off command in a new task of a service",
+            "swarmpy.features.oneoff.cli.handlers:run",
+            args="SERVICE[.SLOT|.NODE] [COMMAND] [ARG...]",
+            count=(1, -1),
+            completes="service",
+            options_first=True,
+            flags=(
+                Flag("entrypoint", COMMAND, 'Replace the entrypoint, or remove it with ""'),
+                Flag("env", ENV_VARS, "Set environment variables", short="e"),
+                Flag("hold", BOOL, "Stop the tasks on its single-writer volumes until the command ends"),
+                Flag("interactive", BOOL, "Pass stdin to the command", short="i"),
+                Flag("no-volumes", BOOL, "Leave out the service's volumes"),
+                Flag("tty", BOOL, "Allocate a pseudo-terminal", short="t"),
+                Flag("user", STRING, "User to run as: NAME|UID[:GROUP|GID]", short="u"),
+                Flag("workdir", STRING, "Working directory inside the container", short="w"),
+            ),
+            examples={
+                "Open a console that outlasts deployments": "swarmpy run -it shop_web bin/rails console",
+                "Repair the data of a service that crashes": "swarmpy run -it --hold --entrypoint sh shop_db",
+            },
+        ),
+    ),
+)

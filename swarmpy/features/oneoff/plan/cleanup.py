@@ -1,0 +1,54 @@
+"""When a one-off task is removed without its client, and when its volumes are released."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from swarmpy.features.oneoff.plan.volumes import holds
+from swarmpy.model.commands import AdvanceOneOff, ReleaseVolume
+from swarmpy.model.lifecycle import TERMINAL, TaskState
+from swarmpy.model.objects import Task
+from swarmpy.model.specs import SECOND
+from swarmpy.plan.nodes.status import is_usable
+from swarmpy.plan.orchestrator.slots import is_stopped
+from swarmpy.state.cluster_state import ClusterState
+
+LEASE = 60 * SECOND
+"""How long a task outlasts its client's last renewal."""
+
+
+def has_work(state: ClusterState) -> bool:
+    """Return whether anything is left of a one-off command."""
+    return bool(state.one_off_tasks() or holds(state))
+
+
+def due(now: int, state: ClusterState, elected_at: int) -> Iterator[AdvanceOneOff | ReleaseVolume]:
+    """Yield the commands that are due. No client can renew without a leader, so each term extends leases."""
+    for task in state.one_off_tasks():
+        if task.one_off is None or task.desired == TaskState.REMOVE:
+            continue
+        if now >= max(task.one_off.until, elected_at + LEASE) or interruption(state, task):
+            yield AdvanceOneOff(id=task.id, service=task.source_id, step="remove")
+    for holder, volume in holds(state):
+        if not _needs_hold(state, state.tasks.get(holder)):
+            yield ReleaseVolume(names=(volume.name,), node_id=volume.node_id, holder=holder)
+
+
+def interruption(state: ClusterState, task: Task) -> str:
+    """Return why the command cannot go on, or ""."""
+    if task.source_id not in state.services:
+        return "its service was removed"
+    if task.node_id and task.status.state not in TERMINAL and not is_usable(state.nodes.get(task.node_id)):
+        return "its node is down or drained"
+    if task.desired == TaskState.SHUTDOWN:
+        return "another operation has taken its volume"
+    return "it lost its client or its node" if task.desired == TaskState.REMOVE else ""
+
+
+def _needs_hold(state: ClusterState, task: Task | None) -> bool:
+    """A hold on a lost node would block the volume's recovery. If that node returns, its agent starts no
+    writer before the removed task has stopped.
+    """
+    if task is None or task.status.state in TERMINAL:
+        return False
+    return task.desired <= TaskState.RUNNING or not is_stopped(state, task)
