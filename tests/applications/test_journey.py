@@ -39,7 +39,14 @@ def test_a_followed_site_survives_bad_releases_and_an_accident(site, tmp_path):
         )
     deployment = Deployment(site.cluster, catalog.DJANGO, site.project.work)
     with client.running(site.cluster.lab, root, "websocket") as deployment.client:
-        for step in (push_a_migration, roll_back, push_a_crash, take_a_snapshot):
+        for step in (
+            push_a_migration,
+            push_a_readme,
+            roll_back,
+            push_a_crash,
+            set_a_variable,
+            take_a_snapshot,
+        ):
             with deployment.step(step.__name__):
                 step(site, deployment)
                 deployment.assert_serves()
@@ -53,7 +60,9 @@ def follow_the_repository(site: Site, directory):
     site.cluster.engine("push", "-q", "registry:5000/library/python:3.11", node="m1", seconds=120)
     shutil.copytree(catalog.PROJECTS / "django", site.project.work, dirs_exist_ok=True)
     compose = (site.project.work / "compose.yaml").read_text()
-    site.project.push("First", {"compose.yaml": compose.replace(",tls=internal", "")})
+    compose = compose.replace(",tls=internal", "").replace("  web:\n", "  web:\n    env_file: .env\n")
+    files = {"compose.yaml": compose, ".env": "SIGNUP=open\n", ".dockerignore": "README.md\n"}
+    site.project.push("First", files)
     (directory / "prod.env").write_text("POSTGRES_PASSWORD=production-password\n")
     site.run("grant", "add", STACK, f"host={client.HOST}")
     site.follow(STACK, "--env-file", str(directory / "prod.env"))
@@ -66,6 +75,12 @@ def push_a_migration(site: Site, deployment: Deployment):
     deployment.schema += 1
     deployment.good_releases.append("second")
     assert deployment.tasks("db") == database
+
+
+def push_a_readme(site: Site, deployment: Deployment):
+    serving = deployment.tasks()
+    site.ended(STACK, site.project.push("Explain the site", {"README.md": "Notes\n"}), "succeeded")
+    assert deployment.tasks() == serving
 
 
 def roll_back(site: Site, deployment: Deployment):
@@ -82,6 +97,12 @@ def push_a_crash(site: Site, deployment: Deployment):
     wait_until(lambda: site.rows("stack", "history", STACK)[-1]["State"] == "succeeded", 90, "it is undone")
     site.notified(STACK)
     assert deployment.tasks() == serving
+
+
+def set_a_variable(site: Site, _deployment: Deployment):
+    """It overrules the committed value, and does not bring the bad commit back."""
+    site.run("stack", "env", "set", STACK, "SIGNUP=closed")
+    assert "SIGNUP=closed" in site.run("run", "--no-volumes", f"{STACK}_web", "env").splitlines()
 
 
 def take_a_snapshot(site: Site, _deployment: Deployment):
