@@ -375,20 +375,28 @@ def _count(number: int) -> list[Grant]:
     return [Grant("replicas", str(number))] * (number > DEFAULT_REPLICAS)
 
 
+def _objection_to_port(spec: service.ServiceSpec, target: int, protocol: str) -> str:
+    """Return why a container's port should not be published, or ""."""
+    image = repository_of(spec.task_template.container.image)
+    private = databases.listening_on(target, image) or developer_tools.listening_on(target, image)
+    if private:
+        return (
+            f"could put {private} on the internet: remove it from `ports`. Services reach each other by "
+            "name, and you can use 'swarmpy port-forward'"
+        )
+    if protocol == "tcp" and any(route.port == target for route in spec.routes):
+        return (
+            "would let visitors bypass the route with its HTTPS and access rules: remove it from `ports`, "
+            f"and give the route port={target}"
+        )
+    return ""
+
+
 def _ports(subject: Subject, endpoint: service.EndpointSpec) -> Iterator[Need]:
     for port in endpoint.ports:
         protocol = port.protocol.lower() or "tcp"
         value = f"{port.published_port}{f'/{protocol}' * (protocol != 'tcp')}"
-        image = repository_of(subject.spec.task_template.container.image)
-        objection = ""
-        private = databases.listening_on(port.target_port, image) or developer_tools.listening_on(
-            port.target_port, image
-        )
-        if private:
-            objection = (
-                f"could put {private} on the internet: remove it from `ports`. Services reach each other by "
-                "name, and you can use 'swarmpy port-forward'"
-            )
+        objection = _objection_to_port(subject.spec, port.target_port, protocol)
         if port.publish_mode.lower() == "host":
             yield Need("", Grant("host-port", value), port.host_ip, objection=objection)
         elif port.published_port:  # otherwise the cluster chooses one that is free

@@ -104,9 +104,7 @@ def object_needs(state: ClusterState, user: User, kind: str, spec: NetworkSpec |
     found = fields.needs(owner, spec)
     is_own = (existing := state.named(REGISTRY[kind], spec.name)) is not None and stack_of(existing) == stack
     if not (is_own or owner.owns_name(spec.name) or owner.has_grant(Grant(kind, spec.name))):
-        found.insert(
-            0, Need(f"Name, which is not {stack}_NAME or fits another stack,", Grant(kind, spec.name))
-        )
+        found.insert(0, Need(f"a name outside the stack's own ({stack}_NAME)", Grant(kind, spec.name)))
     return found
 
 

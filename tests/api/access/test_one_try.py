@@ -15,7 +15,7 @@ services:
     image: nginx
     container_name: web
     x-routes: ["shop.example.com,port=80"]
-    ports: ["8000:80"]
+    ports: ["8000:81"]
     networks: [back]
     secrets: [key]
   db:

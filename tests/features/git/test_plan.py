@@ -527,3 +527,10 @@ def test_only_a_stack_that_is_new_gets_composes_syntax_for_env_files():
     for stack in ("shop", "bank", "blog"):
         h.submit(c.FollowStack(stack=stack, repository=REPOSITORY, settings=SETTINGS))
     assert [item.id for item in h.state.follows if item.compose_env_files] == ["blog"]
+
+
+def test_no_grant_is_advised_for_a_port_that_a_route_serves():
+    spec = service("shop", "shop.test,port=3000")
+    spec["EndpointSpec"] = {"Ports": [{"PublishedPort": 3000, "TargetPort": 3000}]}
+    with pytest.raises(stacks.StackError, match=r"(?s)bypass the route.*grant add shop host=shop.test$"):
+        plan(Harness(), "shop", spec)
