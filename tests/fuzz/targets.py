@@ -1424,9 +1424,9 @@ def proxy_configurations(case: tuple[str, str, str]) -> None:
 
     def shape(route: routes.Route) -> str:
         config = ProxyConfig(routes.Settings(), (Backend("web:1", "web", route, (), CanaryServers(1, 5)),))
-        return re.sub(
-            r"[^\s'\"#\\]", "", "".join(proxy_files.render(config, "/d", {}, "", ipv6=True).files.values())
-        )
+        files = proxy_files.render(config, "/d", {}, "", ipv6=True).files
+        rendered = (text for text in files.values() if text != proxy_files.versions.SCRIPT)
+        return re.sub(r"[^\s'\"#\\]", "", "".join(rendered))
 
     text, field, raw = case
     for route in routes.routes_of({routes.LABEL: text}):
