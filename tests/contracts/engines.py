@@ -120,6 +120,7 @@ class SimHarness:
 REGISTRY = """
 import http.server, time
 class Registry(http.server.BaseHTTPRequestHandler):
+    default_request_version = "HTTP/1.0"  # containerd leaves TLS only for an answer with a status line
     def do_GET(self):
         if "slow" in self.path:
             time.sleep(3600)

@@ -533,7 +533,7 @@ def test_a_missing_image_cannot_be_pulled(house: EngineHarness) -> None:
 
 def test_registry_outage_is_not_an_engine_outage(house: EngineHarness) -> None:
     async def scenario(engine: Engine) -> None:
-        with pytest.raises(EngineError, match=f"{house.unreachable}: .*connection refused") as refused:
+        with pytest.raises(EngineError, match=f"{house.unreachable}.*connection refused") as refused:
             await engine.pull(house.unreachable)
         assert not isinstance(refused.value, EngineUnavailableError)
 

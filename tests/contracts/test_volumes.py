@@ -106,6 +106,8 @@ def test_incremental_copy_changes_its_basis_only_in_the_commit(host: Host) -> No
             assert await files_in(volumes, "copy") == ["old"]
             await staged.commit(ImportParams(name="copy", overwrite=True))
         assert (await files_in(volumes, "copy"), host.stored()) == (["second"], 2)
+        for name in ("data", "copy"):
+            await volumes.remove(name)
 
     host.run(scenario)
 
