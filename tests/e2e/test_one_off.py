@@ -32,7 +32,7 @@ def test_one_off_commands(cluster: Cluster) -> None:
 
 
 def containers(cluster: Cluster) -> list[str]:
-    return cluster.engine("ps", "-aq", "-f", f"label={ONE_OFF_LABEL}", node="w1").out.split()
+    return cluster.engine("ps", "-aq", "-f", f"label={ONE_OFF_LABEL}", node="w1").stdout.split()
 
 
 def check_settings_and_streams(shell: Shell) -> None:
@@ -72,11 +72,11 @@ def check_repair(shell: Shell) -> None:
     assert all(advice in refusal for advice in ("swarmpy exec db", "--no-volumes", "--hold"))
     shell.out("swarmpy", "run", "--no-volumes", "db", "test", "!", "-e", "/data")
     shell.out("swarmpy", "run", "--hold", "db", "touch", "/data/v3")
-    wait_until(lambda: "non-zero" in cluster.swarmpy("service", "ps", "db").out, 60, "db crashes")
+    wait_until(lambda: "non-zero" in cluster.swarmpy("service", "ps", "db").stdout, 60, "db crashes")
     shell.out("swarmpy", "run", "--hold", "db", "rm", "/data/v3")
     cluster.wait_running("db", 1)
     with shell.started("swarmpy", "run", "--hold", "db", *CONSOLE) as process:
         shell.expect(process.stdout.fileno(), b"began")
-        assert len(cluster.engine("ps", "-q", "-f", "volume=one-off", node="w1").out.split()) == 1
+        assert len(cluster.engine("ps", "-q", "-f", "volume=one-off", node="w1").stdout.split()) == 1
         process.kill()
     cluster.wait_running("db", 1)
