@@ -26,13 +26,13 @@ EDITS = (
     ("__init__.py", '__version__ = "', f'__version__ = "{VERSION_PREFIX}'),
     # A new node description field, which every leader commits.
     (
-        "model/objects.py",
+        "model/objects/nodes.py",
         '    swarmpy_version: str = ""\n',
         '    swarmpy_version: str = ""\n    mood: str = ""\n',
     ),
     ("agent/description.py", "swarmpy_version=__version__,", 'swarmpy_version=__version__, mood="fine",'),
     # A new opt-in service field. Older versions cannot read services that use it.
-    ("model/objects.py", _VIPS, f'{_VIPS}    {NEW_FEATURE}: str = ""\n'),
+    ("model/objects/services.py", _VIPS, f'{_VIPS}    {NEW_FEATURE}: str = ""\n'),
     (
         "plan/admission/service.py",
         _PORTS,

@@ -1,0 +1,227 @@
+"""The objects in the cluster state.
+
+Objects are immutable; a change replaces the object. Each field has one writer: the user owns specs, the
+leader owns `desired` and task states up to ASSIGNED, and the node's agent owns `status` from ACCEPTED on.
+
+Data decided by managers derives from `StrictStruct`. Data reported by nodes does not: an older manager drops
+unknown fields, and nodes report everything again to each new leader.
+"""
+
+from __future__ import annotations
+
+from typing import get_args
+
+from swarmpy.model.objects.base import Object
+from swarmpy.model.objects.certificates import AcmeAccount, Certificate, InternalCA, OrderFailure
+from swarmpy.model.objects.cluster import ApiListener, Cluster, RevokedNode, RootRotation
+from swarmpy.model.objects.files import Config, Secret, StoredFile
+from swarmpy.model.objects.git import (
+    Build,
+    BuildLimits,
+    BuildState,
+    EnvSettings,
+    Follow,
+    FollowSettings,
+    GitRepository,
+)
+from swarmpy.model.objects.images import Blob, Image, Variant
+from swarmpy.model.objects.networks import Attachment, Network, StandaloneContainer, Subnet, Vip
+from swarmpy.model.objects.nodes import (
+    DeviceAccess,
+    Node,
+    NodeDescription,
+    NodeStatus,
+    ReplicaSupport,
+    Resource,
+)
+from swarmpy.model.objects.notifications import Alert, Notification, NotificationLevel, Receiver
+from swarmpy.model.objects.releases import Override, Release, ReleaseSpec, ReleaseState
+from swarmpy.model.objects.replicas import (
+    Replica,
+    ReplicaState,
+    ReplicatedVolume,
+    ReplicationPhase,
+    ReplicationStep,
+)
+from swarmpy.model.objects.services import (
+    AllocatedPort,
+    AutoscaleDecision,
+    AutoscaleStatus,
+    Canary,
+    CanaryAction,
+    CanaryDecision,
+    DependencyHold,
+    JobRun,
+    JobRuns,
+    RebalanceMove,
+    RebalanceStatus,
+    Service,
+    SharedVolume,
+    SharingReason,
+    TrafficCheck,
+    UpdateStatus,
+    VersionFigures,
+)
+from swarmpy.model.objects.snapshots import (
+    Repository,
+    Snapshot,
+    SnapshotSettings,
+    SnapshotState,
+    VolumeSnapshot,
+)
+from swarmpy.model.objects.tasks import (
+    ADOPTED,
+    ADOPTED_LABEL,
+    KEPT,
+    PULL_LABEL,
+    PULLED_ON_LABEL,
+    RELEASED,
+    RUN_ACTIVE,
+    RUN_ENDED,
+    OneOff,
+    PortStatus,
+    Task,
+    TaskStatus,
+)
+from swarmpy.model.objects.users import Credential, StackGrants, User, UserRole
+from swarmpy.model.objects.volumes import (
+    ImageVolume,
+    MovePhase,
+    RestorePhase,
+    Volume,
+    VolumeHold,
+    VolumeMove,
+    VolumeRestore,
+    VolumeUser,
+)
+
+__all__ = [
+    "ADOPTED",
+    "ADOPTED_LABEL",
+    "KEPT",
+    "KINDS",
+    "PULLED_ON_LABEL",
+    "PULL_LABEL",
+    "RELEASED",
+    "RUN_ACTIVE",
+    "RUN_ENDED",
+    "AcmeAccount",
+    "Alert",
+    "AllocatedPort",
+    "AnyObject",
+    "ApiListener",
+    "Attachment",
+    "AutoscaleDecision",
+    "AutoscaleStatus",
+    "Blob",
+    "Build",
+    "BuildLimits",
+    "BuildState",
+    "Canary",
+    "CanaryAction",
+    "CanaryDecision",
+    "Certificate",
+    "Cluster",
+    "Config",
+    "Credential",
+    "DependencyHold",
+    "DeviceAccess",
+    "EnvSettings",
+    "Follow",
+    "FollowSettings",
+    "GitRepository",
+    "Image",
+    "ImageVolume",
+    "InternalCA",
+    "JobRun",
+    "JobRuns",
+    "MovePhase",
+    "Network",
+    "Node",
+    "NodeDescription",
+    "NodeStatus",
+    "Notification",
+    "NotificationLevel",
+    "Object",
+    "OneOff",
+    "OrderFailure",
+    "Override",
+    "PortStatus",
+    "RebalanceMove",
+    "RebalanceStatus",
+    "Receiver",
+    "Release",
+    "ReleaseSpec",
+    "ReleaseState",
+    "Replica",
+    "ReplicaState",
+    "ReplicaSupport",
+    "ReplicatedVolume",
+    "ReplicationPhase",
+    "ReplicationStep",
+    "Repository",
+    "Resource",
+    "RestorePhase",
+    "RevokedNode",
+    "RootRotation",
+    "Secret",
+    "Service",
+    "SharedVolume",
+    "SharingReason",
+    "Snapshot",
+    "SnapshotSettings",
+    "SnapshotState",
+    "StackGrants",
+    "StandaloneContainer",
+    "StoredFile",
+    "Subnet",
+    "Task",
+    "TaskStatus",
+    "TrafficCheck",
+    "UpdateStatus",
+    "User",
+    "UserRole",
+    "Variant",
+    "VersionFigures",
+    "Vip",
+    "Volume",
+    "VolumeHold",
+    "VolumeMove",
+    "VolumeRestore",
+    "VolumeSnapshot",
+    "VolumeUser",
+    "kind_of",
+]
+
+
+AnyObject = (
+    Cluster
+    | Node
+    | Service
+    | Task
+    | Network
+    | StandaloneContainer
+    | Secret
+    | Config
+    | Volume
+    | Image
+    | Certificate
+    | User
+    | StackGrants
+    | Receiver
+    | Release
+    | ReleaseSpec
+    | Snapshot
+    | Follow
+    | Build
+    | ReplicatedVolume
+)
+KINDS: dict[str, type[AnyObject]] = {kind.__struct_config__.tag: kind for kind in get_args(AnyObject)}
+
+
+_KIND_OF: dict[type[Object], str] = {kind: name for name, kind in KINDS.items()}
+
+
+def kind_of(item: AnyObject) -> str:
+    """Return the name of the object's kind."""
+    return _KIND_OF[type(item)]

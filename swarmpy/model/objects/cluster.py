@@ -1,0 +1,100 @@
+"""The cluster object, which holds the settings and keys that all nodes share."""
+
+from __future__ import annotations
+
+from typing import Literal
+
+from swarmpy.model.codec import StrictStruct
+from swarmpy.model.network.keys import KeyRing
+from swarmpy.model.network.tunnels import UnderlayChange, WireGuard
+from swarmpy.model.objects.base import Object
+from swarmpy.model.objects.certificates import AcmeAccount, InternalCA
+from swarmpy.model.objects.snapshots import SnapshotSettings
+from swarmpy.model.specs import SwarmSpec, swarm_view
+
+
+class RevokedNode(StrictStruct, frozen=True):
+    """A removed node, whose certificates are rejected until they expire."""
+
+    node_id: str
+    until: int
+
+
+class RootRotation(StrictStruct, frozen=True, kw_only=True):
+    """A root CA rotation in progress; see plan/cluster/ca_rotation.py. Certificates and keys are PEM.
+
+    The key, tokens and seed move into the cluster object when the last phase begins.
+    """
+
+    phase: Literal["trust", "issue", "retire"] = "trust"
+    old_cert: str
+    new_cert: str
+    new_key: str = ""
+    endorsement: bytes = b""
+    """The old root's signature of `new_cert`, for hosts that join with a token that pins the old root."""
+    worker_token: str = ""
+    manager_token: str = ""
+    network_seed: str = ""
+    confirmed: tuple[str, ...] = ()
+    """IDs of the nodes that have completed this phase."""
+
+
+class ApiListener(StrictStruct, frozen=True, kw_only=True):
+    """The managers' TLS listener for users, and the root (PEM) that their tokens pin. Port 0 is off."""
+
+    port: int = 0
+    cert: str
+    key: str
+
+    def __repr__(self) -> str:
+        return f"ApiListener(port={self.port})"
+
+
+class Cluster(Object, frozen=True, kw_only=True, tag="cluster"):
+    """The singleton cluster object. Its `id` is the organization (O) of every node certificate."""
+
+    spec: str = "{}"
+    root_cert: str = ""
+    root_key: str = ""
+    """The CA's private key (PEM). The Raft journal and snapshots that contain it are encrypted at rest."""
+    worker_token: str = ""
+    manager_token: str = ""
+    """The full join tokens (see pki/tokens.py)."""
+    unlock_key: str = ""
+    address_pools: tuple[str, ...] = ("10.0.0.0/8",)
+    explicit_pools: bool = False
+    """Whether `init` was given the pools. Only `init` sets it, so no node is too old to read it."""
+    subnet_size: int = 24
+    data_path_port: int = 4789
+    network_keys: KeyRing = KeyRing()
+    revoked: tuple[RevokedNode, ...] = ()
+    longest_certificate_ns: int = 0
+    """The longest node certificate lifetime configured before the current one, in ns."""
+    feature_level: int = 0
+    """The highest feature level that was ever used. A node below it cannot read the Raft log."""
+    root_rotation: RootRotation | None = None
+    volume_affinity: str = ""
+    """The volume affinity if no label sets one; "" in a cluster from before 0.3.0. It is not in the spec,
+    because some clients send a spec without its labels.
+    """
+    disk_threshold: int = 0
+    log_rotation: bool = False
+    """Like `disk_threshold`, off in a cluster from before 0.3.0. `plan.cluster.disk_settings` reads both."""
+    ingress_isolation: bool = False
+    """Off in a cluster from before 0.4.0. Read it with `plan.network.isolation`."""
+    acme: AcmeAccount | None = None
+    internal_ca: InternalCA | None = None
+    api: ApiListener | None = None
+    snapshots: SnapshotSettings | None = None
+    wireguard: WireGuard | None = None
+    underlay_change: UnderlayChange | None = None
+
+    @property
+    def view(self) -> SwarmSpec:
+        """Typed view of the spec."""
+        return swarm_view(self.spec)
+
+    @property
+    def active_unlock_key(self) -> str:
+        """The unlock key, or "" if autolock is off. Version 0.1 could store a key without using it."""
+        return self.unlock_key if self.unlock_key and self.view.encryption_config.auto_lock_managers else ""

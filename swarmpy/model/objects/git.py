@@ -1,0 +1,133 @@
+"""Followed stacks and their builds."""
+
+from __future__ import annotations
+
+from typing import Literal
+
+from swarmpy.model.codec import StrictStruct
+from swarmpy.model.objects.base import Object
+
+
+class GitRepository(StrictStruct, frozen=True, kw_only=True):
+    """A git repository and how to log in to it. The keys are in OpenSSH's formats."""
+
+    url: str
+    token: str = ""
+    private_key: str = ""
+    public_key: str = ""
+    host_key: str = ""
+
+    def __repr__(self) -> str:
+        return f"GitRepository(url={self.url!r})"
+
+
+class BuildLimits(StrictStruct, frozen=True, kw_only=True):
+    """What the builds of one commit may use. `size` limits each image, and what its build writes."""
+
+    timeout: int = 1800 * 10**9
+    nano_cpus: int = 2 * 10**9
+    memory: int = 2 << 30
+    size: int = 10 << 30
+
+
+class EnvSettings(StrictStruct, frozen=True, kw_only=True):
+    """How the stored variables of a stack, or of its previews, meet the env files of a commit."""
+
+    files: dict[str, dict[str, str]] = {}
+    """By path in the repository, the variables that lie over an env file or stand in for it."""
+    reads_dotenv: bool | None = None
+    """Whether the committed `.env` is interpolated. None means only while no variables are stored."""
+    confirmed: tuple[str, ...] = ()
+    """The variables that lie over `env_file: .env` even if that changes a service that runs."""
+    removed: tuple[str, ...] = ()
+    """The variables that an admin has removed by name, so that a deployment may do without them."""
+
+    def __repr__(self) -> str:
+        return f"EnvSettings(files={list(self.files)!r})"
+
+
+class FollowSettings(StrictStruct, frozen=True, kw_only=True):
+    """The options of `stack follow`. `previews` is a pattern for branches, and `interval` is in ns."""
+
+    branch: str = ""
+    files: tuple[str, ...] = ()
+    variables: dict[str, str] = {}
+    logins: dict[str, str] = {}
+    """X-Registry-Auth values by registry; "" is Docker Hub."""
+    interval: int = 60 * 10**9
+    images: bool = False
+    limits: BuildLimits = BuildLimits()
+    webhook_secret: str = ""
+    previews: str = ""
+    preview_domain: str = ""
+    preview_variables: dict[str, str] = {}
+    preview_limit: int = 5
+    preview_grants: tuple[str, ...] = ()
+    env: EnvSettings | None = None
+    preview_env: EnvSettings | None = None
+
+    def __repr__(self) -> str:
+        return f"FollowSettings(branch={self.branch!r})"
+
+
+class Follow(Object, frozen=True, kw_only=True, tag="follow"):
+    """A stack that follows a branch. `id` is the stack's name, and times are cluster time in ns.
+
+    A preview has a `parent`, whose repository and settings it uses. An object with neither a parent nor
+    settings only keeps a deploy key until the repository can be read.
+    """
+
+    repository: GitRepository | None = None
+    settings: FollowSettings | None = None
+    user_id: str = ""
+    """The deployer whose permissions apply to its commits."""
+    compose_env_files: bool = False
+    """Whether a short `env_file` has Compose's syntax. Older stacks' data may depend on literal values."""
+    redeploy: bool = False
+    """Whether the next poll deploys the newest commit even if that has been tried."""
+    changed_at: int = 0
+    requested_at: int = 0
+    """When a webhook or a person last asked for a poll."""
+    polled_at: int = 0
+    """When the last poll began."""
+    error: str = ""
+    """Why the last poll failed."""
+    registry_error: str = ""
+    """The tags that the last poll could not look up, and why."""
+    expired: dict[str, str] = {}
+    """By branch, the commit at which its preview expired."""
+    skipped: dict[str, str] = {}
+    """By branch, why it has no preview."""
+    parent: str = ""
+    branch: str = ""
+    host: str = ""
+    committed_at: int = 0
+    """When a poll first saw a preview's newest commit."""
+    removing: bool = False
+
+
+BuildState = Literal["building", "deploying", "succeeded", "failed", "superseded"]
+
+
+class Build(Object, frozen=True, kw_only=True, tag="build"):
+    """One attempt to deploy a commit of a followed stack."""
+
+    stack: str
+    number: int
+    commit: str
+    author: str = ""
+    subject: str = ""
+    state: BuildState = "building"
+    reason: str = ""
+    """Why it failed or, while it is building, what it waits for."""
+    for_images: bool = False
+    """Whether the commit had been deployed before, and only a tag has moved."""
+    head: str = ""
+    """Set if it repeats the commit that runs with changed variables: the branch's newest commit by then."""
+    digests: dict[str, str] = {}
+    """By NAME:TAG, the digests of the images that come from a registry."""
+    release_id: str = ""
+    release: int = 0
+    log: bytes = b""
+    """The end of its output, compressed."""
+    ended_at: int = 0

@@ -1,0 +1,167 @@
+"""Nodes, with what they report about themselves."""
+
+from __future__ import annotations
+
+import msgspec
+
+from swarmpy.model.codec import StrictStruct
+from swarmpy.model.disks import DiskPressure
+from swarmpy.model.lifecycle import NodeState, Role
+from swarmpy.model.network.host_usage import HostUsage
+from swarmpy.model.network.tunnels import Tunnel
+from swarmpy.model.objects.base import Object
+from swarmpy.model.specs import NodeSpec, node_view
+
+
+class Resource(msgspec.Struct, frozen=True):
+    """A generic resource of a node, or a task's part of it: `value` units, or the named ones in `names`."""
+
+    kind: str
+    value: int = 0
+    names: tuple[str, ...] = ()
+
+    @property
+    def text(self) -> str:
+        """The names, or else the number of units."""
+        return ",".join(self.names) or str(self.value)
+
+
+class DeviceAccess(msgspec.Struct, frozen=True, kw_only=True):
+    """The devices and privileges that a node's daemon allows, and which of those devices exist."""
+
+    privileged: bool = False
+    patterns: tuple[str, ...] = ()
+    """The values of `--allow-device`."""
+    present: dict[str, str] = {}
+    """The device files that match a pattern, each with its path after resolving symbolic links."""
+    cdi: bool = False
+    """Whether the Engine supports the Container Device Interface."""
+    cdi_devices: tuple[str, ...] = ()
+    """The CDI devices that match a pattern. Older Engines list none, so empty means unknown."""
+
+
+class ReplicaSupport(msgspec.Struct, frozen=True, kw_only=True):
+    """Whether a node can hold copies of replicated volumes."""
+
+    problem: str = ""
+    """Why it cannot, and what to install."""
+    has_copies: bool = False
+    room: int | None = None
+    """The bytes that a new copy could reserve, slightly overstated. None if that is not known."""
+    file_system: str = ""
+    """The type of the file system that holds its copies, or "" if that is not known."""
+
+
+class NodeDescription(msgspec.Struct, frozen=True, kw_only=True, gc=False):
+    """A node's self-reported description. Memory is in bytes and CPU in nano-CPUs."""
+
+    hostname: str = ""
+    os: str = ""
+    architecture: str = ""
+    nano_cpus: int = 0
+    memory_bytes: int = 0
+    generic: tuple[Resource, ...] = ()
+    engine_version: str = ""
+    engine_labels: dict[str, str] = {}
+    plugins: tuple[tuple[str, str], ...] = ()
+    """(type, name): Volume, Network, Log, Authorization."""
+    mtu: int = 0
+    """MTU of the interface that carries VXLAN traffic; 0 if unknown."""
+    problem: str = msgspec.field(default="", name="trouble")
+    """Why the node cannot start tasks, such as an unresponsive Engine; "" if it can."""
+    features: tuple[str, ...] = ()
+    """Sorted kernel networking features, among: overlay, nftables, ipvs, encryption, sctp, ipv6."""
+    swarmpy_version: str = ""
+    """The daemon's version; "" if not reported."""
+    feature_level: int = 0
+    """The daemon's feature level. Read it with `plan.features.level_of`."""
+    stalled: str = ""
+    """Why its manager has stopped applying the Raft log, "" if it has not."""
+    host: HostUsage | None = None
+    """The ports, addresses and routes that the host uses apart from swarmpy; None if not reported."""
+    devices: DeviceAccess | None = None
+    """None if the node allows neither devices nor privileged tasks."""
+    disk: DiskPressure | None = None
+    """Set while a disk of the Engine or of swarmpy is filling up."""
+    unconfirmed: bool = False
+    """Whether the node has not reported its tasks since the cluster was restored. Only the leader sets it. It
+    is part of the description so that older managers can read the node.
+    """
+    replication: ReplicaSupport | None = None
+    """None for a node that knows no replicated volumes."""
+
+    @property
+    def balancer(self) -> str:
+        """The load balancer in use: ipvs, nftables, or "" if there is none."""
+        return next((name for name in ("ipvs", "nftables") if name in self.features), "")
+
+
+class NodeStatus(StrictStruct, frozen=True, kw_only=True, gc=False):
+    """A node's status as seen by the leader. `since` is when the state began (cluster time, ns)."""
+
+    state: NodeState = NodeState.UNKNOWN
+    message: str = ""
+    address: str = ""
+    since: int = 0
+    grace_until: int = msgspec.field(default=0, name="excused")
+    """End of the grace period for an announced daemon restart (cluster time, ns). Missed heartbeats do not
+    mark the node down before then.
+    """
+    extended_timeout: int = msgspec.field(default=0, name="patience")
+    """Longer heartbeat timeout (ns) that applies because the node's host still answers probes."""
+
+
+class Node(Object, frozen=True, kw_only=True, tag="node"):
+    """A cluster node. The spec holds the desired role and `role` the actual one."""
+
+    spec: str = "{}"
+    role: Role = Role.WORKER
+    description: NodeDescription = NodeDescription()
+    status: NodeStatus = NodeStatus()
+    manager_address: str = ""
+    """HOST:PORT of its RPC server while it is a Raft member; otherwise ""."""
+    role_requested_at: int = msgspec.field(default=0, name="role_asked")
+    """When the spec's role was set, in ns since the epoch. Identifies a role change, even across log
+    epochs.
+    """
+    role_version: int = msgspec.field(default=0, name="role_given")
+    """The `role_requested_at` of the change that produced the current `role`."""
+    listen_port: int = 0
+    """TCP port of its RPC server when it is a manager; 0 if unknown."""
+    certificate: str = ""
+    """The last certificate issued to the node (PEM)."""
+    data_address: str = ""
+    """VXLAN endpoint address; "" means `status.address`."""
+    ingress: tuple[str, ...] = ()
+    """The node's addresses (CIDR) on the ingress network, which receive routing mesh replies."""
+    tunnel: Tunnel | None = None
+
+    @property
+    def view(self) -> NodeSpec:
+        """Typed view of the spec."""
+        return node_view(self.spec)
+
+    @property
+    def hostname(self) -> str:
+        """The hostname, or the node ID if the hostname is unknown."""
+        return self.description.hostname or self.id
+
+    @property
+    def host_usage(self) -> HostUsage:
+        """What the host uses apart from swarmpy; empty if the node does not report it."""
+        return self.description.host or HostUsage()
+
+    @property
+    def vtep(self) -> str:
+        """The address to which other nodes send VXLAN traffic for this node."""
+        return self.tunnel_address or self.plain_vtep
+
+    @property
+    def plain_vtep(self) -> str:
+        """The node's VXLAN address on the plain underlay."""
+        return self.data_address or self.status.address
+
+    @property
+    def tunnel_address(self) -> str:
+        """The node's address in the WireGuard tunnel, or "" unless that carries the overlays."""
+        return self.tunnel.address if self.tunnel and self.tunnel.active else ""

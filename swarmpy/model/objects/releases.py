@@ -1,0 +1,88 @@
+"""The releases of stacks."""
+
+from __future__ import annotations
+
+from typing import Literal
+
+from swarmpy.model.codec import StrictStruct
+from swarmpy.model.objects.base import Object
+
+
+class ReleaseSpec(Object, frozen=True, kw_only=True, tag="release-spec"):
+    """The spec of a service or network as releases keep it. `id` is its hash, so releases share it."""
+
+    stack: str
+    kind: Literal["service", "network"]
+    name: str
+    data: bytes
+    """The spec, compressed; see plan/releases/specs.py."""
+    auth: str = ""
+    image: str = ""
+    pushed_image: str = ""
+    """The ID of the `Image`, if the image was pushed to the cluster."""
+    files: tuple[str, ...] = ()
+    """The IDs of its secrets and configs."""
+    container: str = ""
+    """A hash of the container's settings."""
+
+
+ReleaseState = Literal["running", "succeeded", "failed", "superseded"]
+
+
+class Override(StrictStruct, frozen=True, kw_only=True):
+    """A manual change to a service of a followed stack that outlasts commits."""
+
+    service: str
+    kind: Literal["maintenance", "stopped", "suspended"]
+    route: str = ""
+    """The address of the route that shows the maintenance page."""
+    replicas: int = 0
+    """The count that a stopped service has in its file."""
+
+
+class Release(Object, frozen=True, kw_only=True, tag="release"):
+    """A numbered change to a stack. `source` is deploy, rollback, api (any other request), or existing (the
+    stack as it was before its first recorded change).
+    """
+
+    stack: str
+    number: int = 0
+    source: str = ""
+    author: str = ""
+    user_id: str = ""
+    """The user whose permissions apply to its steps; "" if it came from a local socket."""
+    process: str = ""
+    """The node and process that sent the requests of an api release."""
+    message: str = ""
+    commit: str = ""
+    dirty: bool = False
+    atomic: bool = False
+    restores: int = 0
+    """The number of the release that a rollback returns to."""
+    specs: tuple[str, ...] = ()
+    """The `ReleaseSpec` IDs of the whole stack. Empty while steps remain, and if the stack is too large."""
+    changed: tuple[str, ...] = ()
+    """The names of the services that it created, updated or removed."""
+    steps: bytes = b""
+    """The steps that remain, compressed; see features/stacks/plan/releases/steps.py."""
+    applied: int = 0
+    """The number of steps that are done."""
+    applied_at: int = 0
+    """When the last of them was done (cluster time, ns)."""
+    state: ReleaseState = "running"
+    reason: str = ""
+    failed: tuple[str, ...] = ()
+    """The names of the services that made it fail."""
+    ended_at: int = 0
+    variables: tuple[str, ...] | None = None
+    """The names of the variables that a deployment took from its client's environment, if they are known."""
+    warnings: tuple[str, ...] = ()
+    """The keys of a deployment's warnings; see model/warning_keys.py."""
+    optional_keys: tuple[str, ...] = ()
+    """The IDs of a deployment's services and their optional Compose keys."""
+    already_failing: tuple[tuple[str, int], ...] = ()
+    """The services that were failing when it began, each with its number of healthy slots."""
+    overrides: tuple[Override, ...] = ()
+    """Those that a commit or a rollback has kept, so that `specs` include them."""
+    finished: tuple[str, ...] | None = None
+    """The services, other than jobs, that had run to completion when the next release began, if known."""

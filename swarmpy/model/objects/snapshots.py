@@ -1,0 +1,109 @@
+"""Snapshots of volumes, and the repository that stores them."""
+
+from __future__ import annotations
+
+from typing import Literal
+
+from swarmpy.model.codec import StrictStruct
+from swarmpy.model.objects.base import Object
+
+
+class Repository(StrictStruct, frozen=True, kw_only=True):
+    """A restic repository and its credentials; see model/restic.py. Keys and certificates are PEM."""
+
+    location: str
+    password: str
+    env: dict[str, str] = {}
+    ssh_key: str = ""
+    known_hosts: str = ""
+    ca_bundle: str = ""
+
+    def __repr__(self) -> str:
+        return f"Repository(location={self.location.rpartition('@')[2]!r})"
+
+    @property
+    def secrets(self) -> list[str]:
+        """The values that no message may contain."""
+        private = (value for name, value in self.env.items() if name != "AWS_DEFAULT_REGION")
+        login = (
+            self.location.rpartition("@")[0].rpartition(":")[2] if self.location.startswith("rest:") else ""
+        )
+        return [value for value in (self.password.strip(), login, *private) if value]
+
+
+class SnapshotSettings(StrictStruct, frozen=True, kw_only=True):
+    """Where and when snapshots are taken. Times are wall-clock ns."""
+
+    repository: Repository
+    schedule: str = ""
+    """A cron expression or macro, or "" for snapshots on request only."""
+    timezone: str = ""
+    keep: dict[str, int] = {}
+    """The retention policy, by rule. Without one, all snapshots are kept."""
+    exclude: tuple[str, ...] = ()
+    """Patterns for the names of volumes to leave out."""
+    freeze_timeout: int = 0
+    """In ns; 0 for the default."""
+    command_timeout: int = 0
+    """For a service's snapshot command, in ns; 0 for the default."""
+    since: int = 0
+    """When the schedule or the repository was last changed."""
+    suspended: bool = False
+    """Whether the cluster was restored. The original may still be using the repository."""
+    verify_weeks: int = 0
+    """In how many weekly parts the repository is read back; 0 for the default, -1 for never."""
+    legacy_nodes: tuple[str, ...] | None = None
+    """The IDs of the nodes with 0.3.0 that still get the credentials; None while all nodes do."""
+
+
+class VolumeSnapshot(StrictStruct, frozen=True, kw_only=True, gc=False):
+    """A volume's last good snapshot, if `taken_at` is set, and why the latest attempt failed, if it did."""
+
+    name: str
+    node_id: str
+    node_name: str = ""
+    taken_at: int = 0
+    restic_id: str = ""
+    size: int = 0
+    method: str = ""
+    frozen_for: int = 0
+    """How long its writers were frozen, in ns."""
+    error: str = ""
+    retired: bool = False
+    """Whether it is no longer part of snapshots, because it was removed or excluded, or its node was."""
+    directory: str = ""
+    """Where the snapshot is, as in `SavedVolume`."""
+
+
+SnapshotState = Literal["queued", "running", "complete", "partial", "failed"]
+
+
+class Snapshot(Object, frozen=True, kw_only=True, tag="snapshot"):
+    """A snapshot, or a verification of the repository, that the leader runs. Times are wall-clock ns."""
+
+    verify: bool = False
+    scheduled: bool = False
+    state: SnapshotState = "queued"
+    requested_at: int = 0
+    started_at: int = 0
+    ended_at: int = 0
+    attempts: int = 0
+    """How many leaders have begun it."""
+    progress: str = ""
+    errors: tuple[str, ...] = ()
+    restic_id: str = ""
+    """The ID of its manifest, once that is stored."""
+    stored: int = 0
+    size: int = 0
+    added: int = 0
+    """The number of volumes that it stored, their bytes, and the bytes that they added to the repository."""
+    volumes: tuple[VolumeSnapshot, ...] = ()
+    """Only the latest snapshot with a manifest keeps these."""
+    retention: Literal["", "pending", "done", "pruned", "failed"] = ""
+    """The removal of expired snapshots, which follows each one that has a manifest."""
+    retention_error: str = ""
+
+    @property
+    def ended(self) -> bool:
+        """Whether its outcome is known."""
+        return self.state not in ("queued", "running")

@@ -1,0 +1,162 @@
+"""Tasks, with the status that their nodes report."""
+
+from __future__ import annotations
+
+import msgspec
+
+from swarmpy.model.codec import StrictStruct
+from swarmpy.model.lifecycle import TaskState
+from swarmpy.model.limits import MAX_REPLICAS
+from swarmpy.model.objects.base import Object
+from swarmpy.model.objects.networks import Attachment
+from swarmpy.model.objects.nodes import Resource
+from swarmpy.model.specs import EndpointSpec, TaskTemplate, endpoint_view, template_view
+
+RUN_ACTIVE, RUN_ENDED = "active", "ended"
+"""Values of `Task.run_state`."""
+PULL_LABEL = "io.swarmpy.pull-only"
+"""Task label: the task only fetches an update's image, and is never started."""
+PULLED_ON_LABEL = "io.swarmpy.pulled-on"
+"""Task label: the ID of the node that has fetched the task's image, which the scheduler prefers."""
+ADOPTED_LABEL = "io.swarmpy.adopted"
+"""Task label: the task was started after the backup that the cluster was restored from."""
+ADOPTED, KEPT, RELEASED = "current", "kept", "released"
+"""Its values: the task matches its service, is to be replaced but still serves, or may stop."""
+
+
+class PortStatus(msgspec.Struct, frozen=True):
+    """A host port that the Engine published for a container."""
+
+    protocol: str
+    target: int
+    published: int
+
+
+class TaskStatus(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
+    """A task's last observed status. `at` is when the state was reached; `err` is shown to the user."""
+
+    state: TaskState = TaskState.NEW
+    at: int = 0
+    message: str = "created"
+    err: str = ""
+    container_id: str = ""
+    pid: int = 0
+    exit_code: int = 0
+    ports: tuple[PortStatus, ...] = ()
+    image_volumes: tuple[str, ...] = ()
+    """Paths of the running container's volumes that only its image declares."""
+    exposed_ports: tuple[int, ...] = ()
+    """The TCP ports that the running container exposes. If there is one, it is the default for routes."""
+    unlimited_logs: bool = False
+    """Whether the running container's log file is never rotated."""
+    answers: tuple[tuple[str, int], ...] = ()
+    """By route, the lowest HTTP status with which it has answered a readiness probe."""
+    reusable_volumes: tuple[tuple[str, str], ...] = ()
+    """(path, volume name) for those of `image_volumes` at which the image has no files."""
+    covered_volumes: tuple[str, ...] = ()
+    """Paths at which the container's image declares a volume, and the task mounts one."""
+    missing_volumes: tuple[str, ...] = ()
+    """The volumes for lack of which no container was created."""
+
+
+class OneOff(StrictStruct, frozen=True, kw_only=True, gc=False):
+    """What a task of `swarmpy run` has beyond other tasks."""
+
+    service: str
+    """The ID of the service that it was made from."""
+    until: int
+    """When it is removed unless its client renews it (cluster time, ns)."""
+    hold: bool = False
+    """Whether it may stop the tasks that use its single-writer volumes."""
+    delivered: bool = False
+    """Whether all its output was sent to the client."""
+
+
+class Task(Object, frozen=True, kw_only=True, tag="task"):
+    """One run of one slot of a service.
+
+    `id`, `service_id` and `slot` never change, nor does `node_id` once set. `slot` is 0 for global services,
+    whose tasks are identified by node.
+    """
+
+    service_id: str
+    service_name: str
+    slot: int = 0
+    node_id: str = ""
+    template: str = "{}"
+    """The TaskTemplate that the task runs, as JSON."""
+    endpoint: str = "{}"
+    """The EndpointSpec that the task was created with, as JSON."""
+    spec_version: int = 0
+    """The service's `spec_version` when the task was created."""
+    auth: str = ""
+    desired: TaskState = TaskState.RUNNING
+    status: TaskStatus = TaskStatus()
+    state_since: int = 0
+    """When `status.state` last changed (cluster time, ns). `status.at` uses the node's clock."""
+    ran_for: int = 0
+    """How long the task ran, in ns; 0 until it terminates, or if it never ran."""
+    not_before: int = 0
+    """End of the restart delay (cluster time, ns), until which the desired state is READY; 0 for no delay."""
+    replaces: str = ""
+    """ID of the task that this one replaces and waits for to stop; "" if none."""
+    labels: dict[str, str] = {}
+    networks: tuple[Attachment, ...] = ()
+    """Network attachments in template order, with the ingress network last."""
+    generic: tuple[Resource, ...] = ()
+    """Generic resources assigned by the scheduler."""
+    job: str = ""
+    """The mode of its service if that is a job. A job's task is stored with the desired state RUNNING, which
+    the API shows as "complete"."""
+    run_state: str = ""
+    """For a scheduled job, whether the task's run is active or has ended. An ended one occupies no slot."""
+    volumes_recorded: bool = False
+    """Whether the task has run and its named volumes were entered in `Volume` objects."""
+    after_hold: bool = False
+    """Whether it replaces a task that a volume hold stopped. It follows the volume, whatever its affinity."""
+    volumes_surveyed: bool = False
+    """Whether the nodes have been asked which of them has its volumes."""
+    one_off: OneOff | None = None
+    """Set for a one-off command. `service_id` is then its own ID, so it gets no replacement or traffic."""
+
+    @property
+    def source_id(self) -> str:
+        """The ID of the service whose labels and permissions apply to it."""
+        return self.one_off.service if self.one_off else self.service_id
+
+    @property
+    def slot_key(self) -> int | str:
+        """The key shared by a task and its replacements: a number from 1, or the node ID in the global modes.
+        The slots of a replicated job begin at 0, as in Swarm.
+        """
+        return self.slot + 1 if self.job == "replicated-job" else self.slot or self.node_id
+
+    @property
+    def is_canary(self) -> bool:
+        """Whether it is an extra task of a canary. These have slots that no replica can have."""
+        return self.slot > MAX_REPLICAS
+
+    @property
+    def only_pulls(self) -> bool:
+        """Whether it only fetches an update's image (see `plan.orchestrator.update_pull`)."""
+        return PULL_LABEL in self.labels
+
+    @property
+    def kept(self) -> bool:
+        """Whether it goes on serving, whatever its desired state, until its replacement can run."""
+        return self.labels.get(ADOPTED_LABEL) == KEPT and self.status.state is TaskState.RUNNING
+
+    @property
+    def view(self) -> TaskTemplate:
+        """Typed view of the template."""
+        return template_view(self.template)
+
+    @property
+    def endpoint_view(self) -> EndpointSpec:
+        """Typed view of the endpoint spec."""
+        return endpoint_view(self.endpoint)
+
+    @property
+    def name(self) -> str:
+        """The container name: SERVICE.SLOT.ID, or SERVICE.NODEID.ID if there is no slot."""
+        return f"{self.service_name}.{self.slot or self.node_id}.{self.id}"

@@ -1,0 +1,39 @@
+"""Users, and the grants of stacks."""
+
+from __future__ import annotations
+
+from typing import Literal
+
+from swarmpy.model.codec import StrictStruct
+from swarmpy.model.objects.base import Object
+
+
+class Credential(StrictStruct, frozen=True):
+    """The SHA-256 (hex) of a user's token or client certificate. A rotation sets `expires_at`."""
+
+    digest: str
+    expires_at: int = 0
+
+
+UserRole = Literal["viewer", "deployer", "admin"]
+
+
+class User(Object, frozen=True, kw_only=True, tag="user"):
+    """Someone who may use the managers' TLS listener. Expiry is in wall-clock ns, and 0 means never."""
+
+    name: str
+    role: UserRole
+    stacks: tuple[str, ...] = ()
+    """The stacks that the role applies to. For a viewer, none means all."""
+    grants: tuple[str, ...] = ()
+    expires_at: int = 0
+    credentials: tuple[Credential, ...] = ()
+    hosts: tuple[str, ...] = ()
+    """The hosts that its docker contexts dial, which the managers' certificates must name."""
+
+
+class StackGrants(Object, frozen=True, kw_only=True, tag="grant"):
+    """What a stack's deployers may use beyond the default; see model/grants.py. `id` is the stack's name."""
+
+    grants: tuple[str, ...]
+    """Normalized and sorted; never empty."""
