@@ -43,6 +43,7 @@ missing_packages() {
     has restic || echo restic
     has rclone || echo rclone
     has haproxy || echo haproxy
+    has keepalived || echo keepalived
     has wireguard-go || echo wireguard-go
     has_library libnftables.so.1 || echo libnftables1
     if grep -qs Y /sys/module/apparmor/parameters/enabled && ! has apparmor_parser; then
@@ -136,6 +137,7 @@ apt_install() {
             case "$package" in
             docker.io) as_root systemctl disable --quiet docker.service docker.socket || true ;;
             docker-registry) as_root systemctl disable --quiet docker-registry.service || true ;;
+            keepalived) as_root systemctl disable --quiet keepalived.service || true ;;
             etcd-server) as_root systemctl disable --quiet etcd.service || true ;;
             prometheus) as_root systemctl disable --quiet prometheus.service || true ;;
             openssh-server) as_root systemctl disable --quiet ssh.service ssh.socket || true ;;

@@ -14,6 +14,7 @@ from swarmpy.model import codec
 from swarmpy.model.lifecycle import NodeState, Role
 from swarmpy.model.network.tunnels import TunnelReport, UnderlaySpec
 from swarmpy.model.objects import (
+    Address,
     Alert,
     Attachment,
     Certificate,
@@ -829,6 +830,27 @@ DeliveryCommand = RecordAlerts | ClaimDelivery | RecordDelivery | RecordOutage
 ReceiverCommand = AddReceiver | RemoveReceiver | DeliveryCommand
 
 
+class AddAddress(Command, frozen=True, kw_only=True, tag="add-address"):
+    """POST /swarmpy/v1/addresses. The caller generates the ID."""
+
+    address: Address
+
+
+class RemoveAddress(Command, frozen=True, kw_only=True, tag="remove-address"):
+    """DELETE /swarmpy/v1/addresses/{id}."""
+
+    id: str
+
+
+class ResumeAddress(Command, frozen=True, kw_only=True, tag="resume-address"):
+    """POST /swarmpy/v1/addresses/{id}/resume."""
+
+    id: str
+
+
+AddressCommand = AddAddress | RemoveAddress | ResumeAddress
+
+
 class ConfigureSnapshots(Command, frozen=True, kw_only=True, tag="configure-snapshots"):
     """Replace the snapshot settings. None turns snapshots off."""
 
@@ -914,6 +936,7 @@ AnyCommand = (
     | UserCommand
     | UpdateGrants
     | ReceiverCommand
+    | AddressCommand
     | StartRelease
     | AdvanceRelease
     | FollowStack

@@ -13,6 +13,7 @@ from typing import Any, Generic, TypeVar
 
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import (
+    Address,
     Build,
     Certificate,
     Config,
@@ -78,7 +79,7 @@ class Kind(Generic[T]):
     @property
     def stored_table(self) -> str:
         """The name of its table in snapshots."""
-        return self.name + "s"
+        return self.name + ("es" if self.name.endswith("s") else "s")
 
 
 def template_references(template: TaskTemplate) -> Iterator[Reference]:
@@ -97,7 +98,7 @@ def _service_references(item: Service) -> Iterator[Reference]:
         yield from template_references(item.requested.view.task_template)
 
 
-def _by_name(item: Service | Network | Secret | Config | User | Receiver) -> tuple[str, ...]:
+def _by_name(item: Service | Network | Secret | Config | User | Receiver | Address) -> tuple[str, ...]:
     return (item.name.lower(),)
 
 
@@ -237,6 +238,7 @@ REPLICATED_VOLUME: Kind[ReplicatedVolume] = Kind(
     redacted=("secret", "grant"),
     plural="replicated_volumes",
 )
+ADDRESS: Kind[Address] = Kind("address", Address, lambda item: item.name, indexes={NAME_INDEX: _by_name})
 
 REGISTRY: dict[str, Kind[Any]] = {
     kind.name: kind
@@ -250,6 +252,7 @@ REGISTRY: dict[str, Kind[Any]] = {
         FOLLOW,
         BUILD,
         REPLICATED_VOLUME,
+        ADDRESS,
     )
 }
 """By name, in the order in which snapshots store them."""

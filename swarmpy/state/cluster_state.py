@@ -15,6 +15,7 @@ import msgspec
 from swarmpy.model.ids import volume_id
 from swarmpy.model.kinds import NAME_INDEX, NETWORK, REGISTRY, SERVICE, Kind
 from swarmpy.model.objects import (
+    Address,
     AnyObject,
     Build,
     Certificate,
@@ -80,6 +81,7 @@ class ClusterState:
     follows: Table[Follow] = field(default_factory=Table)
     builds: Table[Build] = field(default_factory=Table)
     replicated_volumes: Table[ReplicatedVolume] = field(default_factory=Table)
+    addresses: Table[Address] = field(default_factory=Table)
     requests: RequestCache = field(default_factory=RequestCache)
     indexes: Mapping[IndexName, Index[Any]] = field(default_factory=lambda: dict.fromkeys(_INDEXES, _EMPTY))
 

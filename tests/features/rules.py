@@ -2,6 +2,7 @@
 
 from functools import partial
 
+from swarmpy.features.addresses.feature import Addresses
 from swarmpy.features.disks.feature import Disks
 from swarmpy.features.git.feature import Git
 from swarmpy.features.images.feature import Images
@@ -20,6 +21,7 @@ FEATURES = [
     Images,
     Disks,
     Routes,
+    Addresses,
     WireGuard,
     Users,
     OneOffs,

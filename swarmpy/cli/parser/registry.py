@@ -11,6 +11,7 @@ from swarmpy.cli.parser.definitions import Command, CommandGroup, Flag
 from swarmpy.cli.parser.values import BOOL, STRING
 
 GROUPS = {
+    "address": ("Keep the address that visitors use on a live node", "swarmpy.features.addresses.cli.table"),
     "config": ("Manage configs", "swarmpy.cli.commands.secrets_configs.table:CONFIG"),
     "context": ("Remember clusters and switch between them", "swarmpy.cli.commands.contexts.table"),
     "grant": ("Manage what the deployers of a stack may use", "swarmpy.features.users.cli.grants_table"),
@@ -106,6 +107,7 @@ SECTIONS = {
         "node",
         "swarm",
         "info",
+        "address",
         "notify",
         "system",
     ),

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from typing import get_args
 
+from swarmpy.model.objects.addresses import Address
 from swarmpy.model.objects.base import Object
 from swarmpy.model.objects.certificates import AcmeAccount, Certificate, InternalCA, OrderFailure
 from swarmpy.model.objects.cluster import ApiListener, Cluster, RevokedNode, RootRotation
@@ -106,6 +107,7 @@ __all__ = [
     "RUN_ACTIVE",
     "RUN_ENDED",
     "AcmeAccount",
+    "Address",
     "Alert",
     "AllocatedPort",
     "AnyObject",
@@ -215,6 +217,7 @@ AnyObject = (
     | Follow
     | Build
     | ReplicatedVolume
+    | Address
 )
 KINDS: dict[str, type[AnyObject]] = {kind.__struct_config__.tag: kind for kind in get_args(AnyObject)}
 

@@ -127,6 +127,7 @@ SELECTORS: dict[str, Selector | None] = {
     "guest": lambda _: (),
     "user": None,
     "receiver": None,
+    "address": None,
     "snapshot": None,
 }
 """By kind, the objects that a user sees who is limited to some stacks. A viewer of all stacks sees all of

@@ -58,6 +58,7 @@ def restore(
         *(Put(replace(item, subnets=tuple(map(skip_ahead, item.subnets)))) for item in state.networks),
         *_unconfirmed_volumes(now, state),
         *(Put(_unconfirmed_copies(item)) for item in state.replicated_volumes if item.is_live),
+        *(Put(replace(address, suspended=True)) for address in state.addresses),
         *_abandoned_snapshots(state),
         *(Put(retire(task, now, TaskState.REMOVE)) for task in state.one_off_tasks()),
     ]

@@ -12,6 +12,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from swarmpy.adapters.raft import RaftLog, RaftSettings
+from swarmpy.features.addresses.feature import Addresses
 from swarmpy.features.disks.feature import Disks
 from swarmpy.features.git.feature import Git
 from swarmpy.features.git.port import GitPorts
@@ -187,6 +188,7 @@ class SimDependencies:
             Images(ports=None),
             Disks(ports=None, blobs=None),
             Routes(machine.kernel.proxy, machine.sim.acme),
+            Addresses(),
             WireGuard(lambda: machine.tunnel, lambda: machine.tunnel.table is not None),
             Users(),
             OneOffs(SimConsoles(machine.dockerd)),

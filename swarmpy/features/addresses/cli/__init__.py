@@ -1,0 +1,1 @@
+"""`swarmpy address`: how visitors reach a node that is alive."""

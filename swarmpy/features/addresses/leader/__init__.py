@@ -1,0 +1,1 @@
+"""The leader's side of addresses: it configures the nodes, and keeps DNS records."""

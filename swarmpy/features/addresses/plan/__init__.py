@@ -1,0 +1,1 @@
+"""Pure decisions about floating addresses and DNS names."""

@@ -1,0 +1,1 @@
+"""The interfaces to keepalived and to the DNS providers."""
