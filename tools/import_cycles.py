@@ -1,7 +1,7 @@
 """An import-linter contract that forbids cycles between modules, including imports inside functions.
 
-The built-in `acyclic_siblings` treats each package as one node, so it cannot check `plan`, whose packages
-refer to each other.
+The built-in `acyclic_siblings` compares a package's children with each other, so it misses a cycle through
+the package's own `__init__`.
 """
 
 from graphlib import CycleError, TopologicalSorter

@@ -18,7 +18,7 @@ from pathlib import Path
 from aiohttp import web
 
 from swarmpy.model.audit import Caller
-from swarmpy.plan.agent.tasks.api_socket import task_of_listener
+from swarmpy.plan.api_socket import task_of_listener
 from swarmpy.ports import LocalNode
 from swarmpy.ports.audit import current_caller, current_user, log_audit
 

@@ -17,9 +17,9 @@ from swarmpy.model.specs import SECOND
 from swarmpy.model.streams.doctor import EXAMINE, Time
 from swarmpy.plan import levels
 from swarmpy.plan.nodes.status import is_reachable
+from swarmpy.plan.problem_types import Facts, Problem
 from swarmpy.plan.problems import survival
 from swarmpy.plan.problems.hosts import Answers, Offset, host_problems
-from swarmpy.plan.problems.model import Facts, Problem
 from swarmpy.plan.problems.registry import find_problems, worst_first
 from swarmpy.plan.problems.risks import RISKS
 from swarmpy.plan.problems.services import StatusCache

@@ -11,7 +11,8 @@ from swarmpy.model.objects import Node, Service
 from swarmpy.model.streams.traffic import PROXY_STATUS
 from swarmpy.plan import levels
 from swarmpy.plan.dependencies.conditions import awaits_promotion
-from swarmpy.plan.releases import history, outcome
+from swarmpy.plan.diagnostics import release_outcome
+from swarmpy.plan.releases import history
 from swarmpy.ports import ControlPlane
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.streams.calls import call_node, supports
@@ -54,7 +55,7 @@ def _ending_releases(now: int, state: ClusterState, services: Sequence[Service])
     ending = []
     for stack in sorted({history.stack_of(service) for service in services} - {""}):
         if (release := history.latest(state, stack)) is not None and release.state == "running":
-            verdicts = outcome.judge_services(now, state, release)
+            verdicts = release_outcome.judge_services(now, state, release)
             if own.issuperset(name for name, verdict in verdicts.items() if verdict.state == "running"):
                 ending.append(stack)
     return ending

@@ -120,7 +120,7 @@ def schedule(item: Service) -> Json:
     times = {"NextRun": status.due, "LastSuccess": status.last_success}
     return {
         "Summary": status_line(item),
-        "Running": not runs.is_idle(item),
+        "Running": not item.is_between_runs,
         **{key: timestamp(value) for key, value in times.items() if value},
         "LastResult": last.state if last else "",
         "LastError": last.reason if last else "",

@@ -9,7 +9,7 @@ import msgspec
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service
 from swarmpy.plan.canary import notes, status
-from swarmpy.plan.diagnostics.failures import log_task
+from swarmpy.plan.orchestrator.failures import log_task
 from swarmpy.plan.orchestrator.restart_policy import exited_on_its_own
 from swarmpy.plan.orchestrator.slots import is_stopped
 from swarmpy.state.cluster_state import ClusterState

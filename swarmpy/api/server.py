@@ -29,7 +29,7 @@ from swarmpy.api.resources.events import EventHub, EventsApi
 from swarmpy.api.resources.system import with_version_check
 from swarmpy.api.router import Handlers, Request, Route, Router
 from swarmpy.api.task_access.docker import RemoteContainers
-from swarmpy.plan.agent.tasks.api_socket import CLUSTER
+from swarmpy.plan.api_socket import CLUSTER
 from swarmpy.ports import Clock, Entropy, LocalNode, Volumes
 
 if TYPE_CHECKING:

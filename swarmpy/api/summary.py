@@ -19,7 +19,7 @@ from swarmpy.plan.cron import runs
 from swarmpy.plan.cron.notes import status_line
 from swarmpy.plan.orchestrator.modes.registry import mode_of
 from swarmpy.plan.orchestrator.slots import is_dirty
-from swarmpy.plan.problems.model import Facts, Problem, Status
+from swarmpy.plan.problem_types import Facts, Problem, Status
 from swarmpy.plan.problems.nodes import fault, manager_role, node_status
 from swarmpy.plan.problems.registry import find_problems
 from swarmpy.plan.problems.services import ServiceHealth, assess

@@ -22,8 +22,8 @@ from swarmpy.model.audit import Caller
 from swarmpy.model.commands import AnyCommand, Result
 from swarmpy.model.errors import Ambiguous, ClusterError, Internal, InvalidArgument, Unavailable
 from swarmpy.model.ids import node_id_of
+from swarmpy.plan.access.leader import admit
 from swarmpy.plan.admission.admit import CORE
-from swarmpy.plan.admission.leader import admit
 from swarmpy.plan.audit import AuditEntry, describe_command, describe_plan
 from swarmpy.plan.cron.clock import align
 from swarmpy.plan.nodes.liveness import begin_term

@@ -91,6 +91,8 @@ TRANSITIONS = _build_transitions()
 
 MESSAGE_ENFORCED = "task rejected by constraint enforcer"
 """Status message of a task evicted because its node no longer satisfies it. Kept after the task stops."""
+UNHEALTHY = "unhealthy container"
+"""Docker's error for a container that failed its health check."""
 
 SELF_TERMINATED = frozenset({TaskState.COMPLETE, TaskState.FAILED, TaskState.REJECTED})
 """Terminal states that a task reaches without being shut down."""

@@ -15,7 +15,7 @@ from swarmpy.model.labels.disks import DEFAULT_THRESHOLD
 from swarmpy.model.labels.volumes import AUTO
 from swarmpy.model.network.host_usage import HostUsage
 from swarmpy.model.network.keys import KeyRing
-from swarmpy.model.network.tables import encrypted_port
+from swarmpy.model.network.tables import PROBE_PORT, encrypted_port
 from swarmpy.model.objects import Cluster, Node, NodeDescription
 from swarmpy.model.specs import compact_json
 from swarmpy.node import addresses
@@ -26,7 +26,6 @@ from swarmpy.pki.identity import NodeIdentity, make_key_and_csr
 from swarmpy.pki.tokens import make_token, make_unlock_key
 from swarmpy.plan.admission.cluster import validate_pools, validate_spec
 from swarmpy.plan.admission.node import AVAILABILITIES
-from swarmpy.plan.agent.network.probes import PORT as PROBE_PORT
 from swarmpy.plan.allocator.pools import DEFAULT_POOL
 from swarmpy.plan.cluster import disk_settings as disks
 from swarmpy.plan.levels import FEATURE_LEVEL

@@ -24,8 +24,8 @@ from swarmpy.pki.identity import IdentityHolder, NodeIdentity, make_key_and_csr
 from swarmpy.plan.admission.cluster import require_cluster
 from swarmpy.plan.agent.tasks.container import CLUSTER_LABEL, NODE_LABEL
 from swarmpy.plan.cluster.ca_rotation import authorities
-from swarmpy.plan.cluster.restore import restore
 from swarmpy.plan.levels import FEATURE_LEVEL
+from swarmpy.plan.restore import restore
 from swarmpy.ports import EngineError, RemoteError, RestoreRequest, TransportError
 from swarmpy.state.cluster_state import ClusterState
 

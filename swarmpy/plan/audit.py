@@ -37,10 +37,10 @@ from swarmpy.model.objects import (
 from swarmpy.model.specs import ServiceSpec, SwarmSpec
 from swarmpy.model.specs.base import convert_spec, parse_spec
 from swarmpy.model.specs.defaults import service_with_defaults, swarm_with_defaults
-from swarmpy.plan.admission.declaration import ROUTINE
 from swarmpy.plan.canary import notes as canary_notes
 from swarmpy.plan.cron.notes import changed_runs, run_fields
-from swarmpy.plan.diagnostics.failures import failure_message, is_failure
+from swarmpy.plan.declaration import ROUTINE
+from swarmpy.plan.orchestrator.failures import failure_message, is_failure
 from swarmpy.plan.orchestrator.modes.registry import mode_of
 from swarmpy.plan.rules import Rules
 from swarmpy.state.changes import Change, Put

@@ -30,8 +30,8 @@ from swarmpy.model.labels.snapshots import COMMAND_LABEL as SNAPSHOT_COMMAND_LAB
 from swarmpy.model.lifecycle import Role
 from swarmpy.model.objects import Node, NodeDescription
 from swarmpy.model.specs import ServiceSpec, TaskTemplate
-from swarmpy.plan.agent.tasks.api_socket import READ_ONLY, access_mode
-from swarmpy.plan.scheduler import constraints
+from swarmpy.plan import constraints
+from swarmpy.plan.api_socket import READ_ONLY, access_mode
 from swarmpy.plan.template import uses_full_syntax
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.cluster_state import ClusterState

@@ -10,9 +10,9 @@ from typing import Any, NamedTuple
 from swarmpy.model.audit import Caller
 from swarmpy.model.commands import AnyCommand
 from swarmpy.model.objects import Service
-from swarmpy.plan.admission.declaration import Admitted, CommandTable, Declaration
-from swarmpy.plan.diagnostics.explanation import Explanation
-from swarmpy.plan.problems.model import Source
+from swarmpy.plan.declaration import Admitted, CommandTable, Declaration
+from swarmpy.plan.explanation import Explanation
+from swarmpy.plan.problem_types import Source
 from swarmpy.state.cluster_state import ClusterState
 
 Recorder = Callable[[int, ClusterState, AnyCommand, Admitted, Caller | None], Admitted]

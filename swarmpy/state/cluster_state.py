@@ -146,6 +146,11 @@ class ClusterState:
         """Return the services with a VIP on a network, as a shared map (see `task_map_of`)."""
         return self.indexes["service", "network"].get(network_id)
 
+    def held_services(self) -> list[Service]:
+        """Return the services that have a hold, sorted by ID."""
+        rows = self.indexes["service", "held"].get("")
+        return sorted(rows.values(), key=lambda service: service.id) if rows else []
+
     def service_named(self, name: str) -> Service | None:
         """Return the service named `name` (case-insensitive)."""
         return self.named(SERVICE, name)

@@ -30,9 +30,9 @@ from swarmpy.model.streams.images import PREPARE, PrepareParams
 from swarmpy.plan import levels
 from swarmpy.plan.agent.tasks.container import engine_image, image_copy_key
 from swarmpy.plan.images import successors
+from swarmpy.plan.volume_lifecycle.moves import check_move, volumes_moving_with
 from swarmpy.plan.volumes.copies import is_superseded, occupied_message
 from swarmpy.plan.volumes.mounts import tasks_using
-from swarmpy.plan.volumes.moves import check_move, volumes_moving_with
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.streams.calls import OpenStream, open_call, supports
 from swarmpy.streams.keep_alive import next_message

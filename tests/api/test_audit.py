@@ -11,7 +11,7 @@ import socket
 import aiohttp
 import pytest
 
-from swarmpy.plan.agent.tasks.api_socket import LISTENER_NAME
+from swarmpy.plan.api_socket import LISTENER_NAME
 from swarmpy.ports.audit import current_caller
 from tests.api.conftest import SPEC, Rig
 

@@ -12,10 +12,11 @@ from swarmpy.model.lifecycle import NodeState, Role
 from swarmpy.model.objects import RootRotation
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.cluster import ca_rotation
-from swarmpy.plan.cluster.restore import DEFAULT_GRACE, restore
 from swarmpy.plan.levels import FEATURE_LEVEL
 from swarmpy.plan.network.key_rotation import ROTATION_PERIOD_NS, rotate
 from swarmpy.plan.nodes import liveness
+from swarmpy.plan.orchestrator.lost_nodes import check_node
+from swarmpy.plan.restore import DEFAULT_GRACE, restore
 from swarmpy.sim.checkers import invariants
 from swarmpy.state.changes import Put
 from swarmpy.state.cluster_state import ClusterState
@@ -65,7 +66,7 @@ def test_only_nodes_address_cursors_and_network_keys_change(saved: ClusterState)
 def test_age_of_the_backup_orphans_no_task(saved: ClusterState) -> None:
     down = [Put(replace(node, status=replace(node.status, state=NodeState.DOWN))) for node in saved.nodes]
     state = restored(saved.with_changes(down), 2 * liveness.ORPHAN_TIMEOUT)
-    assert [liveness.check_node(state.at, state, node).changes for node in state.nodes] == [()] * 6
+    assert [check_node(state.at, state, node).changes for node in state.nodes] == [()] * 6
 
 
 @pytest.mark.parametrize("rotations", [0, 1, 14])

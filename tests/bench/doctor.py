@@ -16,7 +16,7 @@ from swarmpy.api.doctor import examine
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.plan.admission.tasks import apply_status
 from swarmpy.plan.pipeline.reconcile import Planner
-from swarmpy.plan.problems.model import Facts
+from swarmpy.plan.problem_types import Facts
 from swarmpy.plan.problems.services import StatusCache
 from swarmpy.plan.types import IncrementalWork
 from swarmpy.state.changes import Put

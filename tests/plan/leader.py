@@ -3,7 +3,7 @@
 from functools import partial
 
 from swarmpy.plan import audit
-from swarmpy.plan.admission import leader
+from swarmpy.plan.access import leader
 from tests.features.rules import RULES
 
 admit = partial(leader.admit, rules=RULES)

@@ -13,12 +13,12 @@ from swarmpy.model.labels import ROUTES_LABEL, autoscale, canary, dependencies, 
 from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.streams.traffic import Counts, Versions
 from swarmpy.model.streams.usage import Usage
+from swarmpy.plan.admission.held_services import hold_status
 from swarmpy.plan.autoscale import planner as autoscaler
-from swarmpy.plan.autoscale.policy import policy_of
 from swarmpy.plan.canary import progression, status
 from swarmpy.plan.dependencies.conditions import awaits_promotion
-from swarmpy.plan.dependencies.release import hold_status
 from swarmpy.plan.diagnostics.explain import explain
+from swarmpy.plan.orchestrator.autoscale_policy import policy_of
 from swarmpy.plan.pipeline import reconcile
 from swarmpy.plan.rebalance import obstacles
 from swarmpy.plan.volumes import survey

@@ -11,7 +11,7 @@ from swarmpy.model.errors import FailedPrecondition, InvalidArgument
 from swarmpy.model.labels import NAMESPACE_LABEL, autoscale, dependencies
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.plan.admission.admit import admit
-from swarmpy.plan.dependencies.release import hold_status
+from swarmpy.plan.admission.held_services import hold_status
 from swarmpy.plan.diagnostics.explain import explain
 from swarmpy.plan.pipeline import reconcile
 from tests.features.rules import ADMIT_STEP

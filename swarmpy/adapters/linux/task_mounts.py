@@ -18,8 +18,8 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from swarmpy.adapters.linux import bundles
-from swarmpy.plan.agent.tasks.api_socket import CLUSTER, DAEMON, LISTENER_NAME, READ_ONLY
 from swarmpy.plan.agent.tasks.mounts import Mounts, MountSources, TaskFile
+from swarmpy.plan.api_socket import CLUSTER, DAEMON, LISTENER_NAME, READ_ONLY
 
 logger = logging.getLogger(__name__)
 

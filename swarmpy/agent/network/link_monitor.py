@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping
 from swarmpy.agent.local_state import LocalState
 from swarmpy.model.network.dataplane import ObservedLink
 from swarmpy.model.network.tables import NetworkTable
-from swarmpy.plan.agent.network import link_monitor as p
+from swarmpy.plan.agent.tasks import link_monitor as p
 
 logger = logging.getLogger(__name__)
 

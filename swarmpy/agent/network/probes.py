@@ -12,8 +12,8 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from math import inf
 
-from swarmpy.model.network.diagnostics import UnderlayPath
-from swarmpy.model.network.tables import NetworkTable
+from swarmpy.model.network.diagnostics import UnderlayPath, mtu_error_message
+from swarmpy.model.network.tables import PROBE_PORT, NetworkTable
 from swarmpy.plan.agent.network import probes as p
 from swarmpy.ports import Entropy, NetworkError, Prober
 
@@ -144,7 +144,7 @@ class PeerMonitor:
         self._bind_attempted_at = now
         self._bound = None
         try:
-            await self._prober.serve(wanted[0], p.PORT, wanted[1])
+            await self._prober.serve(wanted[0], PROBE_PORT, wanted[1])
         except NetworkError as error:
             self._report_problem("probes", str(error))
         else:
@@ -268,7 +268,7 @@ class PeerMonitor:
                     inf if path.full else loop.time() + PATH_RECHECK_INTERVAL,
                 )
                 if path.small and not path.full:
-                    self._report_problem(_path_key(path.peer), p.mtu_error_message(path.peer, path.size))
+                    self._report_problem(_path_key(path.peer), mtu_error_message(path.peer, path.size))
                 elif path.full:
                     self.problems.pop(_path_key(path.peer), None)
 

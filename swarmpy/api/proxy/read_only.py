@@ -17,7 +17,7 @@ from swarmpy.api.errors import HttpError
 from swarmpy.api.proxy.forward import forward_to_engine, to_response
 from swarmpy.api.router import Request, Router
 from swarmpy.model import decoding
-from swarmpy.plan.agent.tasks.api_socket import LABEL, READ_ONLY
+from swarmpy.plan.api_socket import LABEL, READ_ONLY
 
 _ID = r"[A-Za-z0-9][A-Za-z0-9_.-]*"
 _ALLOWED_PATHS = re.compile(

@@ -22,7 +22,7 @@ from swarmpy.model.lifecycle import NodeState
 from swarmpy.model.specs import SECOND, normalize_keys
 from swarmpy.pki.backup import CHUNK_BYTES, SALT_BYTES, BackupError
 from swarmpy.plan.admission.cluster import require_cluster
-from swarmpy.plan.cluster.restore import DEFAULT_GRACE, MAX_GRACE
+from swarmpy.plan.restore import DEFAULT_GRACE, MAX_GRACE
 from swarmpy.ports import RestoreRequest
 from swarmpy.state.changes import Delete
 from swarmpy.state.cluster_state import ClusterState

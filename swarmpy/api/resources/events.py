@@ -35,7 +35,7 @@ from swarmpy.plan.autoscale.notes import autoscale_events
 from swarmpy.plan.canary.notes import canary_events, is_only_progress
 from swarmpy.plan.cron.notes import run_events
 from swarmpy.plan.orchestrator.modes.registry import mode_of
-from swarmpy.plan.volumes.notes import newly_left_behind
+from swarmpy.plan.volume_lifecycle.notes import newly_left_behind
 from swarmpy.ports import ControlPlane
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.state.table import changed_ids

@@ -14,13 +14,13 @@ from swarmpy.api.router import Route
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task
 from swarmpy.plan.access.roles import READ
+from swarmpy.plan.admission.held_services import hold_status
 from swarmpy.plan.agent.tasks.readiness import reported_wait
 from swarmpy.plan.cron.notes import status_line
 from swarmpy.plan.dependencies.conditions import awaits_promotion
-from swarmpy.plan.dependencies.release import hold_status
-from swarmpy.plan.diagnostics.failures import find_failing, log_task, open_failures, update_failures
 from swarmpy.plan.diagnostics.outages import outage_of
 from swarmpy.plan.network import host_conflicts
+from swarmpy.plan.orchestrator.failures import find_failing, log_task, open_failures, update_failures
 from swarmpy.plan.orchestrator.modes.registry import mode_of
 from swarmpy.plan.orchestrator.progress import (
     compute_progress,
@@ -29,8 +29,8 @@ from swarmpy.plan.orchestrator.progress import (
     has_exhausted_restarts,
 )
 from swarmpy.plan.orchestrator.slots import service_slots
+from swarmpy.plan.volume_lifecycle.image_volumes import deployment_warnings
 from swarmpy.plan.volumes import conversions
-from swarmpy.plan.volumes.image_volumes import deployment_warnings
 from swarmpy.state.cluster_state import ClusterState
 
 

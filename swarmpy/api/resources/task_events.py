@@ -8,7 +8,7 @@ from typing import Any
 from swarmpy.model.lifecycle import TERMINAL, TaskState
 from swarmpy.model.objects import Task
 from swarmpy.model.specs import SECOND
-from swarmpy.plan.diagnostics.failures import failure_message, is_failure
+from swarmpy.plan.orchestrator.failures import failure_message, is_failure
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.state.table import changed_ids
 

@@ -13,7 +13,7 @@ from swarmpy.model.lifecycle import STATE_BY_NAME
 from swarmpy.model.objects import Task
 from swarmpy.plan.access.roles import READ
 from swarmpy.plan.orchestrator.slots import is_dirty
-from swarmpy.plan.volumes.notes import left_behind
+from swarmpy.plan.volume_lifecycle.notes import left_behind
 from swarmpy.state.cluster_state import ClusterState
 
 _FILTERS = ("desired-state", "id", "label", "name", "node", "service", "runtime", "_up-to-date")

@@ -26,8 +26,8 @@ from swarmpy.model.objects import Node, Volume
 from swarmpy.model.streams.volumes import ImportParams
 from swarmpy.plan.access.roles import DEPLOY, READ
 from swarmpy.plan.nodes.status import is_reachable
+from swarmpy.plan.volume_lifecycle.notes import describe_move
 from swarmpy.plan.volumes.mounts import is_moving, node_name, tasks_using
-from swarmpy.plan.volumes.notes import describe_move
 from swarmpy.state.cluster_state import ClusterState
 
 TAR = "application/x-tar"

@@ -10,7 +10,7 @@ from swarmpy.model.errors import FailedPrecondition, error_from_name
 from swarmpy.model.objects import Node, VolumeMove
 from swarmpy.model.specs import SECOND
 from swarmpy.plan import levels
-from swarmpy.plan.volumes.moves import drain_moves, volumes_moving_with
+from swarmpy.plan.volume_lifecycle.moves import drain_moves, volumes_moving_with
 from swarmpy.ports import ControlPlane
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.streams.volume_move import Move, running_slots, wait_running

@@ -21,11 +21,11 @@ from swarmpy.model.objects import Node
 from swarmpy.model.streams import volumes as vs
 from swarmpy.plan import levels
 from swarmpy.plan.nodes.status import is_active, is_reachable
+from swarmpy.plan.volume_lifecycle.moves import services_needing
 from swarmpy.plan.volumes import replicas
 from swarmpy.plan.volumes.affinity import shared_by
 from swarmpy.plan.volumes.copies import is_superseded, occupied_message
 from swarmpy.plan.volumes.mounts import is_moving, node_name, tasks_using
-from swarmpy.plan.volumes.moves import services_needing
 from swarmpy.ports import ControlPlane
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.streams.calls import open_call

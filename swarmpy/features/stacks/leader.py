@@ -15,7 +15,8 @@ from swarmpy.model.errors import ClusterError
 from swarmpy.model.limits import LAST_LOG_LINE_LENGTH, LAST_LOG_LINES
 from swarmpy.model.objects import Release, Task
 from swarmpy.model.streams.failure_logs import FailureLogs, TaskLog
-from swarmpy.plan.releases import history, outcome
+from swarmpy.plan.diagnostics import release_outcome
+from swarmpy.plan.releases import history
 from swarmpy.ports import LogQuery, TaskLogFrame
 
 logger = logging.getLogger(__name__)
@@ -52,7 +53,7 @@ class ReleaseDriver:
         if state.releases.get(release.id) is not release:
             return
         if not release.steps:
-            verdict = outcome.judge(self._leader.now(), state, release)
+            verdict = release_outcome.judge(self._leader.now(), state, release)
             if verdict.state == "running":
                 return
             if verdict.state == "failed":

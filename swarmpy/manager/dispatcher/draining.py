@@ -15,6 +15,7 @@ from swarmpy.manager.dispatcher.table_cache import NetworkSync
 from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import Task
 from swarmpy.plan.network import draining
+from swarmpy.plan.orchestrator.drain_delay import ACK_TIMEOUT, drain_delay
 from swarmpy.ports import Clock
 from swarmpy.state.cluster_state import ClusterState
 
@@ -46,10 +47,10 @@ class DrainTracker:
         entry = self._draining_tasks.get(task.id)
         if entry is None:
             service = state.services.get(task.service_id)
-            drain = draining.drain_delay(service.view.labels if service else {})
+            drain = drain_delay(service.view.labels if service else {})
             entry = draining.DrainingTask(task.id, task.version, now, drain)
         unconfirmed = () if entry.acked_at is not None else self._unconfirmed_nodes(now, state, entry, task)
-        if entry.acked_at is None and (not unconfirmed or now >= entry.since + draining.ACK_TIMEOUT):
+        if entry.acked_at is None and (not unconfirmed or now >= entry.since + ACK_TIMEOUT):
             if unconfirmed:
                 logger.warning(
                     "stopping task without drain confirmation: task=%s unconfirmed_nodes=%s",

@@ -9,8 +9,8 @@ from math import inf
 from swarmpy.model.messages import NetworkUpdates
 from swarmpy.model.network.tables import NetworkTable, TableDelta, compute_delta
 from swarmpy.plan.network import tables
-from swarmpy.plan.network.draining import ACK_TIMEOUT
 from swarmpy.plan.nodes.status import awaited_nodes
+from swarmpy.plan.orchestrator.drain_delay import ACK_TIMEOUT
 from swarmpy.state.cluster_state import ClusterState
 
 MAX_UNACKED = 64

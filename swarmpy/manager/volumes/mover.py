@@ -13,8 +13,8 @@ from swarmpy.manager.leader_loop import LeaderContext
 from swarmpy.model.commands import ReleaseVolume, ReportMove
 from swarmpy.model.errors import ClusterError
 from swarmpy.model.objects import Volume, VolumeMove
+from swarmpy.plan.volume_lifecycle.moves import startable_moves
 from swarmpy.plan.volumes.mounts import node_name
-from swarmpy.plan.volumes.moves import startable_moves
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.streams.task_group import TaskGroup
 from swarmpy.streams.volume_move import Move, running_slots, wait_running

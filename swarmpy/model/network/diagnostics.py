@@ -82,3 +82,13 @@ class NetworkSyncStatus(msgspec.Struct, frozen=True, kw_only=True):
 
     digest: str
     version: int
+
+
+def mtu_error_message(peer: str, size: int) -> str:
+    """Return the error message for a path that passes only small packets."""
+    header_size = 48 if ":" in peer else 28
+    return (
+        f"the path to {peer} passes small packets but drops packets of {size + header_size} bytes: "
+        "large transfers over the overlay will hang. Raise the MTU along the path (switch, tunnel, "
+        "cloud network), or create the network with a lower --opt com.docker.network.driver.mtu"
+    )

@@ -14,6 +14,8 @@ import msgspec
 from swarmpy.model import codec
 from swarmpy.model.network.keys import NetworkKey
 
+PROBE_PORT = 7946
+"""UDP port for probes of overlay peers. Swarm uses the same one, so existing firewalls allow it."""
 ESP_OVERHEAD = 34
 """Bytes that ESP adds with AES-GCM: header 8, IV 8, trailer 2, ICV 16. Docker uses an 8-byte ICV, so its MTU
 is 8 bytes larger.

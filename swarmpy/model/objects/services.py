@@ -254,7 +254,7 @@ class Service(Object, frozen=True, kw_only=True, tag="service"):
     """When it was rolled back while held services waited for it (cluster time, ns); 0 after an update."""
     canary: Canary | None = None
     shared_volumes: tuple[SharedVolume, ...] = ()
-    """Sorted by name; see plan/volumes/inference.py."""
+    """Sorted by name; see plan/volume_lifecycle/inference.py."""
     traffic_check: TrafficCheck | None = None
 
     @property
@@ -300,6 +300,11 @@ class Service(Object, frozen=True, kw_only=True, tag="service"):
             self.spec_version,
         )
         return check.base_version if check and is_last else self.version
+
+    @property
+    def is_between_runs(self) -> bool:
+        """Whether it is a scheduled job with no run in progress, so that it must get no task."""
+        return self.runs is not None and not any(run.state == "running" for run in self.runs.history)
 
     @property
     def awaits_start(self) -> bool:

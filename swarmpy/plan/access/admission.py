@@ -11,7 +11,7 @@ from swarmpy.model import commands as c
 from swarmpy.model.objects import User
 from swarmpy.plan.access.roles import restricted
 from swarmpy.plan.admission.admit import admit as admit_command
-from swarmpy.plan.admission.declaration import Admitted, Permission
+from swarmpy.plan.declaration import Admitted, Permission
 from swarmpy.plan.rules import Rules
 from swarmpy.state.cluster_state import ClusterState
 

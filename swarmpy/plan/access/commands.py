@@ -23,7 +23,7 @@ from swarmpy.plan.access import specs
 from swarmpy.plan.access.fields import Need
 from swarmpy.plan.access.ownership import Owner, owners, specs_of, stack_of
 from swarmpy.plan.admission.admit import admit as admit_command
-from swarmpy.plan.admission.declaration import Admitted, Permission
+from swarmpy.plan.declaration import Admitted, Permission
 from swarmpy.plan.rules import Rules
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.cluster_state import ClusterState

@@ -25,12 +25,12 @@ from swarmpy.model.labels.replication import declared_sizes
 from swarmpy.model.labels.volumes import DISPOSABLE_LABEL
 from swarmpy.model.lifecycle import Role
 from swarmpy.model.specs import base, container, files, network, service, task
+from swarmpy.plan import api_socket
 from swarmpy.plan.access.names import contested
 from swarmpy.plan.access.ownership import Owner, name_pattern, specs_of, stack_of
-from swarmpy.plan.agent.tasks import api_socket
-from swarmpy.plan.autoscale.policy import policy_of
+from swarmpy.plan.constraints import node_matches
 from swarmpy.plan.images import find, find_by_id
-from swarmpy.plan.scheduler.constraints import node_matches
+from swarmpy.plan.orchestrator.autoscale_policy import policy_of
 from swarmpy.plan.volumes.mounts import ANONYMOUS_LABEL, is_plain, requested_volume
 
 DEFAULT_REPLICAS = 100

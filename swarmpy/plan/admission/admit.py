@@ -13,24 +13,24 @@ from swarmpy.model.errors import InvalidArgument
 from swarmpy.plan import levels
 from swarmpy.plan.admission import (
     adoption,
+    autoscale,
+    canary,
     cluster,
+    cron,
     files,
     network,
     node,
+    rebalance,
     restart,
     service,
     standalone,
     tasks,
+    traffic,
 )
-from swarmpy.plan.admission.declaration import Admitted, Compound, WithVoters
 from swarmpy.plan.admission.volume import commands, moves
-from swarmpy.plan.autoscale import admission as autoscale
-from swarmpy.plan.canary import admission as canary
 from swarmpy.plan.cluster import ca_rotation
-from swarmpy.plan.cron import admission as cron
-from swarmpy.plan.rebalance import admission as rebalance
+from swarmpy.plan.declaration import Admitted, Compound, WithVoters
 from swarmpy.plan.rules import Rules
-from swarmpy.plan.traffic import admission as traffic
 from swarmpy.state.cluster_state import ClusterState
 
 _COMMANDS = (

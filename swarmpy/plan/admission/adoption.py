@@ -20,10 +20,10 @@ from swarmpy.model.network import addressing
 from swarmpy.model.objects import ADOPTED, ADOPTED_LABEL, KEPT, Attachment, Network, Service, Task, TaskStatus
 from swarmpy.model.specs import SECOND, compact_json
 from swarmpy.plan.admission.cluster import require_node
-from swarmpy.plan.admission.declaration import ROUTINE, Admitted, Declaration
 from swarmpy.plan.admission.validate import is_container_id
 from swarmpy.plan.allocator import pools
 from swarmpy.plan.allocator.addresses import used_addresses
+from swarmpy.plan.declaration import ROUTINE, Admitted, Declaration
 from swarmpy.plan.orchestrator.modes.registry import mode_of
 from swarmpy.plan.orchestrator.slots import (
     Slot,

@@ -14,10 +14,10 @@ from swarmpy.model.objects import Cluster, Node, NodeStatus
 from swarmpy.model.specs import compact_json, swarm_view
 from swarmpy.plan import levels
 from swarmpy.plan.admission import limits, network
-from swarmpy.plan.admission.declaration import Admitted, Declaration
 from swarmpy.plan.allocator import pools, ports
 from swarmpy.plan.cluster import ca_rotation
 from swarmpy.plan.cluster import disk_settings as disks
+from swarmpy.plan.declaration import Admitted, Declaration
 from swarmpy.plan.network import isolation
 from swarmpy.plan.releases import history
 from swarmpy.plan.volumes import affinity
@@ -69,7 +69,7 @@ def init(now: int, state: ClusterState, command: InitCluster) -> Admitted:
 def _check_routes(state: ClusterState, text: str) -> None:
     spec = swarm_view(text)
     if any(key.startswith("io.swarmpy.route-") for key in spec.labels) or ports.has_routes(state):
-        from swarmpy.plan.http_routes.admission import check_settings
+        from swarmpy.plan.admission.http_routes import check_settings
 
         check_settings(state, spec)
 

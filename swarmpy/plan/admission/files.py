@@ -18,8 +18,8 @@ from swarmpy.model.objects import Config, Secret, Service
 from swarmpy.model.specs import FileSpec, compact_json, file_view, parse_spec
 from swarmpy.plan import levels
 from swarmpy.plan.admission import service as services
-from swarmpy.plan.admission.declaration import Admitted, Declaration, Permission
 from swarmpy.plan.canary.status import wants_canary
+from swarmpy.plan.declaration import Admitted, Declaration, Permission
 from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.cluster_state import ClusterState
 

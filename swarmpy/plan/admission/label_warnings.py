@@ -13,8 +13,9 @@ from swarmpy.model.labels import dependencies, devices
 from swarmpy.model.labels.registry import LABELS, PREFIX
 from swarmpy.model.labels.volumes import LABEL as AFFINITY_LABEL
 from swarmpy.model.objects import Service
-from swarmpy.plan.agent.tasks import api_socket, readiness
-from swarmpy.plan.network.draining import DRAIN_LABEL
+from swarmpy.plan import api_socket
+from swarmpy.plan.agent.tasks import readiness
+from swarmpy.plan.orchestrator.drain_delay import DRAIN_LABEL
 from swarmpy.plan.orchestrator.moves import TIMEOUT_LABEL
 from swarmpy.state.cluster_state import ClusterState
 

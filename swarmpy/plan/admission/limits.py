@@ -19,10 +19,9 @@ from swarmpy.model.errors import InvalidArgument
 from swarmpy.model.objects import Service
 from swarmpy.model.specs import ContainerSpec, Mount, Resources, ServiceSpec, TaskTemplate
 from swarmpy.model.syntax.tmpfs import TMPFS_OPTION
-from swarmpy.plan import template
+from swarmpy.plan import constraints, template
 from swarmpy.plan.admission import runnable, validate
 from swarmpy.plan.orchestrator.modes.registry import MODES
-from swarmpy.plan.scheduler import constraints
 from swarmpy.state.cluster_state import ClusterState
 
 MIN_MEMORY_LIMIT = 6 << 20

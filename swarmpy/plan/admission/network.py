@@ -37,9 +37,9 @@ from swarmpy.model.specs import (
 )
 from swarmpy.model.specs.network import REMOVED_KEY
 from swarmpy.plan import levels
-from swarmpy.plan.admission.declaration import Admitted, Declaration, Permission
 from swarmpy.plan.admission.validate import is_dns_label
 from swarmpy.plan.allocator import pools
+from swarmpy.plan.declaration import Admitted, Declaration, Permission
 from swarmpy.plan.network import host_conflicts, tables
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.state.changes import Delete, Put

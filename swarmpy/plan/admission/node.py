@@ -25,10 +25,10 @@ from swarmpy.model.objects import Node, NodeDescription, NodeStatus, RevokedNode
 from swarmpy.model.specs import NodeSpec, compact_json, node_view
 from swarmpy.plan import devices, levels
 from swarmpy.plan.admission.cluster import require_cluster, require_node
-from swarmpy.plan.admission.declaration import ROUTINE, Admitted, Declaration, WithVoters
 from swarmpy.plan.admission.node_warnings import node_warnings
 from swarmpy.plan.allocator import pools, ports
 from swarmpy.plan.cluster import ca_rotation
+from swarmpy.plan.declaration import ROUTINE, Admitted, Declaration, WithVoters
 from swarmpy.plan.network import host_usage
 from swarmpy.plan.nodes import duplicates
 from swarmpy.plan.nodes.liveness import RESTART_GRACE, extended_timeout

@@ -8,11 +8,12 @@ from msgspec.structs import replace
 
 from swarmpy.model.lifecycle import Availability, Role, TaskState, holds_resources
 from swarmpy.model.objects import Node, Task
+from swarmpy.plan import constraints
 from swarmpy.plan.nodes.status import availability
 from swarmpy.plan.orchestrator import moves
 from swarmpy.plan.orchestrator.slots import new_task
-from swarmpy.plan.scheduler import capacity, constraints
-from swarmpy.plan.volumes.notes import departure_warnings
+from swarmpy.plan.scheduler import capacity
+from swarmpy.plan.volume_lifecycle.notes import departure_warnings
 from swarmpy.state.cluster_state import ClusterState
 
 Check = Callable[[ClusterState, Node, Node], Iterable[str]]

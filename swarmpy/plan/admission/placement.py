@@ -9,11 +9,12 @@ from swarmpy.model.errors import InvalidArgument
 from swarmpy.model.lifecycle import Role, TaskState
 from swarmpy.model.objects import Service
 from swarmpy.model.specs import ServiceSpec
-from swarmpy.plan.orchestrator.modes.global_ import is_eligible
+from swarmpy.plan import constraints
+from swarmpy.plan.constraints import Constraint
+from swarmpy.plan.nodes.eligibility import is_eligible
 from swarmpy.plan.orchestrator.modes.registry import mode_of
 from swarmpy.plan.orchestrator.slots import new_task
-from swarmpy.plan.scheduler import capacity, constraints
-from swarmpy.plan.scheduler.constraints import Constraint
+from swarmpy.plan.scheduler import capacity
 from swarmpy.state.cluster_state import ClusterState
 
 _ROLES = frozenset(role.api_name for role in Role)

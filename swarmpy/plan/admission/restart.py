@@ -11,10 +11,10 @@ from swarmpy.model.errors import NotFound
 from swarmpy.model.objects import Service
 from swarmpy.model.specs import compact_json, parse_spec
 from swarmpy.plan import levels
+from swarmpy.plan.admission import cron
 from swarmpy.plan.admission import service as services
-from swarmpy.plan.admission.declaration import Admitted, Declaration, Permission
 from swarmpy.plan.admission.warnings import service_warnings
-from swarmpy.plan.cron import admission
+from swarmpy.plan.declaration import Admitted, Declaration, Permission
 from swarmpy.state.changes import Put
 from swarmpy.state.cluster_state import ClusterState
 
@@ -25,7 +25,7 @@ def restart(now: int, state: ClusterState, command: RestartService) -> Admitted:
     if service is None:
         raise NotFound(f"service {command.service} not found")
     if service.runs is not None:  # an update would start no run
-        return admission.run(now, state, RunJob(service=service.id, replace=True))
+        return cron.run(now, state, RunJob(service=service.id, replace=True))
     counter = (max(one.view.task_template.force_update for one in (service, service.requested)) + 1) % 2**64
     # A restart is a repair: it runs the released spec, and is neither held nor a canary.
     force = partial(_with_force_update, counter=counter)

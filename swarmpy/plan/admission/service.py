@@ -27,22 +27,28 @@ from swarmpy.model.limits import MAX_SPEC_BYTES
 from swarmpy.model.objects import Network, Service, UpdateStatus
 from swarmpy.model.specs import Port, ServiceSpec, compact_json, convert_spec, parse_spec, service_view
 from swarmpy.plan import levels
-from swarmpy.plan.admission import dependencies, image_references, limits, placement, validate
-from swarmpy.plan.admission.declaration import Admitted, Declaration, Permission
+from swarmpy.plan.admission import (
+    autoscale,
+    cron,
+    dependencies,
+    image_references,
+    limits,
+    placement,
+    validate,
+)
 from swarmpy.plan.admission.volume import departures, replicated, shared, single_writer
 from swarmpy.plan.admission.warnings import service_warnings
 from swarmpy.plan.allocator import attachments, ports
-from swarmpy.plan.autoscale import admission as autoscale
-from swarmpy.plan.autoscale.policy import adopt_spec
 from swarmpy.plan.canary import obstacles, staging
 from swarmpy.plan.canary.status import ROLLED_BACK
-from swarmpy.plan.cron import admission as cron
+from swarmpy.plan.declaration import Admitted, Declaration, Permission
 from swarmpy.plan.dependencies import holds
 from swarmpy.plan.lookup import references
+from swarmpy.plan.orchestrator.autoscale_policy import adopt_spec
 from swarmpy.plan.orchestrator.modes.registry import MODES, mode_of
 from swarmpy.plan.orchestrator.probe_history import has_regressed
 from swarmpy.plan.orchestrator.slots import changes_endpoint, is_template_dirty, spec_parts
-from swarmpy.plan.orchestrator.update_failures import PAUSED, is_updating
+from swarmpy.plan.orchestrator.update_failures import PAUSED, is_updating, note_rollback
 from swarmpy.plan.volumes import affinity
 from swarmpy.state.changes import Delete, Put
 from swarmpy.state.cluster_state import ClusterState
@@ -93,7 +99,7 @@ def update(now: int, state: ClusterState, command: UpdateService) -> Admitted:
     service = _require_service(state, command.service)
     if command.rollback == "previous":
         *_, sent = _read_update(state, service, command)
-        rolled_back = holds.note_rollback(now, state, _apply_rollback(now, state, service))
+        rolled_back = note_rollback(now, state, _apply_rollback(now, state, service))
         rolled_back = shared.infer(state, service, rolled_back)
         departures.check(state, service, rolled_back, sent.labels)
         return [*shared.record_use(state, rolled_back), Put(rolled_back, "service rollback")], Result(
@@ -434,7 +440,7 @@ def _resolve_network(state: ClusterState, reference: str) -> Network:
 
 def _check_mesh(state: ClusterState, spec: ServiceSpec) -> None:
     if spec.routes or (spec.ports and ports.has_routes(state)):
-        from swarmpy.plan.http_routes.admission import check_service
+        from swarmpy.plan.admission.http_routes import check_service
 
         check_service(state, spec)
     uses_ingress = spec.endpoint_spec is not None and attachments.uses_ingress(spec.endpoint_spec)

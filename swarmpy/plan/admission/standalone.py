@@ -10,9 +10,9 @@ from msgspec.structs import replace
 from swarmpy.model.commands import AttachContainer, DetachContainer, Result
 from swarmpy.model.errors import InvalidArgument, NotFound, PermissionDenied
 from swarmpy.model.objects import Attachment, StandaloneContainer
-from swarmpy.plan.admission.declaration import ROUTINE, Admitted, Declaration
 from swarmpy.plan.admission.validate import is_container_id
 from swarmpy.plan.allocator import addresses
+from swarmpy.plan.declaration import ROUTINE, Admitted, Declaration
 from swarmpy.plan.lookup import references
 from swarmpy.state.changes import Delete, Put
 from swarmpy.state.cluster_state import ClusterState

@@ -20,8 +20,8 @@ from swarmpy.model.lifecycle import (
 )
 from swarmpy.model.limits import MAX_EXPOSED_PORTS, MAX_PROBES
 from swarmpy.model.objects import Task, TaskStatus
-from swarmpy.plan.admission.declaration import ROUTINE, Admitted, Declaration
 from swarmpy.plan.admission.validate import is_container_id
+from swarmpy.plan.declaration import ROUTINE, Admitted, Declaration
 from swarmpy.plan.volumes import missing
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.cluster_state import ClusterState

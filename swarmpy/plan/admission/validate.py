@@ -33,12 +33,11 @@ from swarmpy.model.specs import (
     TaskTemplate,
     UpdateConfig,
 )
-from swarmpy.plan import template
+from swarmpy.plan import api_socket, constraints, template
 from swarmpy.plan.admission import runnable
-from swarmpy.plan.agent.tasks import api_socket, readiness
-from swarmpy.plan.network import draining
+from swarmpy.plan.agent.tasks import readiness
 from swarmpy.plan.orchestrator import moves
-from swarmpy.plan.scheduler import constraints
+from swarmpy.plan.orchestrator.drain_delay import DRAIN_LABEL, MAX_DRAIN_DELAY, parse_drain_delay
 
 MIN_NANO_CPUS = 1_000_000
 MIN_MEMORY = 4 * 1024 * 1024
@@ -382,11 +381,11 @@ def _check_feature_labels(spec: ServiceSpec) -> None:
 
 def _check_duration_labels(labels: Mapping[str, str]) -> None:
     """Reject malformed durations, which would otherwise silently fall back to the default."""
-    text = labels.get(draining.DRAIN_LABEL)
-    if text is not None and draining.parse_drain_delay(text) is None:
+    text = labels.get(DRAIN_LABEL)
+    if text is not None and parse_drain_delay(text) is None:
         raise InvalidArgument(
-            f"invalid label {draining.DRAIN_LABEL}={text}: must be a number of seconds from 0 to "
-            f"{draining.MAX_DRAIN_DELAY:.0f}, such as 10 or 0.5"
+            f"invalid label {DRAIN_LABEL}={text}: must be a number of seconds from 0 to "
+            f"{MAX_DRAIN_DELAY:.0f}, such as 10 or 0.5"
         )
     text = labels.get(readiness.LABEL)
     if text is not None and readiness.parse_wait(text) is None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 
 from swarmpy.model.objects import Service
+from swarmpy.plan import constraints
 from swarmpy.plan.admission.dependencies import dependency_warnings
 from swarmpy.plan.admission.label_warnings import label_warnings
 from swarmpy.plan.admission.limits import limit_warnings
@@ -17,8 +18,7 @@ from swarmpy.plan.admission.volume.warnings import volume_warnings
 from swarmpy.plan.canary.obstacles import canary_warnings
 from swarmpy.plan.network import host_conflicts
 from swarmpy.plan.releases.warnings import release_warnings
-from swarmpy.plan.scheduler import constraints
-from swarmpy.plan.volumes import image_volumes
+from swarmpy.plan.volume_lifecycle import image_volumes
 from swarmpy.state.cluster_state import ClusterState
 
 SPREAD_LABEL_PREFIXES = (constraints.NODE_LABEL_PREFIX, constraints.ENGINE_LABEL_PREFIX)
@@ -49,7 +49,7 @@ def _ineffective_placement(_state: ClusterState, _old: Service | None, new: Serv
 def _route_warnings(state: ClusterState, old: Service | None, new: Service) -> Iterable[str]:
     if not new.view.routes:
         return ()
-    from swarmpy.plan.http_routes.admission import warnings
+    from swarmpy.plan.admission.http_routes import warnings
 
     return warnings(state, old, new)
 

@@ -7,10 +7,9 @@ from collections.abc import Callable
 from msgspec.structs import asdict, replace
 
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument
-from swarmpy.model.network.tables import encrypted_port
+from swarmpy.model.network.tables import PROBE_PORT, encrypted_port
 from swarmpy.model.objects import AllocatedPort, Service
 from swarmpy.model.specs import Port
-from swarmpy.plan.agent.network.probes import PORT as PROBE_PORT
 from swarmpy.state.cluster_state import ClusterState
 
 DYNAMIC_PORT_START, DYNAMIC_PORT_END = 30000, 32767
@@ -83,7 +82,7 @@ def route_ports(state: ClusterState) -> tuple[int, ...]:
     """Return the TCP ports on which the nodes serve routes; none while there is no route."""
     if not has_routes(state):
         return ()
-    from swarmpy.plan.http_routes.catalog import cluster_settings
+    from swarmpy.plan.lookup.routes import cluster_settings
 
     settings = cluster_settings(state)
     return settings.http_port, settings.https_port

@@ -1,1 +1,1 @@
-"""Autoscaling: what a policy means for a spec, the scaling decision, and its explanation."""
+"""Autoscaling: the scaling decision and its explanation."""

@@ -15,15 +15,15 @@ from swarmpy.model.lifecycle import TERMINAL, TaskState
 from swarmpy.model.limits import MAX_REPLICAS
 from swarmpy.model.objects import Canary, Service, Task
 from swarmpy.model.specs import SECOND
+from swarmpy.plan import constraints
 from swarmpy.plan.canary import obstacles, staging, status
-from swarmpy.plan.diagnostics.failures import failure_message
+from swarmpy.plan.orchestrator.failures import failure_message
 from swarmpy.plan.orchestrator.progress import compute_progress
 from swarmpy.plan.orchestrator.restart import replacement_reason
 from swarmpy.plan.orchestrator.restart_policy import exited_on_its_own
 from swarmpy.plan.orchestrator.slot_index import SlotIndex
 from swarmpy.plan.orchestrator.slots import is_template_dirty, new_tasks, retire
 from swarmpy.plan.orchestrator.update_index import PLACEMENT_TIMEOUT
-from swarmpy.plan.scheduler import constraints
 from swarmpy.plan.types import Plan, earliest
 from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.cluster_state import ClusterState

@@ -1,1 +1,1 @@
-"""Decisions about the cluster as a whole: CA rotation, garbage collection and restore."""
+"""Decisions about the cluster as a whole: CA rotation, garbage collection and disk settings."""

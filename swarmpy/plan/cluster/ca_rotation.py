@@ -21,7 +21,7 @@ from swarmpy.model.commands import ConfirmRotation, Result
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.lifecycle import MESSAGE_LEFT, NodeState
 from swarmpy.model.objects import Cluster, Node, RootRotation
-from swarmpy.plan.admission.declaration import ROUTINE, Admitted, Declaration
+from swarmpy.plan.declaration import ROUTINE, Admitted, Declaration
 from swarmpy.plan.levels import CA_ROTATION, VERSIONS, node_level
 from swarmpy.plan.network import key_rotation
 from swarmpy.plan.types import EMPTY_PLAN, Plan

@@ -14,9 +14,9 @@ from swarmpy.model.labels.cron import QUEUE, REPLACE, Schedule
 from swarmpy.model.lifecycle import TERMINAL, TaskState
 from swarmpy.model.objects import RUN_ENDED, JobRun, Service, Task
 from swarmpy.plan.cron import runs
-from swarmpy.plan.diagnostics.failures import failure_message
+from swarmpy.plan.nodes.eligibility import is_eligible
 from swarmpy.plan.nodes.status import is_active
-from swarmpy.plan.orchestrator.modes.global_ import is_eligible
+from swarmpy.plan.orchestrator.failures import failure_message
 from swarmpy.plan.orchestrator.modes.registry import mode_of
 from swarmpy.plan.orchestrator.restart_policy import may_restart
 from swarmpy.plan.orchestrator.slots import Slot, SlotKey, is_template_dirty, retire
@@ -36,7 +36,7 @@ def plan(now: int, state: ClusterState, service: Service, slots: Mapping[SlotKey
     wall = runs.wall_time(now, service)
     if (active := runs.find(service, runs.RUNNING)) and (ended := _ended(now, state, service, active, slots)):
         updated = runs.record(updated, ended)
-    if runs.is_idle(updated) and (queued := runs.find(updated, runs.QUEUED)):
+    if updated.is_between_runs and (queued := runs.find(updated, runs.QUEUED)):
         updated = runs.start(now, state, updated, queued)
     if 0 < runs.runs_of(updated).due <= wall and (schedule := runs.schedule_of(service.view)):
         updated = _handle_due_time(now, state, updated, schedule)

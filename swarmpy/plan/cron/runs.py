@@ -39,11 +39,6 @@ def find(service: Service, *states: str) -> JobRun | None:
     return next((run for run in reversed(runs_of(service).history) if run.state in states), None)
 
 
-def is_idle(service: Service) -> bool:
-    """Return whether the service is a scheduled job between runs, and so must get no task."""
-    return service.runs is not None and find(service, RUNNING) is None
-
-
 def next_iteration(state: ClusterState, service: Service) -> int:
     """Return a job iteration that no task has, even if the service already changed in this batch."""
     return max(state.version, service.spec_version, service.previous_spec_version) + 1

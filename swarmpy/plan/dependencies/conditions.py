@@ -12,8 +12,8 @@ from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service
 from swarmpy.model.specs import ServiceSpec
 from swarmpy.plan.canary.status import needs_promotion
-from swarmpy.plan.diagnostics.failures import find_failing
 from swarmpy.plan.orchestrator import progress
+from swarmpy.plan.orchestrator.failures import find_failing
 from swarmpy.plan.orchestrator.slots import is_dirty, service_slots
 from swarmpy.plan.orchestrator.update import PAUSED_STATES
 from swarmpy.plan.volumes import conversions

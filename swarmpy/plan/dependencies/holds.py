@@ -11,20 +11,14 @@ from msgspec.structs import replace
 from swarmpy.model.labels import dependencies
 from swarmpy.model.objects import DependencyHold, Service
 from swarmpy.model.specs import compact_json, parse_spec
-from swarmpy.plan.autoscale.policy import adopt_spec, with_replicas
+from swarmpy.plan.orchestrator.autoscale_policy import adopt_spec, with_replicas
 from swarmpy.plan.orchestrator.slots import changes_endpoint, is_template_dirty, spec_parts
 from swarmpy.state.cluster_state import ClusterState
 
 
-def held_services(state: ClusterState) -> list[Service]:
-    """Return the services that have a hold, sorted by ID."""
-    rows = state.indexes["service", "held"].get("")
-    return sorted(rows.values(), key=lambda service: service.id) if rows else []
-
-
 def is_awaited(state: ClusterState, service: Service) -> bool:
     """Return whether another service's first start waits for this one to run."""
-    waiting = (other for other in held_services(state) if other.awaits_start)
+    waiting = (other for other in state.held_services() if other.awaits_start)
     return any(service.name.lower() in dependencies.predecessors(other.view.labels) for other in waiting)
 
 
@@ -78,10 +72,3 @@ def relabelled_spec(old: Service, new: Service) -> str:
     kept = {key: value for key, value in old.view.labels.items() if before.get(key) == after.get(key)}
     raw["Labels"] = kept | {key: value for key, value in after.items() if before.get(key) != value}
     return compact_json(raw) if before != after else ""
-
-
-def note_rollback(now: int, state: ClusterState, service: Service) -> Service:
-    """Record a rollback if held services wait for this one: the version that they await is gone."""
-    name = service.name.lower()
-    awaited = any(name in dependencies.from_labels(one.requested.view.labels) for one in held_services(state))
-    return replace(service, rolled_back_at=now) if awaited else service

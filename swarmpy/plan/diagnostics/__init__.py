@@ -1,1 +1,1 @@
-"""Why a service, task or drain is in its present state."""
+"""Why a service, task, drain or release is in its present state."""

@@ -10,15 +10,15 @@ from swarmpy.model.lifecycle import TaskState, holds_resources
 from swarmpy.model.objects import Node, Task
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.diagnostics.explain import task_report
-from swarmpy.plan.diagnostics.failures import describe_cause, failure_message, is_failure
 from swarmpy.plan.nodes.status import is_reachable, is_usable
 from swarmpy.plan.orchestrator import drainer, moves
 from swarmpy.plan.orchestrator.enforcer import is_evicted
+from swarmpy.plan.orchestrator.failures import describe_cause, failure_message, is_failure
 from swarmpy.plan.orchestrator.slots import Slot, SlotKey, service_slots, with_state
 from swarmpy.plan.orchestrator.update_index import PLACEMENT_TIMEOUT
+from swarmpy.plan.volume_lifecycle.notes import describe_move
 from swarmpy.plan.volumes import replica_notes, replicas
 from swarmpy.plan.volumes.mounts import is_moving, moving_volume, node_name
-from swarmpy.plan.volumes.notes import describe_move
 from swarmpy.state.cluster_state import ClusterState
 
 MAX_MOVE_RETRIES = 2

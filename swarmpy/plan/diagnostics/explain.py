@@ -11,22 +11,21 @@ from swarmpy.model.images import pushed_id
 from swarmpy.model.lifecycle import NodeState, TaskState, holds_resources
 from swarmpy.model.objects import Node, Service, Task
 from swarmpy.model.specs import SECOND, endpoint_view
+from swarmpy.plan.admission.held_services import hold_notes
 from swarmpy.plan.agent.tasks import readiness
 from swarmpy.plan.allocator import ports as published
 from swarmpy.plan.autoscale.notes import autoscale_notes
 from swarmpy.plan.canary import status as canaries
 from swarmpy.plan.canary.notes import canary_notes
 from swarmpy.plan.cron.notes import schedule_notes, status_line
-from swarmpy.plan.cron.runs import is_idle
-from swarmpy.plan.dependencies.release import hold_notes
-from swarmpy.plan.diagnostics.explanation import Explanation, TaskReport
-from swarmpy.plan.diagnostics.failures import Failing, find_failing, is_failure, log_task
 from swarmpy.plan.diagnostics.outages import outage_of
+from swarmpy.plan.explanation import Explanation, TaskReport
 from swarmpy.plan.lookup import references
 from swarmpy.plan.network import host_conflicts
 from swarmpy.plan.nodes import liveness
+from swarmpy.plan.nodes.eligibility import ineligible_reason
 from swarmpy.plan.orchestrator import moves, stop_first, update
-from swarmpy.plan.orchestrator.modes import global_
+from swarmpy.plan.orchestrator.failures import Failing, find_failing, is_failure, log_task
 from swarmpy.plan.orchestrator.modes.registry import is_job_completion, mode_of
 from swarmpy.plan.orchestrator.progress import compute_progress
 from swarmpy.plan.orchestrator.promotion import start_time, stop_timeout, stopping_tasks
@@ -44,9 +43,9 @@ from swarmpy.plan.scheduler.explain import (
 )
 from swarmpy.plan.scheduler.filters import build_node_info
 from swarmpy.plan.scheduler.volumes import with_volume_waits
-from swarmpy.plan.volumes.inference import sharing_notes
+from swarmpy.plan.volume_lifecycle.inference import sharing_notes
+from swarmpy.plan.volume_lifecycle.notes import describe_move, left_behind
 from swarmpy.plan.volumes.mounts import moving_volume
-from swarmpy.plan.volumes.notes import describe_move, left_behind
 from swarmpy.state.cluster_state import ClusterState
 
 if TYPE_CHECKING:
@@ -123,7 +122,7 @@ def explain_service(now: int, state: ClusterState, service: Service, added: Iter
         summary += f"; to schedule the rest: {remedy}"
     elif not remedy and counts.converged and failing is None and not (service.held or service.active_canary):
         summary += ": converged"
-    if is_idle(service):
+    if service.is_between_runs:
         summary = f"idle: {status_line(service)}"
     conflicts = host_conflicts.service_conflicts(state, service)
     if any(conflict.harmful for conflict in conflicts):
@@ -203,7 +202,7 @@ def _slot_notes(state: ClusterState, service: Service, slots: list[Slot]) -> lis
             )
     if mode_of(service).per_node:
         for node in state.nodes:
-            ineligible = global_.ineligible_reason(service, node)
+            ineligible = ineligible_reason(service, node)
             if ineligible:
                 notes.append(f"no task on node {node.hostname}: it {ineligible}")
     return notes

@@ -7,9 +7,9 @@ from dataclasses import dataclass
 from swarmpy.model.labels.routes import Route
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service
-from swarmpy.plan.diagnostics.failures import is_current_failure, log_task
-from swarmpy.plan.http_routes.catalog import cluster_routes
 from swarmpy.plan.http_routes.tables import task_ports
+from swarmpy.plan.lookup.routes import cluster_routes
+from swarmpy.plan.orchestrator.failures import is_current_failure, log_task
 from swarmpy.plan.orchestrator.update_failures import (
     MESSAGE_MAY_HAVE_MIGRATED,
     PAUSED,

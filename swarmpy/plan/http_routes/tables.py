@@ -12,8 +12,8 @@ from swarmpy.model.lifecycle import Availability
 from swarmpy.model.network.tables import Endpoint, NetworkTable, RouteSettings, ServiceEntry
 from swarmpy.model.objects import Service, Task
 from swarmpy.model.specs import endpoint_view, service_view
-from swarmpy.plan.http_routes.catalog import cluster_routes, cluster_settings
 from swarmpy.plan.http_routes.versions import versioned_endpoints
+from swarmpy.plan.lookup.routes import cluster_routes, cluster_settings
 from swarmpy.plan.nodes.status import availability, is_emptying, is_shutting_down
 from swarmpy.plan.orchestrator.slots import is_dirty
 from swarmpy.state.cluster_state import ClusterState

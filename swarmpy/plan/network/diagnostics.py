@@ -13,9 +13,10 @@ from msgspec.structs import replace
 
 from swarmpy.model.lifecycle import MESSAGE_LEFT, NodeState
 from swarmpy.model.network.dataplane import L2Endpoint
-from swarmpy.model.network.diagnostics import Finding, NodeReport, UnderlayPath
+from swarmpy.model.network.diagnostics import Finding, NodeReport, UnderlayPath, mtu_error_message
 from swarmpy.model.network.host_usage import HostUsage
 from swarmpy.model.network.tables import (
+    PROBE_PORT,
     NetworkTable,
     before_full_routes,
     before_routes,
@@ -23,7 +24,6 @@ from swarmpy.model.network.tables import (
     digest,
 )
 from swarmpy.model.objects import Node
-from swarmpy.plan.agent.network.probes import PORT, mtu_error_message
 from swarmpy.plan.allocator import ports as published
 from swarmpy.plan.levels import PAGE_VERSIONS, ROUTE_OPTIONS, ROUTES, node_level
 from swarmpy.plan.network import host_conflicts, tables
@@ -292,7 +292,7 @@ def _check_reported(data: DiagnosticInput) -> Iterable[Finding]:
                 "",
                 f"{names.peer(address)} is unreachable: its tasks receive no traffic from this node",
                 data.path_hint(
-                    f"check that both hosts are running and that UDP port {PORT} is open between them",
+                    f"check that both hosts are running and that UDP port {PROBE_PORT} is open between them",
                     address,
                     data.vtep(node_id),
                 ),
@@ -396,7 +396,7 @@ def _underlay_finding(node: str, peer: str, path: UnderlayPath) -> Finding:
         node,
         "",
         f"{peer} ({path.peer}) does not answer probes",
-        f"allow UDP port {PORT} between the nodes in both directions: otherwise a failed node keeps "
+        f"allow UDP port {PROBE_PORT} between the nodes in both directions: otherwise a failed node keeps "
         "receiving traffic until the leader detects the failure",
     )
 

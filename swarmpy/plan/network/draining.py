@@ -14,25 +14,19 @@ from dataclasses import dataclass
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Task
 from swarmpy.plan.network.tables import serving_tasks
+from swarmpy.plan.orchestrator.drain_delay import ACK_TIMEOUT
 from swarmpy.state.cluster_state import ClusterState
 
-ACK_TIMEOUT = 10.0
-"""Seconds to wait for acknowledgements. Slow nodes have been measured at up to 3 s."""
 DOWN_NODE_GRACE = 15.0
 """Seconds for which a down node is still waited for: if only its daemon is restarting, its kernel keeps load
 balancing.
 """
-DEFAULT_DRAIN_DELAY = 1.0
-"""Default seconds between the last acknowledgement and the stop signal."""
 REQUEST_TIMEOUT = 30.0
 """Seconds after the last acknowledgement for which requests through a route may delay the stop signal."""
 GAP_REQUEST_TIMEOUT = 15.0
 """The same while the service has no other task. New requests are being held, by default for twice as long."""
 CLOCK_TOLERANCE = 0.001
 """Remaining waits below this many seconds count as elapsed, because timers and clocks differ slightly."""
-MAX_DRAIN_DELAY = 3600.0
-DRAIN_LABEL = "io.swarmpy.drain-delay"
-"""Service label: seconds between removal from load balancing and the stop signal."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,23 +53,6 @@ def needs_drain(task: Task, sent_desired: TaskState | None) -> bool:
         and sent_desired is not None
         and sent_desired <= TaskState.RUNNING
     )
-
-
-def drain_delay(labels: dict[str, str]) -> float:
-    """Return the drain delay in seconds from the service labels, or the default if it is missing or
-    invalid.
-    """
-    seconds = parse_drain_delay(labels.get(DRAIN_LABEL, ""))
-    return DEFAULT_DRAIN_DELAY if seconds is None else seconds
-
-
-def parse_drain_delay(text: str) -> float | None:
-    """Parse a drain delay in seconds. Return None if it is invalid or out of range."""
-    try:
-        seconds = float(text)
-    except ValueError:
-        return None
-    return seconds if 0 <= seconds <= MAX_DRAIN_DELAY else None
 
 
 def remaining_wait(now: float, draining: DrainingTask, unacked: Collection[str]) -> float:

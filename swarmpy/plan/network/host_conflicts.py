@@ -16,8 +16,8 @@ from swarmpy.model.objects import Network, Node, Service
 from swarmpy.model.specs import Port
 from swarmpy.plan.allocator import pools
 from swarmpy.plan.network import host_usage
+from swarmpy.plan.nodes.eligibility import ineligible_reason
 from swarmpy.plan.nodes.status import is_reachable
-from swarmpy.plan.orchestrator.modes.global_ import ineligible_reason
 from swarmpy.state.cluster_state import ClusterState
 
 MAX_NAMED_NODES = 3

@@ -4,16 +4,13 @@ from __future__ import annotations
 
 import msgspec
 
-from swarmpy.model.lifecycle import NodeState, TaskState, holds_resources
-from swarmpy.model.objects import Node, Task
+from swarmpy.model.lifecycle import NodeState
+from swarmpy.model.objects import Node
 from swarmpy.model.specs import SECOND
-from swarmpy.plan.orchestrator.slots import with_state
-from swarmpy.plan.types import EMPTY_PLAN, Plan
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.cluster_state import ClusterState
 
 MESSAGE_DOWN = "heartbeat failure"
-MESSAGE_ORPHANED = "task orphaned"
 MESSAGE_LEADER_CHANGED = "the leader changed"
 ORPHAN_TIMEOUT = 24 * 3600 * SECOND
 """How long (ns) a node is down before its tasks are orphaned (Swarm's default) and its addresses freed."""
@@ -115,49 +112,3 @@ def begin_term(started_at: int, state: ClusterState, *, cold_start: bool = False
         if node.status.state is not NodeState.DOWN and node.status != unknown:
             changes.append(Put(msgspec.structs.replace(node, status=unknown), MESSAGE_LEADER_CHANGED))
     return changes
-
-
-def check_node(now: int, state: ClusterState, node: Node) -> Plan:
-    """Mark the node down when its timeout expires. After ORPHAN_TIMEOUT, orphan its tasks and free its
-    ingress addresses; that network typically has only 253 for all nodes and tasks.
-    """
-    deadline = down_deadline(state, node)
-    if deadline is not None:
-        if now < deadline:
-            return Plan(wake_at=deadline)
-        orphan_at = now + ORPHAN_TIMEOUT if node.ingress or state.has_tasks_on(node.id) else None
-        return Plan((_mark_down(now, node, deadline - node.status.since),), orphan_at)
-    if node.status.state != NodeState.DOWN or not (node.ingress or state.has_tasks_on(node.id)):
-        return EMPTY_PLAN
-    deadline = node.status.since + ORPHAN_TIMEOUT
-    active = [task for task in state.tasks_on(node.id) if holds_resources(task.status.state)]
-    if now < deadline:
-        return Plan(wake_at=deadline) if node.ingress or active else EMPTY_PLAN
-    reason = f"node {node.hostname} was down for 24 hours"
-    freed = [Put(msgspec.structs.replace(node, ingress=()), reason)] if node.ingress else []
-    return Plan((*freed, *(_orphan(now, task, reason) for task in active)))
-
-
-def orphan_removed_node_tasks(now: int, state: ClusterState, node_id: str) -> Plan:
-    """Orphan the tasks of a removed node."""
-    return Plan(
-        tuple(
-            _orphan(now, task, "its node was removed from the cluster")
-            for task in state.tasks_on(node_id)
-            if task.status.state <= TaskState.RUNNING
-        )
-    )
-
-
-def _mark_down(now: int, node: Node, timeout: int) -> Put:
-    status = msgspec.structs.replace(node.status, state=NodeState.DOWN, message=MESSAGE_DOWN, since=now)
-    previous = "suspect" if node.status.state == NodeState.DISCONNECTED else "unknown"
-    return Put(
-        msgspec.structs.replace(node, status=status),
-        f"node {node.hostname} marked down: it was {previous} for {timeout / SECOND:g} s",
-    )
-
-
-def _orphan(now: int, task: Task, reason: str) -> Put:
-    state = TaskState.ORPHANED if task.status.state >= TaskState.ASSIGNED else TaskState.SHUTDOWN
-    return Put(with_state(task, now, state, MESSAGE_ORPHANED), f"task {task.name} orphaned: {reason}")

@@ -12,9 +12,9 @@ from msgspec.structs import replace
 from swarmpy.model.lifecycle import MESSAGE_ENFORCED, Availability, TaskState, holds_resources
 from swarmpy.model.objects import Node, Service, Task
 from swarmpy.model.specs import template_view
+from swarmpy.plan import constraints
 from swarmpy.plan.nodes.status import availability, is_reachable
 from swarmpy.plan.orchestrator.slots import Slot
-from swarmpy.plan.scheduler import constraints
 from swarmpy.plan.types import EMPTY_PLAN, Plan
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.cluster_state import ClusterState

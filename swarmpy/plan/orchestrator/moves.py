@@ -17,7 +17,7 @@ from swarmpy.model.syntax.durations import parse_duration
 from swarmpy.plan.nodes.status import is_emptying, is_reachable, is_shutting_down, is_usable
 from swarmpy.plan.orchestrator.enforcer import is_evicted
 from swarmpy.plan.orchestrator.slots import is_template_dirty
-from swarmpy.plan.volumes import replicas
+from swarmpy.plan.scheduler.volumes import can_switch_copy
 from swarmpy.plan.volumes.mounts import is_local, task_volumes
 from swarmpy.state.cluster_state import ClusterState
 
@@ -69,7 +69,7 @@ def is_displaced(state: ClusterState, task: Task) -> bool:
 def _has_data(state: ClusterState, task: Task) -> bool:
     volumes = task_volumes(state, task, task.node_id).values()
     local = (item.name for item in volumes if is_local(state.volume_on(item.name, task.node_id) or item))
-    return not all(replicas.can_switch(state, name, task) for name in local)
+    return not all(can_switch_copy(state, name, task) for name in local)
 
 
 def is_move(task: Task) -> bool:

@@ -6,7 +6,6 @@ from dataclasses import dataclass
 
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task
-from swarmpy.plan.cron.runs import is_idle
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.orchestrator import update_failures
 from swarmpy.plan.orchestrator.modes.registry import is_job_completion, mode_of
@@ -57,7 +56,7 @@ def compute_progress(state: ClusterState, service: Service) -> ServiceProgress:
         desired=mode.desired_tasks(service, tasks),
         completed=completed,
         current=len(current),
-        converged=is_idle(service)
+        converged=service.is_between_runs
         or (done == total and no_overlap and not update_failures.is_updating(service)),
         total=total,
     )

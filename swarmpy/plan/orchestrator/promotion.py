@@ -13,8 +13,8 @@ import msgspec
 from swarmpy.model.lifecycle import TERMINAL, TaskState
 from swarmpy.model.objects import ADOPTED_LABEL, Service, Task
 from swarmpy.model.specs import SECOND
-from swarmpy.plan.network import draining
 from swarmpy.plan.orchestrator import moves
+from swarmpy.plan.orchestrator.drain_delay import ACK_TIMEOUT, drain_delay
 from swarmpy.plan.orchestrator.slots import Slot, is_stopped
 from swarmpy.plan.types import Plan, earliest
 from swarmpy.plan.volumes.affinity import exclusive_volumes
@@ -76,8 +76,8 @@ def _drain_time(state: ClusterState, task: Task) -> int:
     if not task.networks or task.status.state != TaskState.RUNNING:  # not receiving traffic
         return 0
     service = state.services.get(task.service_id)
-    drain = draining.drain_delay(service.view.labels if service else {})
-    return int((draining.ACK_TIMEOUT + drain) * SECOND)
+    drain = drain_delay(service.view.labels if service else {})
+    return int((ACK_TIMEOUT + drain) * SECOND)
 
 
 def stopping_tasks(state: ClusterState, slot: Slot, task: Task) -> list[Task]:

@@ -7,10 +7,10 @@ from __future__ import annotations
 
 from swarmpy.model.lifecycle import TERMINAL, TaskState
 from swarmpy.model.objects import Node, Service, Task
+from swarmpy.plan.nodes.eligibility import is_eligible
 from swarmpy.plan.nodes.status import is_active, is_reachable, is_shutting_down, is_usable
 from swarmpy.plan.orchestrator import moves
 from swarmpy.plan.orchestrator.enforcer import ERR_EVICTED, is_evicted
-from swarmpy.plan.orchestrator.modes.global_ import is_eligible
 from swarmpy.plan.orchestrator.restart_policy import last_task, may_restart
 from swarmpy.plan.orchestrator.slots import Slot, is_stopped, new_task, retire
 from swarmpy.plan.types import EMPTY_PLAN, Plan

@@ -18,8 +18,8 @@ from swarmpy.model.labels import ROUTES_LABEL
 from swarmpy.model.lifecycle import TERMINAL, TaskState
 from swarmpy.model.objects import RUN_ACTIVE, Node, Service, Task, TaskStatus
 from swarmpy.model.specs import compact_json, endpoint_view, service_view, template_view
+from swarmpy.plan import constraints
 from swarmpy.plan.nodes.status import is_reachable
-from swarmpy.plan.scheduler import constraints
 from swarmpy.plan.volumes import anonymous, kept
 from swarmpy.plan.volumes.affinity import is_automatic
 from swarmpy.state.cluster_state import ClusterState

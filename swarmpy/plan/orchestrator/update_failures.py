@@ -9,13 +9,12 @@ from msgspec.structs import replace
 
 from swarmpy.model.errors import ClusterError, FailedPrecondition
 from swarmpy.model.kinds import REGISTRY, template_references
-from swarmpy.model.labels import NAMESPACE_LABEL
+from swarmpy.model.labels import NAMESPACE_LABEL, dependencies
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task, UpdateStatus
 from swarmpy.model.specs import UpdateConfig, service_view
 from swarmpy.plan.allocator import ports
-from swarmpy.plan.autoscale.policy import adopt_spec
-from swarmpy.plan.dependencies.holds import note_rollback
+from swarmpy.plan.orchestrator.autoscale_policy import adopt_spec
 from swarmpy.plan.orchestrator.update_index import UpdateIndex
 from swarmpy.plan.types import EMPTY_PLAN, Plan
 from swarmpy.plan.volumes.affinity import exclusive_volumes, has_one_replica
@@ -162,3 +161,12 @@ def _roll_back(now: int, state: ClusterState, service: Service, message: str) ->
         update=UpdateStatus(state=ROLLBACK_STARTED, started_at=now, message=message),
     )
     return note_rollback(now, state, adopt_spec(restored, service.view.replicas))
+
+
+def note_rollback(now: int, state: ClusterState, service: Service) -> Service:
+    """Record a rollback if held services wait for this one: the version that they await is gone."""
+    name = service.name.lower()
+    awaited = any(
+        name in dependencies.from_labels(one.requested.view.labels) for one in state.held_services()
+    )
+    return replace(service, rolled_back_at=now) if awaited else service

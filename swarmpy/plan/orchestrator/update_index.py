@@ -13,9 +13,9 @@ from math import inf
 from swarmpy.model.lifecycle import TERMINAL, TaskState
 from swarmpy.model.objects import Node, Service, Task
 from swarmpy.model.specs import SECOND
+from swarmpy.plan.nodes.eligibility import is_eligible
 from swarmpy.plan.nodes.status import is_active, is_usable
 from swarmpy.plan.orchestrator.enforcer import is_evicted
-from swarmpy.plan.orchestrator.modes.global_ import is_eligible
 from swarmpy.plan.orchestrator.moves import has_outlived_update, is_unfinished_move
 from swarmpy.plan.orchestrator.restart import restart_delay
 from swarmpy.plan.orchestrator.restart_policy import exited_on_its_own, may_restart, occupants

@@ -18,13 +18,13 @@ from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import PULL_LABEL, PULLED_ON_LABEL, Service, Task
 from swarmpy.model.specs import compact_json, parse_spec
 from swarmpy.plan import levels
+from swarmpy.plan.constraints import node_matches
 from swarmpy.plan.nodes.status import is_usable
 from swarmpy.plan.orchestrator.promotion import stopping_tasks
 from swarmpy.plan.orchestrator.slot_index import SlotIndex
 from swarmpy.plan.orchestrator.slots import Slot, new_task, retire
 from swarmpy.plan.orchestrator.update_failures import PAUSED, ROLLBACK_PAUSED
 from swarmpy.plan.scheduler import capacity
-from swarmpy.plan.scheduler.constraints import node_matches
 from swarmpy.plan.scheduler.filters import task_requirements
 from swarmpy.plan.types import Plan
 from swarmpy.plan.volumes.homes import home_node_id

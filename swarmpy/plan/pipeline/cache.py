@@ -31,9 +31,9 @@ from swarmpy.plan.pipeline.work_queue import Timers, WorkQueue
 from swarmpy.plan.scheduler.node_set import NodeSet
 from swarmpy.plan.scheduler.pending import PendingTasks
 from swarmpy.plan.types import TaskChange, TaskChanges, earliest
+from swarmpy.plan.volume_lifecycle.records import is_unrecorded
 from swarmpy.plan.volumes.kept import unmounted_volumes
 from swarmpy.plan.volumes.mounts import is_moving
-from swarmpy.plan.volumes.records import is_unrecorded
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.state.table import changed_ids

@@ -12,14 +12,13 @@ from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Se
 from dataclasses import dataclass
 
 from swarmpy.model.objects import Node, Service, Task
+from swarmpy.plan.admission import held_services
 from swarmpy.plan.allocator import addresses, standalone
 from swarmpy.plan.allocator.address_queue import AddressQueue
 from swarmpy.plan.canary import tasks as canary
 from swarmpy.plan.cluster import ca_rotation, garbage
 from swarmpy.plan.cron import planner as cron
-from swarmpy.plan.dependencies import release
 from swarmpy.plan.network import key_rotation
-from swarmpy.plan.nodes import liveness
 from swarmpy.plan.orchestrator import (
     drainer,
     enforcer,
@@ -31,6 +30,7 @@ from swarmpy.plan.orchestrator import (
     update,
     update_pull,
 )
+from swarmpy.plan.orchestrator.lost_nodes import check_node, orphan_removed_node_tasks
 from swarmpy.plan.orchestrator.modes import global_, replicated
 from swarmpy.plan.orchestrator.slot_index import SlotIndex
 from swarmpy.plan.orchestrator.slots import Slot, SlotKey
@@ -39,7 +39,8 @@ from swarmpy.plan.rebalance import mover, progress
 from swarmpy.plan.scheduler import placement
 from swarmpy.plan.scheduler.node_set import NodeSet
 from swarmpy.plan.types import EMPTY_PLAN, Plan, earliest, run_to_completion
-from swarmpy.plan.volumes import holds, inference, kept, records, relocation
+from swarmpy.plan.volume_lifecycle import holds, inference, records, relocation
+from swarmpy.plan.volumes import kept
 from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.state.table import Table
@@ -253,13 +254,13 @@ def _reap(now: int, state: ClusterState, cached: ServiceCache, slot_key: SlotKey
 
 
 STEPS = (
-    Step(node=liveness.check_node),
-    Step(removed_node=liveness.orphan_removed_node_tasks),
+    Step(node=check_node),
+    Step(removed_node=orphan_removed_node_tasks),
     Step(cluster=standalone.plan),
     Step(unrecorded=kept.plan),
     Step(unrecorded=records.record),
     Step(cluster=records.drop_lost),
-    Step(cluster=release.plan),
+    Step(cluster=held_services.plan),
     Step(cluster=inference.plan),
     Step(cluster=relocation.plan),
     _slot_step(enforcer.enforce_constraints, _is_constrained),
@@ -292,7 +293,7 @@ STEPS = (
     Step(node_set=placement.plan_steps, independent=True),
     Step(slot=_reap, candidates=lambda slot_index: slot_index.unwanted),
     Step(slot=_reap, applies_to=_is_removed, candidates=lambda slot_index: slot_index.unwanted),
-    Step(cluster=release.plan),  # the update of a dependency may have completed
+    Step(cluster=held_services.plan),  # the update of a dependency may have completed
     Step(cluster=ca_rotation.plan),
     Step(cluster=garbage.plan, independent=True),
     Step(cluster=key_rotation.plan, independent=True),

@@ -9,7 +9,7 @@ from functools import lru_cache
 from cryptography import x509
 
 from swarmpy.model.specs import SECOND
-from swarmpy.plan.problems.model import DAY, Facts, Problem, Severity
+from swarmpy.plan.problem_types import DAY, Facts, Problem, Severity
 
 LAST_PART = 10
 """A certificate is about to expire in the last tenth of its lifetime. Renewal begins long before."""

@@ -8,7 +8,7 @@ from statistics import median_low
 
 from swarmpy.model.specs import SECOND
 from swarmpy.model.streams.doctor import HostFinding
-from swarmpy.plan.problems.model import MINUTE, Problem, Severity
+from swarmpy.plan.problem_types import MINUTE, Problem, Severity
 from swarmpy.plan.volumes.waits import listed
 from swarmpy.state.cluster_state import ClusterState
 

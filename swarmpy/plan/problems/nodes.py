@@ -8,7 +8,7 @@ from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import Node, Service
 from swarmpy.plan.levels import stall_reason
 from swarmpy.plan.nodes.status import planned_reboot
-from swarmpy.plan.problems.model import MINUTE, NOTIFY_DELAY, Facts, Problem, Status
+from swarmpy.plan.problem_types import MINUTE, NOTIFY_DELAY, Facts, Problem, Status
 from swarmpy.state.cluster_state import ClusterState
 
 UNDECIDED_DELAY = 2 * MINUTE

@@ -8,7 +8,7 @@ from swarmpy.model import kinds
 from swarmpy.model.labels import reboot
 from swarmpy.model.lifecycle import NodeState
 from swarmpy.plan.nodes.status import planned_reboot
-from swarmpy.plan.problems.model import MINUTE, Facts, Problem
+from swarmpy.plan.problem_types import MINUTE, Facts, Problem
 
 RERUN_TIME = 2 * MINUTE
 """Whoever has interrupted the command gets this long to repeat it before anybody is notified."""

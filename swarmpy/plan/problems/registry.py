@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from swarmpy.plan.problem_types import SEVERITIES, Facts, Problem, Source
 from swarmpy.plan.problems import certificates, nodes, reboots, services, traffic, volumes
-from swarmpy.plan.problems.model import SEVERITIES, Facts, Problem, Source
 from swarmpy.plan.rules import Rules
 
 PROBLEMS: tuple[Source, ...] = (

@@ -8,13 +8,13 @@ from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service
 from swarmpy.plan.network.isolation import is_ingress_isolated
 from swarmpy.plan.network.tables import cluster_wide_networks
-from swarmpy.plan.problems.model import Facts, Problem, Severity, Source
+from swarmpy.plan.problem_types import Facts, Problem, Severity, Source
 from swarmpy.plan.problems.nodes import managers_of
 from swarmpy.plan.releases.history import stack_of
-from swarmpy.plan.volumes import image_volumes
+from swarmpy.plan.volume_lifecycle import image_volumes
+from swarmpy.plan.volume_lifecycle.divergence import Divergence, divergences
+from swarmpy.plan.volume_lifecycle.inference import common_volumes, separate_volumes, stays_at_one
 from swarmpy.plan.volumes.affinity import affinity_of, has_one_replica, protects_data, shared_by
-from swarmpy.plan.volumes.divergence import Divergence, divergences
-from swarmpy.plan.volumes.inference import common_volumes, separate_volumes, stays_at_one
 from swarmpy.plan.volumes.mounts import is_local, node_name, requested_volume
 from swarmpy.plan.volumes.shared import current_copies, followed_volumes
 from swarmpy.plan.volumes.waits import listed

@@ -9,20 +9,20 @@ from typing import Literal
 
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task
+from swarmpy.plan.admission.held_services import hold_status
 from swarmpy.plan.canary import notes as canary_notes
 from swarmpy.plan.canary.status import BY_USER
 from swarmpy.plan.cron import runs
 from swarmpy.plan.cron.notes import status_line
 from swarmpy.plan.dependencies.conditions import Wait
-from swarmpy.plan.dependencies.release import hold_status
-from swarmpy.plan.diagnostics.failures import find_failing, is_failure
 from swarmpy.plan.diagnostics.outages import outage_of
 from swarmpy.plan.nodes.status import is_reachable
+from swarmpy.plan.orchestrator.failures import find_failing, is_failure
 from swarmpy.plan.orchestrator.modes.registry import mode_of
 from swarmpy.plan.orchestrator.progress import ServiceProgress, compute_progress, count_finished_slots
 from swarmpy.plan.orchestrator.slots import service_slots
 from swarmpy.plan.orchestrator.update_failures import MESSAGE_ROLLED_BACK
-from swarmpy.plan.problems.model import EVENT_LIFETIME, MINUTE, Facts, Problem, Status
+from swarmpy.plan.problem_types import EVENT_LIFETIME, MINUTE, Facts, Problem, Status
 from swarmpy.plan.problems.nodes import services_lost_with
 from swarmpy.plan.releases import history
 from swarmpy.plan.volumes.waits import is_blocked

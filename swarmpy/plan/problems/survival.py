@@ -11,12 +11,12 @@ from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import Node, Service, Task
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.pipeline.reconcile import Planner
-from swarmpy.plan.problems.model import Facts, Problem, Severity
+from swarmpy.plan.problem_types import Facts, Problem, Severity
 from swarmpy.plan.problems.nodes import majority, manager_role, managers_of
 from swarmpy.plan.releases.history import stack_of
+from swarmpy.plan.volume_lifecycle.notes import left_behind
 from swarmpy.plan.volumes import replicas
 from swarmpy.plan.volumes.affinity import protects_data
-from swarmpy.plan.volumes.notes import left_behind
 from swarmpy.plan.volumes.survey import awaited_names
 from swarmpy.plan.volumes.waits import listed
 from swarmpy.state.changes import Put

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from swarmpy.model.objects import Service
-from swarmpy.plan.problems.model import EVENT_LIFETIME, Facts, Problem
+from swarmpy.plan.problem_types import EVENT_LIFETIME, Facts, Problem
 from swarmpy.plan.releases import history
 from swarmpy.state.cluster_state import ClusterState
 

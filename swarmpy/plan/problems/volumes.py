@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from swarmpy.model.labels import NAMESPACE_LABEL
-from swarmpy.plan.problems.model import EVENT_LIFETIME, Facts, Problem
+from swarmpy.plan.problem_types import EVENT_LIFETIME, Facts, Problem
 from swarmpy.plan.volumes.kept import kept_volumes
 
 

@@ -14,8 +14,8 @@ from msgspec.structs import replace
 
 from swarmpy.model.lifecycle import holds_resources
 from swarmpy.model.objects import Task
+from swarmpy.plan import constraints
 from swarmpy.plan.nodes.status import is_last_resort
-from swarmpy.plan.scheduler import constraints
 from swarmpy.plan.scheduler.filters import (
     NodeInfo,
     Requirements,

@@ -11,9 +11,9 @@ from msgspec.structs import replace
 from swarmpy.model.lifecycle import TERMINAL, NodeState, TaskState, holds_resources
 from swarmpy.model.objects import RebalanceMove, RebalanceStatus, Service, Task
 from swarmpy.model.specs import SECOND
-from swarmpy.plan.diagnostics.failures import failure_message
 from swarmpy.plan.nodes.status import availability, is_active, is_reachable
 from swarmpy.plan.orchestrator import moves
+from swarmpy.plan.orchestrator.failures import failure_message
 from swarmpy.plan.orchestrator.restart import replacement_reason
 from swarmpy.plan.orchestrator.slot_index import SlotIndex
 from swarmpy.plan.orchestrator.slots import is_stopped, new_task, retire

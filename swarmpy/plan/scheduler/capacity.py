@@ -13,6 +13,7 @@ from swarmpy.plan.scheduler.filters import (
     build_node_info,
     explain_failures,
     first_failing_filter,
+    passes_static_filters,
     placement_requirements,
 )
 from swarmpy.state.cluster_state import ClusterState
@@ -51,3 +52,13 @@ def estimate(
         if failing is not None:
             rejections[FILTERS.index(failing)] += 1
     return Capacity(count, explain_failures(rejections))
+
+
+def static_misfit(state: ClusterState, tasks: Iterable[Task], node: Node) -> str:
+    """Return why the tasks could not run on the node even if it were active and idle, or ""."""
+    info = build_node_info(node, 0, [])
+    for task in tasks:
+        required = placement_requirements(summarize_networks(state), task.template, task.endpoint, task.job)
+        if not passes_static_filters(required, info):
+            return f"it does not meet the constraints, platform or plugins of service {task.service_name}"
+    return ""

@@ -9,11 +9,10 @@ from dataclasses import dataclass, replace
 
 from swarmpy.model.lifecycle import Availability, NodeState, Role, holds_resources
 from swarmpy.model.objects import Node, Task
-from swarmpy.plan import devices, levels
+from swarmpy.plan import constraints, devices, levels
 from swarmpy.plan.allocator.attachments import summarize_networks
+from swarmpy.plan.constraints import NODE_LABEL_PREFIX, Constraint
 from swarmpy.plan.nodes.status import availability, tunnel_problem
-from swarmpy.plan.scheduler import constraints
-from swarmpy.plan.scheduler.constraints import NODE_LABEL_PREFIX, Constraint
 from swarmpy.plan.scheduler.filters import (
     NodeInfo,
     Requirements,

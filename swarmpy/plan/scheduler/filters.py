@@ -16,10 +16,9 @@ from swarmpy.model.lifecycle import Availability, NodeState, TaskState, holds_re
 from swarmpy.model.objects import Node, NodeDescription, Resource, Task
 from swarmpy.model.platforms import architecture
 from swarmpy.model.specs import GenericResource, Platform, TaskTemplate, endpoint_view, template_view
-from swarmpy.plan import devices, levels
+from swarmpy.plan import constraints, devices, levels
 from swarmpy.plan.allocator.attachments import NetworkSummary, task_network_ids
 from swarmpy.plan.nodes.status import availability
-from swarmpy.plan.scheduler import constraints
 
 HostPort = tuple[str, int]
 """(protocol, published port) of a port published in host mode."""

@@ -14,9 +14,9 @@ from functools import lru_cache
 from swarmpy.model import ids
 from swarmpy.model.lifecycle import TaskState, holds_resources
 from swarmpy.model.objects import Node, Task
+from swarmpy.plan import constraints
 from swarmpy.plan.allocator.attachments import NetworkSummary
 from swarmpy.plan.nodes.status import is_last_resort
-from swarmpy.plan.scheduler import constraints
 from swarmpy.plan.scheduler.filters import (
     FILTERS,
     NodeInfo,

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from swarmpy.model.labels.volumes import AUTO, NONE
 from swarmpy.model.lifecycle import NodeState, TaskState, holds_resources
 from swarmpy.model.objects import Node, Service, Task, Volume, VolumeUser
+from swarmpy.plan import constraints
 from swarmpy.plan.allocator.attachments import summarize_networks
 from swarmpy.plan.nodes.status import (
     availability,
@@ -22,7 +23,7 @@ from swarmpy.plan.nodes.status import (
     is_shutting_down,
     is_usable,
 )
-from swarmpy.plan.scheduler import constraints
+from swarmpy.plan.scheduler.capacity import static_misfit
 from swarmpy.plan.scheduler.explain import NodeVerdict
 from swarmpy.plan.scheduler.filters import (
     NodeInfo,
@@ -474,3 +475,11 @@ def with_volume_waits(
         NodeVerdict(item.node_id, item.node, fits=False, reasons=(*item.reasons, reason)) for item in verdicts
     ]
     return blocked, change
+
+
+def can_switch_copy(state: ClusterState, name: str, task: Task) -> bool:
+    """Return whether the volume is replicated, and the task could run on its other copy at once."""
+    volume = replicas.active(state, name)
+    other = replicas.successor(state, volume) if volume is not None else None
+    node = state.nodes[other.node_id] if other is not None else None
+    return node is not None and is_active(node) and not static_misfit(state, [task], node)

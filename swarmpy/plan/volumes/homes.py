@@ -8,8 +8,8 @@ from msgspec.structs import replace
 
 from swarmpy.model.labels.volumes import NONE, REQUIRED
 from swarmpy.model.objects import Service, Task, Volume
+from swarmpy.plan import constraints
 from swarmpy.plan.nodes.status import is_reachable, is_rebooting
-from swarmpy.plan.scheduler import constraints
 from swarmpy.plan.volumes import replicas
 from swarmpy.plan.volumes.affinity import (
     affinity_of,

@@ -6,7 +6,7 @@ protocol that chooses the primary is in features/replication.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 
 from msgspec.structs import replace
 
@@ -14,9 +14,7 @@ from swarmpy.model import ids
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.labels.replication import declared_sizes
 from swarmpy.model.objects import Node, Replica, ReplicatedVolume, Service, Task
-from swarmpy.plan.allocator.attachments import summarize_networks
-from swarmpy.plan.nodes.status import is_active, is_reachable
-from swarmpy.plan.scheduler.filters import build_node_info, passes_static_filters, placement_requirements
+from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.volumes.lineage import as_successor
 from swarmpy.plan.volumes.mounts import new_volume, node_name, task_volumes, volume_mounts
 from swarmpy.state.changes import Change, Delete, Put
@@ -92,30 +90,12 @@ def check_growth(state: ClusterState, volume: ReplicatedVolume, size: int) -> No
             raise FailedPrecondition(f"volume {volume.name} cannot grow on node {node.hostname}: {reason}")
 
 
-def misfit(state: ClusterState, tasks: Iterable[Task], node: Node) -> str:
-    """Return why the tasks could not run on the node even if it were active and idle, or ""."""
-    info = build_node_info(node, 0, [])
-    for task in tasks:
-        required = placement_requirements(summarize_networks(state), task.template, task.endpoint, task.job)
-        if not passes_static_filters(required, info):
-            return f"it does not meet the constraints, platform or plugins of service {task.service_name}"
-    return ""
-
-
 def successor(state: ClusterState, volume: ReplicatedVolume) -> Replica | None:
     """Return the secondary if it could be promoted: it is known to be current, and its node is up."""
     other = volume.secondary
     if other is None or not other.current or other.state == "unverified" or volume.unconfirmed:
         return None
     return other if is_reachable(state.nodes.get(other.node_id)) else None
-
-
-def can_switch(state: ClusterState, name: str, task: Task) -> bool:
-    """Return whether the volume is replicated, and the task could run on its other copy at once."""
-    volume = active(state, name)
-    other = successor(state, volume) if volume is not None else None
-    node = state.nodes[other.node_id] if other is not None else None
-    return node is not None and is_active(node) and not misfit(state, [task], node)
 
 
 def as_stale(now: int, replica: Replica) -> Replica:

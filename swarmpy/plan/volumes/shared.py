@@ -1,7 +1,7 @@
 """Shared volumes: which tasks must see one directory, and on which node it is.
 
-A volume is shared while any service has it in `Service.shared_volumes`, which inference.py maintains. The
-other services that mount it follow it to its node.
+A volume is shared while any service has it in `Service.shared_volumes`, which
+plan/volume_lifecycle/inference.py maintains. The other services that mount it follow it to its node.
 """
 
 from __future__ import annotations

@@ -15,7 +15,7 @@ from swarmpy.model.objects import Task
 from swarmpy.plan.agent.network.endpoints import OPTION_PREFIX
 from swarmpy.plan.agent.tasks import readiness
 from swarmpy.plan.agent.tasks.container import TASK_LABEL
-from swarmpy.plan.network.draining import ACK_TIMEOUT, drain_delay
+from swarmpy.plan.orchestrator.drain_delay import ACK_TIMEOUT, drain_delay
 from swarmpy.sim.checkers.base import Checker, CheckFailure, Transition
 from swarmpy.sim.fakes.containers import Container
 from swarmpy.sim.fakes.disk import SimStorage

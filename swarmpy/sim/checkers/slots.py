@@ -16,8 +16,8 @@ from collections.abc import Iterable, Iterator
 from swarmpy.model.lifecycle import TERMINAL, NodeState, TaskState
 from swarmpy.model.objects import Task
 from swarmpy.plan.agent.tasks.container import TASK_LABEL
-from swarmpy.plan.network.draining import ACK_TIMEOUT, drain_delay
 from swarmpy.plan.orchestrator import moves
+from swarmpy.plan.orchestrator.drain_delay import ACK_TIMEOUT, drain_delay
 from swarmpy.plan.orchestrator.restart_policy import exited_on_its_own
 from swarmpy.sim.checkers.base import Checker, CheckFailure, Transition
 from swarmpy.sim.checkers.invariants import check, check_transition

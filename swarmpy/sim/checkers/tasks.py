@@ -18,9 +18,9 @@ from swarmpy.model.objects import Node, Service, Task
 from swarmpy.model.specs.task import Reservations
 from swarmpy.plan.agent.tasks.container import TASK_LABEL
 from swarmpy.plan.allocator import addresses
+from swarmpy.plan.constraints import node_matches
 from swarmpy.plan.orchestrator.restart_policy import may_restart, occupants
 from swarmpy.plan.orchestrator.slots import service_slots
-from swarmpy.plan.scheduler.constraints import node_matches
 from swarmpy.sim.checkers.base import Checker, CheckFailure, Transition
 from swarmpy.sim.fakes.environment import Simulation
 from swarmpy.state.changes import Change, Put

@@ -18,8 +18,8 @@ from swarmpy.model.errors import Unavailable
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Task
 from swarmpy.plan.admission import service
-from swarmpy.plan.admission.declaration import CommandTable, Declaration
-from swarmpy.plan.nodes import liveness
+from swarmpy.plan.declaration import CommandTable, Declaration
+from swarmpy.plan.orchestrator import lost_nodes
 from swarmpy.plan.orchestrator.slots import with_state
 from swarmpy.plan.scheduler import filters
 from swarmpy.sim.mutants import features, membership, network, replication, updates, volumes
@@ -126,7 +126,7 @@ def _speaks_for_nodes() -> list[Patch]:
     def mutated(task: Task, now: int, state: TaskState, message: str) -> Task:
         return with_state(task, now, TaskState.FAILED if state is TaskState.ORPHANED else state, message)
 
-    return [(liveness, "with_state", mutated)]
+    return [(lost_nodes, "with_state", mutated)]
 
 
 ALL_BUGS = BUGS

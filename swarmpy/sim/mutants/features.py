@@ -13,7 +13,7 @@ from swarmpy.features.stacks.plan.releases.ledger import Ledger
 from swarmpy.features.users.api.authentication import Authenticator
 from swarmpy.features.wireguard.plan import admission
 from swarmpy.model.objects import Certificate, Release
-from swarmpy.plan.admission.declaration import AdmitStep
+from swarmpy.plan.declaration import AdmitStep
 from swarmpy.sim.mutants.base import Patch, bug
 from swarmpy.state.cluster_state import ClusterState
 

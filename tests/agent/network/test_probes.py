@@ -12,8 +12,8 @@ import pytest
 from msgspec.structs import replace as with_
 
 from swarmpy.agent.network.probes import PeerMonitor
-from swarmpy.model.network.tables import NetworkTable
-from swarmpy.plan.agent.network.probes import PORT, PROBE_INTERVAL
+from swarmpy.model.network.tables import PROBE_PORT, NetworkTable
+from swarmpy.plan.agent.network.probes import PROBE_INTERVAL
 from swarmpy.sim.fakes.prober import SimProber, Underlay
 from swarmpy.sim.runtime.clock import SimEntropy
 from swarmpy.sim.runtime.loop import SimLoop
@@ -166,7 +166,7 @@ def test_bind_failure_is_reported_and_retried() -> None:
     async def work() -> None:
         underlay = Underlay()
         squatter = SimProber(underlay)
-        await squatter.serve(ADDRESSES[0], PORT, KEY)
+        await squatter.serve(ADDRESSES[0], PROBE_PORT, KEY)
         async with start_three_nodes(underlay) as nodes:
             assert "probes" in nodes[0].probing.problems
             assert not nodes[0].probing.is_bound

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 
 from swarmpy.api.router import Target
-from swarmpy.plan.admission.declaration import Permission
+from swarmpy.plan.declaration import Permission
 from tests.api.conftest import Rig
 from tests.features.rules import RULES
 

@@ -12,8 +12,8 @@ from swarmpy.model import grants
 from swarmpy.model.kinds import REGISTRY
 from swarmpy.model.specs import FileSpec, NetworkSpec, ServiceSpec
 from swarmpy.plan.access import commands, fields, view
-from swarmpy.plan.admission.declaration import Permission
 from swarmpy.plan.admission.label_warnings import KNOWN
+from swarmpy.plan.declaration import Permission
 from tests.conventions import ROOT
 
 

@@ -15,7 +15,7 @@ from swarmpy.model.objects import User
 from swarmpy.plan.access import fields
 from swarmpy.plan.access.admission import admit
 from swarmpy.plan.agent.network.dns import Resolver
-from swarmpy.plan.http_routes.catalog import cluster_routes
+from swarmpy.plan.lookup.routes import cluster_routes
 from swarmpy.plan.network.tables import build_table
 from swarmpy.state.changes import Put
 from tests.api.access.conftest import STACK, container, service

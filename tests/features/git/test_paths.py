@@ -17,7 +17,7 @@ from swarmpy.model import commands as c
 from swarmpy.model.labels.volumes import LEAVE_LABEL
 from swarmpy.model.objects import StackGrants, User
 from swarmpy.model.streams.bind_sources import Source
-from swarmpy.plan.problems.model import Facts
+from swarmpy.plan.problem_types import Facts
 from swarmpy.plan.volumes.mounts import new_volume
 from swarmpy.state.changes import Put
 from tests.features.stacks.harness import StackHarness, node, service

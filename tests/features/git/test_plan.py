@@ -44,10 +44,10 @@ from swarmpy.model.objects import (
     User,
 )
 from swarmpy.model.specs import SECOND
+from swarmpy.plan.access.leader import admit
 from swarmpy.plan.access.roles import calling_user
 from swarmpy.plan.access.view import View
-from swarmpy.plan.admission.leader import admit
-from swarmpy.plan.problems.model import DAY, Facts
+from swarmpy.plan.problem_types import DAY, Facts
 from swarmpy.state.changes import Put
 from tests.features.rules import ADMIT_STEP, RULES
 from tests.plan.harness import PlanHarness, make_node

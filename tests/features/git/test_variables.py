@@ -19,7 +19,7 @@ from swarmpy.model.errors import ClusterError, FailedPrecondition
 from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.lifecycle import Role
 from swarmpy.model.objects import Release
-from swarmpy.plan.problems.model import Facts
+from swarmpy.plan.problem_types import Facts
 from swarmpy.plan.releases import history
 from swarmpy.sim.fakes.git import SimGit
 from swarmpy.state.changes import Put

@@ -11,10 +11,9 @@ from swarmpy.features.notifications.plan import alerts, messages
 from swarmpy.features.notifications.plan.timers import Timers
 from swarmpy.model import commands as c
 from swarmpy.model.errors import InvalidArgument, OutOfSequence
-from swarmpy.model.lifecycle import NodeState, TaskState
+from swarmpy.model.lifecycle import UNHEALTHY, NodeState, TaskState
 from swarmpy.model.objects import Notification, Receiver, Snapshot, SnapshotSettings, User
-from swarmpy.plan.agent.tasks.reconcile import UNHEALTHY
-from swarmpy.plan.problems.model import Problem
+from swarmpy.plan.problem_types import Problem
 from swarmpy.plan.problems.registry import find_problems
 from swarmpy.state.changes import Put
 from tests.features.rules import RULES

@@ -7,7 +7,7 @@ from functools import partial
 from swarmpy.api.volumes.operations import VolumeOperations
 from swarmpy.model.commands import UpdateNode
 from swarmpy.model.lifecycle import TaskState
-from swarmpy.plan.problems.model import Facts
+from swarmpy.plan.problem_types import Facts
 from swarmpy.sim.runs import quiet_logs
 from swarmpy.sim.scenarios.replication import ReplicationScenario
 

@@ -15,7 +15,7 @@ from swarmpy.model.lifecycle import NodeState, Role
 from swarmpy.model.objects import Replica, ReplicaSupport, ReplicatedVolume
 from swarmpy.model.streams.replicas import CopyReport, NodeReport
 from swarmpy.plan.admission.admit import admit
-from swarmpy.plan.problems.model import Facts
+from swarmpy.plan.problem_types import Facts
 from swarmpy.state.changes import Put
 from tests.features.rules import RULES
 from tests.plan.harness import GIB, PlanHarness, make_node

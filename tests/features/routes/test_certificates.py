@@ -23,7 +23,7 @@ from swarmpy.model.messages import RouteCertificates
 from swarmpy.model.specs import SECOND
 from swarmpy.pki import server_certs
 from swarmpy.plan.admission.admit import admit
-from swarmpy.plan.http_routes.catalog import cluster_routes
+from swarmpy.plan.lookup.routes import cluster_routes
 from swarmpy.state import serialization
 from swarmpy.state.changes import Put
 from tests.features.rules import RULES

@@ -18,7 +18,7 @@ from swarmpy.model.specs.defaults import service_with_defaults
 from swarmpy.plan.admission.admit import admit
 from swarmpy.plan.agent.network.local_tables import desired_mesh
 from swarmpy.plan.diagnostics.explain import explain
-from swarmpy.plan.http_routes.catalog import cluster_routes
+from swarmpy.plan.lookup.routes import cluster_routes
 from swarmpy.plan.network import tables
 from swarmpy.plan.network.draining import GAP_REQUEST_TIMEOUT, REQUEST_TIMEOUT, request_timeout
 from swarmpy.state.changes import Put

@@ -13,7 +13,7 @@ from swarmpy.model.commands import CancelRestore, ConfigureSnapshots
 from swarmpy.model.errors import AlreadyExists, FailedPrecondition
 from swarmpy.model.objects import Repository, SnapshotSettings
 from swarmpy.model.snapshots import Manifest, SavedVolume
-from swarmpy.plan.volumes import sources
+from swarmpy.plan.volume_lifecycle import sources
 from swarmpy.sim.fakes.dependencies import SimDependencies
 from swarmpy.sim.fakes.snapshots.gateway import SimGateway
 from tests.node.test_volumes import NAMES, Database

@@ -29,7 +29,7 @@ from swarmpy.model.objects import (
 from swarmpy.model.snapshots import ResticSnapshot
 from swarmpy.model.specs import SECOND
 from swarmpy.model.streams.volumes import LocalVolume, VolumeContainer
-from swarmpy.plan.problems.model import Facts
+from swarmpy.plan.problem_types import Facts
 from swarmpy.state.changes import Put
 from swarmpy.state.cluster_state import ClusterState
 from tests.features.rules import RULES

@@ -15,12 +15,12 @@ from swarmpy.model.errors import ClusterError, FailedPrecondition, InvalidArgume
 from swarmpy.model.lifecycle import NodeState, Role, TaskState
 from swarmpy.model.objects import Repository, Snapshot, SnapshotSettings, VolumeSnapshot, VolumeUser
 from swarmpy.model.snapshots import Manifest, SavedVolume
-from swarmpy.plan.cluster.restore import restore
 from swarmpy.plan.pipeline import reconcile
-from swarmpy.plan.problems.model import Facts
-from swarmpy.plan.volumes import sources
+from swarmpy.plan.problem_types import Facts
+from swarmpy.plan.restore import restore
+from swarmpy.plan.volume_lifecycle import sources
+from swarmpy.plan.volume_lifecycle.notes import left_behind
 from swarmpy.plan.volumes.mounts import task_volumes, user_of
-from swarmpy.plan.volumes.notes import left_behind
 from swarmpy.state.changes import Put
 from tests.features.rules import RULES
 from tests.plan.harness import SECOND, make_node

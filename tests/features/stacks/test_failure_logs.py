@@ -7,7 +7,7 @@ from swarmpy.features.stacks import agent
 from swarmpy.features.stacks.plan.releases import progress
 from swarmpy.model import commands as c
 from swarmpy.model.streams.failure_logs import FailureLogs, Request, TaskLog
-from swarmpy.plan.releases import outcome
+from swarmpy.plan.diagnostics import release_outcome
 from tests.features.stacks.test_releases import JOB, Releases, app
 
 
@@ -18,7 +18,7 @@ class Watched(Releases):
 
     def submit(self, command, caller=None):
         if isinstance(command, c.AdvanceRelease) and not self.failed:
-            verdict = outcome.judge(self.now, self.state, self.state.releases[command.id])
+            verdict = release_outcome.judge(self.now, self.state, self.state.releases[command.id])
             self.failed = list(progress.failed_tasks(self.state, verdict.failed))
         return super().submit(command, caller)
 

@@ -13,7 +13,7 @@ from swarmpy.manager.dispatcher.session import build_assignment
 from swarmpy.model import commands as c
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import User
-from swarmpy.plan.dependencies.release import hold_status
+from swarmpy.plan.admission.held_services import hold_status
 from swarmpy.state.changes import Put
 from tests.features.stacks.harness import StackHarness, node, service
 

@@ -5,7 +5,7 @@ import pytest
 from swarmpy.features.stacks.plan import deploy as stack
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.plan import levels
-from swarmpy.plan.releases import outcome
+from swarmpy.plan.diagnostics import release_outcome
 from tests.features.stacks.harness import node
 from tests.features.stacks.test_releases import Releases, app
 
@@ -105,6 +105,9 @@ def test_a_task_that_has_just_started_is_monitored_although_its_update_has_compl
     for _ in range(4):
         h.run_agents()
     assert web.update.state == "completed"
-    assert outcome.judge_services(h.now, h.state, h.releases[-1])["web"].text == "2/2 up to date, verifying"
+    assert (
+        release_outcome.judge_services(h.now, h.state, h.releases[-1])["web"].text
+        == "2/2 up to date, verifying"
+    )
     h.advance(5)
-    assert outcome.judge(h.now, h.state, h.releases[-1]).state == "succeeded"
+    assert release_outcome.judge(h.now, h.state, h.releases[-1]).state == "succeeded"

@@ -19,11 +19,11 @@ from swarmpy.model.lifecycle import NodeState, Role
 from swarmpy.model.network.host_usage import HostAddress, HostRoute, HostUsage
 from swarmpy.model.network.tunnels import PeerReport, TunnelReport, UnderlaySpec
 from swarmpy.plan.admission.admit import admit
-from swarmpy.plan.cluster.restore import restore
 from swarmpy.plan.diagnostics.explain import explain
 from swarmpy.plan.network.tables import affected_networks, build_table
 from swarmpy.plan.nodes.status import has_same_address
-from swarmpy.plan.problems.model import Facts
+from swarmpy.plan.problem_types import Facts
+from swarmpy.plan.restore import restore
 from swarmpy.state.changes import Put
 from tests.features.rules import RULES
 from tests.plan.harness import PlanHarness, make_node, spec

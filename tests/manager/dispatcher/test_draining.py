@@ -17,6 +17,7 @@ from swarmpy.model.commands import (
 from swarmpy.model.lifecycle import NodeState, Role, TaskState
 from swarmpy.model.objects import TaskStatus
 from swarmpy.plan.network import draining
+from swarmpy.plan.orchestrator.drain_delay import ACK_TIMEOUT
 from tests.manager.dispatcher.test_dispatcher import Cluster, cluster, drained, receive
 from tests.manager.fakes import Pipe
 
@@ -94,7 +95,7 @@ async def test_stop_is_sent_after_all_nodes_ack(cluster: Cluster) -> None:
     await end.send(m.to_body(m.Applied(seq=gone.seq)))
     told = await wait_for_stop(cluster, end)
     assert [task.desired for task in told.tasks] == [TaskState.REMOVE]
-    assert cluster.clock.mono - start < draining.ACK_TIMEOUT
+    assert cluster.clock.mono - start < ACK_TIMEOUT
     await end.close()
 
 
@@ -119,7 +120,7 @@ async def test_wait_for_missing_ack_times_out(cluster: Cluster) -> None:
     await receive(end, m.NetworkUpdates)
     told = await wait_for_stop(cluster, end)
     assert [task.desired for task in told.tasks] == [TaskState.REMOVE]
-    assert cluster.clock.mono - start >= draining.ACK_TIMEOUT
+    assert cluster.clock.mono - start >= ACK_TIMEOUT
     await end.close()
 
 
@@ -151,7 +152,7 @@ async def test_waits_for_disconnected_node_until_down_grace_ends(
     start += down_for
     told = await wait_for_stop(cluster, end)
     assert [task.desired for task in told.tasks] == [TaskState.REMOVE]
-    assert (cluster.clock.mono - start >= draining.ACK_TIMEOUT) == waits
+    assert (cluster.clock.mono - start >= ACK_TIMEOUT) == waits
     await end.close()
 
 

@@ -9,7 +9,8 @@ import pytest
 from swarmpy.manager.dispatcher.draining import DrainTracker
 from swarmpy.manager.dispatcher.table_cache import MAX_UNACKED, NetworkSync, TableCache
 from swarmpy.model.lifecycle import TaskState
-from swarmpy.plan.network import draining, tables
+from swarmpy.plan.network import tables
+from swarmpy.plan.orchestrator.drain_delay import ACK_TIMEOUT, DEFAULT_DRAIN_DELAY
 from swarmpy.plan.types import IncrementalWork, run_to_completion
 from swarmpy.sim.runtime.clock import SimClock
 from swarmpy.state.changes import Delete
@@ -55,10 +56,7 @@ class MeshScenario:
 
     def waits(self) -> bool:
         """Return whether stopping the task waits for an acknowledgement."""
-        return (
-            self.leaving.stop_delay(self.stage.state, self.task, TaskState.RUNNING)
-            > draining.DEFAULT_DRAIN_DELAY
-        )
+        return self.leaving.stop_delay(self.stage.state, self.task, TaskState.RUNNING) > DEFAULT_DRAIN_DELAY
 
 
 def test_waits_for_ack_of_network_removal() -> None:
@@ -128,7 +126,7 @@ def test_node_without_acks_delays_only_shared_networks() -> None:
     scene.remove()
     theirs = frozenset({"another"})
     assert scene.told.may_be_stale(scene.now, theirs, scene.task.version), "it has just come"
-    scene.now += draining.ACK_TIMEOUT
+    scene.now += ACK_TIMEOUT
     assert not scene.told.may_be_stale(scene.now, theirs, scene.task.version)
     assert scene.told.may_be_stale(scene.now, frozenset({scene.ingress}), scene.task.version)
 

@@ -8,8 +8,8 @@ from swarmpy.model import commands as c
 from swarmpy.model.audit import Caller
 from swarmpy.model.errors import InvalidArgument, PermissionDenied
 from swarmpy.model.objects import User
-from swarmpy.plan.admission import leader
-from swarmpy.plan.admission.declaration import CommandTable, Compound, Declaration
+from swarmpy.plan.access import leader
+from swarmpy.plan.declaration import CommandTable, Compound, Declaration
 from swarmpy.plan.rules import Rules
 from swarmpy.state.changes import Put
 from swarmpy.state.cluster_state import ClusterState

@@ -17,9 +17,8 @@ from swarmpy.cli.format.template import TemplateError as FormatError
 from swarmpy.cli.parser import values
 from swarmpy.gotemplate.errors import TemplateError
 from swarmpy.gotemplate.parser import MAX_DEPTH
-from swarmpy.plan import template
+from swarmpy.plan import constraints, template
 from swarmpy.plan.admission import runnable, validate
-from swarmpy.plan.scheduler import constraints
 
 SIZE = 100_000
 CONTEXT = template.TemplateContext("s", "web", "t", "web.1.t", "1", template.NodeContext("n"))

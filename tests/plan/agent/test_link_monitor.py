@@ -13,7 +13,7 @@ from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.messages import AssignedTask
 from swarmpy.model.network.dataplane import Link, ObservedLink, VethPort
 from swarmpy.model.objects import Attachment, TaskStatus
-from swarmpy.plan.agent.network import link_monitor as p
+from swarmpy.plan.agent.tasks import link_monitor as p
 from swarmpy.plan.agent.tasks.model import LocalTask
 
 NETS = ("blue", "red")

@@ -10,6 +10,7 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
+from swarmpy.model.network.diagnostics import mtu_error_message
 from swarmpy.model.network.tables import NetworkTable
 from swarmpy.plan.agent.network import dns, local_tables, probes
 from swarmpy.plan.agent.network.probes import (
@@ -322,5 +323,5 @@ def test_probe_size_matches_largest_vxlan_packet() -> None:
     assert probes.probe_sizes({"n1": front, "n2": wide})["192.0.2.2"] + 28 == 9000
     encrypted = replace(front, mtu=1416, encrypted=True)  # what an underlay of 1500 bytes gets
     assert probes.probe_sizes({"n1": encrypted})["192.0.2.2"] + 28 == 1500
-    assert "1500 bytes" in probes.mtu_error_message("192.0.2.2", 1472)
-    assert "1500 bytes" in probes.mtu_error_message("fd00::2", 1452)
+    assert "1500 bytes" in mtu_error_message("192.0.2.2", 1472)
+    assert "1500 bytes" in mtu_error_message("fd00::2", 1452)

@@ -10,9 +10,9 @@ from swarmpy.model.labels import ROUTES_LABEL
 from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import Canary
 from swarmpy.plan.diagnostics.explain import explain
-from swarmpy.plan.diagnostics.failures import find_failing, open_failures, update_failures
 from swarmpy.plan.diagnostics.outages import outage_of
 from swarmpy.plan.levels import FEATURE_LEVEL
+from swarmpy.plan.orchestrator.failures import find_failing, open_failures, update_failures
 from swarmpy.plan.orchestrator.slots import service_slots
 from swarmpy.plan.problems.registry import find_problems
 from swarmpy.state.changes import Put

@@ -14,7 +14,7 @@ from swarmpy.plan.admission.admit import admit
 from swarmpy.plan.agent.network.dns import Resolver
 from swarmpy.plan.agent.network.local_tables import SandboxTables
 from swarmpy.plan.network.tables import affected_networks, build_table
-from swarmpy.plan.problems.model import Facts
+from swarmpy.plan.problem_types import Facts
 from swarmpy.plan.problems.risks import open_ingress
 from tests.plan.harness import PlanHarness, make_node, spec
 

@@ -7,8 +7,9 @@ import pytest
 
 from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.plan.diagnostics.explain import explain
-from swarmpy.plan.network.draining import DRAIN_LABEL, needs_drain
+from swarmpy.plan.network.draining import needs_drain
 from swarmpy.plan.nodes.liveness import ORPHAN_TIMEOUT
+from swarmpy.plan.orchestrator.drain_delay import DRAIN_LABEL
 from swarmpy.state.changes import Put
 from tests.plan.harness import SECOND, PlanHarness, make_node, spec
 

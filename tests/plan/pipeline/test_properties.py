@@ -25,6 +25,7 @@ from swarmpy.model.labels.volumes import LABEL
 from swarmpy.model.lifecycle import NodeState, TaskState, is_valid_transition
 from swarmpy.model.objects import Attachment, Resource
 from swarmpy.model.specs import VNI_OPTION
+from swarmpy.plan import constraints
 from swarmpy.plan.admission import network as networks
 from swarmpy.plan.admission import standalone as admission
 from swarmpy.plan.admission.admit import admit
@@ -33,7 +34,6 @@ from swarmpy.plan.network import tables
 from swarmpy.plan.nodes import liveness
 from swarmpy.plan.orchestrator import progress
 from swarmpy.plan.pipeline import reconcile
-from swarmpy.plan.scheduler import constraints
 from swarmpy.plan.scheduler.filters import task_requirements
 from swarmpy.sim.checkers.invariants import check, check_transition
 from swarmpy.state.changes import Delete

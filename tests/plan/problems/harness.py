@@ -1,7 +1,7 @@
 """The facts of a planner harness."""
 
 from swarmpy.plan.nodes.status import is_reachable
-from swarmpy.plan.problems.model import Facts
+from swarmpy.plan.problem_types import Facts
 from swarmpy.plan.problems.services import StatusCache
 
 

@@ -10,7 +10,7 @@ from swarmpy.model.labels.snapshots import VOLUME_LABEL
 from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import JobRun, JobRuns, Release, Snapshot, SnapshotSettings, User, VolumeSnapshot
 from swarmpy.pki import ca
-from swarmpy.plan.problems.model import DAY
+from swarmpy.plan.problem_types import DAY
 from swarmpy.plan.problems.registry import find_problems
 from swarmpy.plan.problems.risks import RISKS
 from swarmpy.plan.problems.services import StatusCache

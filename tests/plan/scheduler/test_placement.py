@@ -13,9 +13,9 @@ from hypothesis import strategies as st
 
 from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import Resource, Service
+from swarmpy.plan.constraints import lookup
 from swarmpy.plan.pipeline import reconcile
 from swarmpy.plan.scheduler import placement, ranking
-from swarmpy.plan.scheduler.constraints import lookup
 from swarmpy.plan.scheduler.filters import build_node_info, first_failing_filter, task_requirements
 from swarmpy.plan.scheduler.node_set import tiebreak_key
 from swarmpy.plan.scheduler.pending import group_key

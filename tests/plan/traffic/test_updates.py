@@ -16,7 +16,7 @@ from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.specs import SECOND
 from swarmpy.model.streams.traffic import Outcomes, TaskTraffic
 from swarmpy.plan.admission.admit import admit
-from swarmpy.plan.problems.model import Facts
+from swarmpy.plan.problem_types import Facts
 from swarmpy.plan.problems.traffic import error_problems
 from swarmpy.plan.releases import history
 from swarmpy.plan.traffic.updates import UpdateJudge, due

@@ -15,8 +15,8 @@ from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.streams.volumes import LocalVolume
 from swarmpy.plan.admission.admit import admit
 from swarmpy.plan.pipeline import reconcile
+from swarmpy.plan.volume_lifecycle.moves import startable_moves
 from swarmpy.plan.volumes import survey
-from swarmpy.plan.volumes.moves import startable_moves
 from swarmpy.sim.checkers.invariants import check, check_transition
 from swarmpy.state.changes import Put
 from tests.features.rules import ADMIT_STEP, RULES

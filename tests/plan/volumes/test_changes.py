@@ -7,8 +7,8 @@ from swarmpy.model import commands as c
 from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.plan.diagnostics.explain import explain
 from swarmpy.plan.types import EMPTY_PLAN
-from swarmpy.plan.volumes.moves import drain_moves
-from swarmpy.plan.volumes.records import MAX_REMOVED_SERVICES
+from swarmpy.plan.volume_lifecycle.moves import drain_moves
+from swarmpy.plan.volume_lifecycle.records import MAX_REMOVED_SERVICES
 from tests.plan.harness import GIB
 from tests.plan.volumes.harness import VolumeHarness, mount, other_than, stateful
 

@@ -11,7 +11,7 @@ from swarmpy.model.labels.volumes import LABEL
 from swarmpy.model.lifecycle import NodeState, Role, TaskState
 from swarmpy.plan.problems.registry import find_problems
 from swarmpy.plan.problems.risks import RISKS
-from swarmpy.plan.volumes.image_volumes import deployment_warnings
+from swarmpy.plan.volume_lifecycle.image_volumes import deployment_warnings
 from swarmpy.plan.volumes.mounts import tasks_using
 from swarmpy.state.changes import Put
 from tests.features.rules import RULES

@@ -18,8 +18,8 @@ from swarmpy.model.streams.image_volumes import ImageVolumes
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.pipeline import reconcile
 from swarmpy.plan.rebalance import planner as rebalancer
+from swarmpy.plan.volume_lifecycle.moves import startable_moves
 from swarmpy.plan.volumes.mounts import is_quiesced, task_volumes
-from swarmpy.plan.volumes.moves import startable_moves
 from tests.plan.volumes.harness import SharingHarness, web, worker
 
 NODES = ("w1", "w2", "w3")

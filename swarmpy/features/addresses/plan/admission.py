@@ -8,9 +8,8 @@ from swarmpy.model import commands as c
 from swarmpy.model.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound
 from swarmpy.model.kinds import ADDRESS
 from swarmpy.model.objects import Address, Node
-from swarmpy.plan import levels
-from swarmpy.plan.admission.declaration import Admitted, Declaration
-from swarmpy.plan.scheduler import constraints
+from swarmpy.plan import constraints, levels
+from swarmpy.plan.declaration import Admitted, Declaration
 from swarmpy.state.changes import Delete, Put
 from swarmpy.state.cluster_state import ClusterState
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from swarmpy.features.disks.plan import needs
 from swarmpy.model.commands import ExpireImages, Result
 from swarmpy.plan import levels
-from swarmpy.plan.admission.declaration import ROUTINE, Admitted, Declaration
+from swarmpy.plan.declaration import ROUTINE, Admitted, Declaration
 from swarmpy.state.cluster_state import ClusterState
 
 

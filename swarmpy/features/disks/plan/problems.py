@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 from swarmpy.features.disks.plan import logs
 from swarmpy.plan.cluster.disk_settings import threshold
-from swarmpy.plan.problems.model import MINUTE, Facts, Problem
+from swarmpy.plan.problem_types import MINUTE, Facts, Problem
 from swarmpy.plan.problems.risks import of_cluster, of_service
 
 

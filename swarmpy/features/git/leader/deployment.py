@@ -44,7 +44,7 @@ from swarmpy.model.images import canonical_name, repository_of
 from swarmpy.model.objects import Build, Image, Override, Release, User
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.access.ownership import Owner
-from swarmpy.plan.admission.declaration import AdmitStep
+from swarmpy.plan.declaration import AdmitStep
 from swarmpy.plan.releases import history
 
 logger = logging.getLogger(__name__)

@@ -15,10 +15,11 @@ from swarmpy.model.ids import derive_id
 from swarmpy.model.kinds import SERVICE, USER
 from swarmpy.model.objects import Build, BuildState, Follow, User
 from swarmpy.plan import levels
-from swarmpy.plan.admission.declaration import ROUTINE, AdmitStep, Admitted, Compound, Declaration
+from swarmpy.plan.declaration import ROUTINE, AdmitStep, Admitted, Compound, Declaration
+from swarmpy.plan.diagnostics import release_outcome
 from swarmpy.plan.levels import FOLLOWS, STORED_ENV, FeatureGate
 from swarmpy.plan.lookup.stacks import owned
-from swarmpy.plan.releases import history, outcome
+from swarmpy.plan.releases import history
 from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.cluster_state import ClusterState
 
@@ -310,7 +311,9 @@ def _update_build(
         started = ledger.state.releases[command.release.id]
         previous = history.latest(state, follow.id)
         if not command.release.steps and previous is not None and previous.state == "succeeded":
-            ledger.end(started, outcome.Verdict("succeeded"))  # it has nothing to prove, or to roll back
+            ledger.end(
+                started, release_outcome.Verdict("succeeded")
+            )  # it has nothing to prove, or to roll back
         ledger.apply([Put(replace(build, state="deploying", release_id=started.id, release=started.number))])
     elif command.outcome == "deployed":
         ledger.apply([_ended(now, build, "succeeded", "")])

@@ -22,7 +22,7 @@ from swarmpy.model.objects import Build, Follow, Image, User
 from swarmpy.model.specs import NetworkSpec, ServiceSpec, compact_json, normalize_keys, parse_spec
 from swarmpy.plan import images
 from swarmpy.plan.access.ownership import Owner
-from swarmpy.plan.admission.declaration import AdmitStep
+from swarmpy.plan.declaration import AdmitStep
 from swarmpy.plan.releases import history
 from swarmpy.state.cluster_state import ClusterState
 

@@ -16,7 +16,7 @@ from swarmpy.model.kinds import REGISTRY
 from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.objects import Build, Override, Release, ReleaseSpec
 from swarmpy.model.specs import service_view
-from swarmpy.plan.admission.declaration import Admitted
+from swarmpy.plan.declaration import Admitted
 from swarmpy.plan.releases import history, specs
 from swarmpy.state.cluster_state import ClusterState
 

@@ -9,7 +9,7 @@ from fnmatch import fnmatchcase
 from swarmpy.features.git.plan.status import previews_of
 from swarmpy.model.objects import Follow, FollowSettings
 from swarmpy.plan.access.ownership import known_stacks, specs_of
-from swarmpy.plan.problems.model import DAY
+from swarmpy.plan.problem_types import DAY
 from swarmpy.state.cluster_state import ClusterState
 
 LIFETIME = 7 * DAY

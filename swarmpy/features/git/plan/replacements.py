@@ -24,7 +24,7 @@ from swarmpy.model.project_mounts import below
 from swarmpy.model.specs import Mount, ServiceSpec, service_view
 from swarmpy.plan.access.ownership import Owner
 from swarmpy.plan.admission.volume.departures import confirmed_by
-from swarmpy.plan.scheduler.constraints import node_matches
+from swarmpy.plan.constraints import node_matches
 from swarmpy.plan.volumes.affinity import affinity_of
 from swarmpy.plan.volumes.mounts import node_name
 from swarmpy.plan.volumes.shared import current_copies

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from swarmpy.model.grants import is_in_checkout
 from swarmpy.model.project_mounts import below
 from swarmpy.plan.access.ownership import granted_to
-from swarmpy.plan.problems.model import Facts, Problem
+from swarmpy.plan.problem_types import Facts, Problem
 from swarmpy.plan.releases.history import stack_of
 from swarmpy.state.cluster_state import ClusterState
 

@@ -12,7 +12,7 @@ from swarmpy.model.kinds import SERVICE
 from swarmpy.model.objects import Build, Follow, Service
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.lookup.stacks import owned
-from swarmpy.plan.problems.model import MINUTE, Facts, Problem
+from swarmpy.plan.problem_types import MINUTE, Facts, Problem
 from swarmpy.plan.releases import history
 from swarmpy.state.cluster_state import ClusterState
 

@@ -16,7 +16,7 @@ from swarmpy.model.kinds import SERVICE
 from swarmpy.model.objects import EnvSettings, Follow, FollowSettings
 from swarmpy.plan import levels
 from swarmpy.plan.lookup.stacks import owned
-from swarmpy.plan.problems.model import MINUTE, Facts, Problem
+from swarmpy.plan.problem_types import MINUTE, Facts, Problem
 from swarmpy.state.cluster_state import ClusterState
 
 _NAME = re.compile(r"[\w.\[\]-]{1,250}")

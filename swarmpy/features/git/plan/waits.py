@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from swarmpy.features.stacks.plan.releases import progress
 from swarmpy.model.objects import Release
-from swarmpy.plan.problems.model import MINUTE
-from swarmpy.plan.releases import history, outcome
+from swarmpy.plan.diagnostics import release_outcome
+from swarmpy.plan.problem_types import MINUTE
+from swarmpy.plan.releases import history
 from swarmpy.state.cluster_state import ClusterState
 
 RELEASE_WAIT = 10 * MINUTE
@@ -38,6 +39,6 @@ def for_release(now: int, state: ClusterState, stack: str) -> str:
 
 def unfinished(now: int, state: ClusterState, release: Release) -> str:
     """Name the services that a running release waits for, each with its progress."""
-    verdicts = outcome.judge_services(now, state, release)
+    verdicts = release_outcome.judge_services(now, state, release)
     waiting = (name for name, verdict in verdicts.items() if verdict.state != "succeeded")
     return ", ".join(f"{name}: {progress.describe(state, name, verdicts[name])}" for name in waiting)

@@ -8,8 +8,8 @@ from swarmpy.model import commands as c
 from swarmpy.model.errors import NotFound
 from swarmpy.model.objects import Image
 from swarmpy.plan import images, levels
-from swarmpy.plan.admission.declaration import Admitted, Declaration, Permission
 from swarmpy.plan.admission.image_references import checked_name
+from swarmpy.plan.declaration import Admitted, Declaration, Permission
 from swarmpy.state.changes import Delete, Put
 from swarmpy.state.cluster_state import ClusterState
 

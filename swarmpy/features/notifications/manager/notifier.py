@@ -22,7 +22,7 @@ from swarmpy.model.errors import ClusterError, NotFound
 from swarmpy.model.ids import node_id_of
 from swarmpy.model.objects import Receiver
 from swarmpy.model.specs import SECOND
-from swarmpy.plan.problems.model import Facts
+from swarmpy.plan.problem_types import Facts
 from swarmpy.plan.problems.registry import find_problems
 from swarmpy.plan.problems.services import StatusCache
 from swarmpy.streams.task_group import TaskGroup

@@ -14,7 +14,7 @@ from swarmpy.model.kinds import RECEIVER
 from swarmpy.model.objects import Alert, Notification, Receiver
 from swarmpy.model.specs import SECOND
 from swarmpy.plan import levels
-from swarmpy.plan.admission.declaration import ROUTINE, Admitted, Declaration
+from swarmpy.plan.declaration import ROUTINE, Admitted, Declaration
 from swarmpy.state.changes import Delete, Put
 from swarmpy.state.cluster_state import ClusterState
 

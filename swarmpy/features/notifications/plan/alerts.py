@@ -11,7 +11,7 @@ from swarmpy.features.notifications.plan.timers import Timers
 from swarmpy.model.commands import RecordAlerts
 from swarmpy.model.lifecycle import NodeState
 from swarmpy.model.objects import Alert, Receiver
-from swarmpy.plan.problems.model import Facts, Problem
+from swarmpy.plan.problem_types import Facts, Problem
 from swarmpy.plan.problems.nodes import without_planned
 
 MAX_ALERTS = 1000

@@ -6,11 +6,10 @@ import re
 from collections.abc import Iterable, Sequence
 from datetime import UTC, datetime
 
-from swarmpy.model.lifecycle import NodeState
+from swarmpy.model.lifecycle import UNHEALTHY, NodeState
 from swarmpy.model.objects import Alert, Notification, NotificationLevel
 from swarmpy.model.specs import SECOND
-from swarmpy.plan.agent.tasks.reconcile import UNHEALTHY
-from swarmpy.plan.problems.model import Facts, Problem
+from swarmpy.plan.problem_types import Facts, Problem
 from swarmpy.plan.problems.nodes import majority, services_lost_with
 from swarmpy.plan.volumes.waits import listed
 from swarmpy.state.cluster_state import ClusterState

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from swarmpy.plan.problems.model import MINUTE, Facts, Problem
+from swarmpy.plan.problem_types import MINUTE, Facts, Problem
 
 
 def receiver_problems(facts: Facts) -> Iterator[Problem]:

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 
 from swarmpy.model.specs import SECOND
-from swarmpy.plan.problems.model import HOUR, MINUTE, Problem
+from swarmpy.plan.problem_types import HOUR, MINUTE, Problem
 
 QUIET_TIME, MAX_QUIET_TIME = 30 * SECOND, 30 * MINUTE
 """How long a problem must be absent to have ended. This doubles whenever it returns after that."""

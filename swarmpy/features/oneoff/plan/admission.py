@@ -14,10 +14,10 @@ from swarmpy.model.errors import AlreadyExists, FailedPrecondition, InvalidArgum
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import OneOff, Service, Task
 from swarmpy.plan import levels
-from swarmpy.plan.admission.declaration import ROUTINE, Admitted, Declaration, Permission
+from swarmpy.plan.declaration import ROUTINE, Admitted, Declaration, Permission
 from swarmpy.plan.lookup import references
+from swarmpy.plan.nodes.eligibility import is_eligible
 from swarmpy.plan.nodes.status import is_usable
-from swarmpy.plan.orchestrator.modes.global_ import is_eligible
 from swarmpy.plan.orchestrator.modes.registry import mode_of
 from swarmpy.plan.orchestrator.slots import SlotKey, new_task, retire, service_slots
 from swarmpy.plan.volumes.mounts import node_name, task_volumes

@@ -8,7 +8,8 @@ from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.lifecycle import TERMINAL, TaskState
 from swarmpy.model.objects import Service, Task, TaskStatus, Volume, VolumeHold
 from swarmpy.plan.nodes.status import is_usable
-from swarmpy.plan.volumes import records, replicas, restores, shared
+from swarmpy.plan.volume_lifecycle import records
+from swarmpy.plan.volumes import replicas, restores, shared
 from swarmpy.plan.volumes.affinity import exclusive_volumes, has_one_replica, stays_local
 from swarmpy.plan.volumes.homes import find_home
 from swarmpy.plan.volumes.mounts import is_moving, new_volume, task_volumes, tasks_using

@@ -14,7 +14,7 @@ from swarmpy.model.errors import FailedPrecondition, InvalidArgument, NotFound
 from swarmpy.model.labels.replication import LABEL, check_size, format_size
 from swarmpy.model.objects import Replica, ReplicatedVolume
 from swarmpy.plan import levels
-from swarmpy.plan.admission.declaration import ROUTINE, Admitted, Declaration, Permission
+from swarmpy.plan.declaration import ROUTINE, Admitted, Declaration, Permission
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.volumes import conversions, replicas
 from swarmpy.plan.volumes.mounts import new_volume, node_name, tasks_using

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from swarmpy.features.replication.plan.situation import Situation
 from swarmpy.model.objects import ReplicatedVolume, VolumeHold
 from swarmpy.model.specs import SECOND
-from swarmpy.plan.volumes.holds import end_hold
+from swarmpy.plan.volume_lifecycle.holds import end_hold
 from swarmpy.plan.volumes.mounts import is_moving, is_quiesced, new_volume
 from swarmpy.plan.volumes.restores import is_restoring
 from swarmpy.state.changes import Change, Put

@@ -22,12 +22,13 @@ from swarmpy.plan.nodes.status import (
     is_shutting_down,
 )
 from swarmpy.plan.orchestrator.slots import new_task
+from swarmpy.plan.scheduler.capacity import static_misfit
+from swarmpy.plan.volume_lifecycle.moves import misfit, next_tasks, node_info
 from swarmpy.plan.volumes import durability, replicas
 from swarmpy.plan.volumes.affinity import sharers
 from swarmpy.plan.volumes.copies import is_occupied, is_superseded
 from swarmpy.plan.volumes.durability import Safety, safety
 from swarmpy.plan.volumes.mounts import is_local, task_volumes
-from swarmpy.plan.volumes.moves import misfit, next_tasks, node_info
 from swarmpy.plan.volumes.shared import current_copies
 from swarmpy.state.cluster_state import ClusterState
 
@@ -77,9 +78,7 @@ def anchor(state: ClusterState, name: str) -> str:
 
 def unsuitable(state: ClusterState, tasks: Collection[Task], node: Node) -> str:
     """Return why the tasks could never run on the node as it is set up, or ""."""
-    return (
-        "it is drained" if availability(node) is Availability.DRAIN else replicas.misfit(state, tasks, node)
-    )
+    return "it is drained" if availability(node) is Availability.DRAIN else static_misfit(state, tasks, node)
 
 
 def obstacle(state: ClusterState, volume: ReplicatedVolume, tasks: Collection[Task], node: Node) -> str:

@@ -10,7 +10,7 @@ from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.labels.replication import format_size
 from swarmpy.model.objects import ReplicatedVolume
 from swarmpy.plan.nodes.status import is_reachable
-from swarmpy.plan.problems.model import Facts, Problem, Severity
+from swarmpy.plan.problem_types import Facts, Problem, Severity
 from swarmpy.plan.volumes import durability, replica_notes, replicas
 from swarmpy.plan.volumes.waits import listed
 from swarmpy.state.cluster_state import ClusterState

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from swarmpy.api import render
 from swarmpy.features.routes.plan.certificate_status import certificate_status
-from swarmpy.plan.http_routes.catalog import ServiceRoute, cluster_routes, cluster_settings
 from swarmpy.plan.http_routes.outages import is_unserved, serving_ports
+from swarmpy.plan.lookup.routes import ServiceRoute, cluster_routes, cluster_settings
 from swarmpy.state.cluster_state import ClusterState
 
 

@@ -14,7 +14,7 @@ from swarmpy.model.objects import AcmeAccount, Cluster, Secret, Service
 from swarmpy.model.specs.dns_provider import read_dns_provider
 from swarmpy.pki.errors import CertificateError
 from swarmpy.plan.admission.cluster import require_cluster
-from swarmpy.plan.admission.declaration import ROUTINE, Admitted, Declaration
+from swarmpy.plan.declaration import ROUTINE, Admitted, Declaration
 from swarmpy.plan.levels import ACME_ACCOUNTS, CERTIFICATES, FeatureGate
 from swarmpy.state.changes import Delete, Put
 from swarmpy.state.cluster_state import ClusterState

@@ -8,7 +8,7 @@ from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.labels.routes import AUTO, OFF, SECRET, Route
 from swarmpy.model.objects import AcmeAccount, Certificate, Secret, Service
 from swarmpy.model.specs.dns_provider import DnsProvider, read_dns_provider
-from swarmpy.plan.http_routes.catalog import cluster_routes
+from swarmpy.plan.lookup.routes import cluster_routes
 from swarmpy.state.cluster_state import ClusterState
 
 NO_ACCOUNT = (

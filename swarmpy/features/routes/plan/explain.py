@@ -8,9 +8,9 @@ from swarmpy.features.routes.plan.lookup import route_for
 from swarmpy.features.routes.plan.notes import route_status
 from swarmpy.model.errors import NotFound
 from swarmpy.plan.diagnostics.explain import explain_service, with_outage
-from swarmpy.plan.diagnostics.explanation import Explanation
-from swarmpy.plan.http_routes.catalog import cluster_settings
+from swarmpy.plan.explanation import Explanation
 from swarmpy.plan.http_routes.outages import is_unserved
+from swarmpy.plan.lookup.routes import cluster_settings
 from swarmpy.plan.rules import Rules
 from swarmpy.state.cluster_state import ClusterState
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 
 from swarmpy.model.labels.routes import best_host
-from swarmpy.plan.http_routes.catalog import ServiceRoute, cluster_routes
+from swarmpy.plan.lookup.routes import ServiceRoute, cluster_routes
 from swarmpy.state.cluster_state import ClusterState
 
 _URL = re.compile(r"(?:https?://)?([^/:?#]*)(?::[0-9]*)?([^?#]*)", re.IGNORECASE)

@@ -12,8 +12,8 @@ from swarmpy.model.specs import SECOND
 from swarmpy.plan import levels
 from swarmpy.plan.agent.tasks.readiness import reported_wait
 from swarmpy.plan.allocator.ports import route_ports
-from swarmpy.plan.http_routes.catalog import cluster_routes, cluster_settings
 from swarmpy.plan.http_routes.outages import serving_ports
+from swarmpy.plan.lookup.routes import cluster_routes, cluster_settings
 from swarmpy.plan.network import host_conflicts
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.state.cluster_state import ClusterState

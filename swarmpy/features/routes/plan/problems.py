@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from swarmpy.model.labels import ROUTES_LABEL
+from swarmpy.plan.problem_types import MINUTE, Facts, Problem
 from swarmpy.plan.problems.certificates import expiry_text, is_ending
-from swarmpy.plan.problems.model import MINUTE, Facts, Problem
 from swarmpy.plan.releases.history import stack_of
 
 ORDER_DELAY = 10 * MINUTE
@@ -18,7 +18,7 @@ def route_problems(facts: Facts) -> Iterator[Problem]:
     if not any(ROUTES_LABEL in service.spec for service in facts.state.services.rows.values()):
         return
     from swarmpy.features.routes.plan.certificate_status import certificate_status
-    from swarmpy.plan.http_routes.catalog import cluster_routes
+    from swarmpy.plan.lookup.routes import cluster_routes
 
     for host, (service, route) in {item.route.host: item for item in cluster_routes(facts.state)}.items():
         status = certificate_status(facts.wall, facts.state, service, route)

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 
 from swarmpy.features.routes.plan import certificate_admission, metrics, problems
 from swarmpy.model.objects import Service
-from swarmpy.plan.diagnostics.explanation import Explanation
+from swarmpy.plan.explanation import Explanation
 from swarmpy.plan.rules import Rules
 from swarmpy.state.cluster_state import ClusterState
 

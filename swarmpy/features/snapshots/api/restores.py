@@ -35,7 +35,7 @@ from swarmpy.model.snapshots import Manifest, SavedCluster, SavedVolume
 from swarmpy.model.specs import SECOND
 from swarmpy.plan import images
 from swarmpy.plan.admission.cluster import require_cluster
-from swarmpy.plan.volumes import sources
+from swarmpy.plan.volume_lifecycle import sources
 from swarmpy.plan.volumes.mounts import node_name
 from swarmpy.plan.volumes.restores import is_restoring, restore_of
 from swarmpy.state.cluster_state import ClusterState

@@ -15,8 +15,8 @@ from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Repository, Volume
 from swarmpy.model.snapshots import Manifest, ResticSnapshot, host_of
 from swarmpy.model.specs import SECOND
+from swarmpy.plan.volume_lifecycle.moves import next_tasks
 from swarmpy.plan.volumes.mounts import node_name, user_of
-from swarmpy.plan.volumes.moves import next_tasks
 from swarmpy.plan.volumes.restores import restore_of
 from swarmpy.ports import ControlPlane
 from swarmpy.state.cluster_state import ClusterState

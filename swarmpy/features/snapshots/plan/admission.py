@@ -13,7 +13,7 @@ from swarmpy.model.labels import cron
 from swarmpy.model.objects import Snapshot, SnapshotSettings
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.admission.cluster import require_cluster
-from swarmpy.plan.admission.declaration import ROUTINE, Admitted, Declaration
+from swarmpy.plan.declaration import ROUTINE, Admitted, Declaration
 from swarmpy.plan.levels import ISOLATED_SNAPSHOTS, SNAPSHOTS, VERIFY_WEEKS, FeatureGate
 from swarmpy.plan.volumes.saved import history
 from swarmpy.state.changes import Change, Delete, Put

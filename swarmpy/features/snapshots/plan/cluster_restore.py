@@ -13,7 +13,7 @@ from swarmpy.model.objects import Repository, SnapshotSettings, Volume, VolumeSn
 from swarmpy.model.snapshots import Manifest, SavedVolume
 from swarmpy.plan import images
 from swarmpy.plan.admission.cluster import require_cluster
-from swarmpy.plan.volumes import sources
+from swarmpy.plan.volume_lifecycle import sources
 from swarmpy.plan.volumes.mounts import is_local, new_volume
 from swarmpy.plan.volumes.saved import latest_stored, volume_entries
 from swarmpy.state.changes import Change, Delete, Put

@@ -10,7 +10,7 @@ from swarmpy.model.lifecycle import Role
 from swarmpy.model.objects import SnapshotSettings
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.levels import ISOLATED_SNAPSHOTS, is_available
-from swarmpy.plan.problems.model import Facts, Problem
+from swarmpy.plan.problem_types import Facts, Problem
 from swarmpy.state.cluster_state import ClusterState
 
 MAX_DETAIL_LENGTH = 500

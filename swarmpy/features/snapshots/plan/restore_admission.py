@@ -16,9 +16,9 @@ from swarmpy.model.errors import AlreadyExists, FailedPrecondition, NotFound
 from swarmpy.model.objects import Volume
 from swarmpy.plan import levels
 from swarmpy.plan.admission.cluster import require_node
-from swarmpy.plan.admission.declaration import ROUTINE, Admitted, Declaration
 from swarmpy.plan.admission.volume.commands import require_hold
 from swarmpy.plan.admission.volume.moves import MAX_TEXT
+from swarmpy.plan.declaration import ROUTINE, Admitted, Declaration
 from swarmpy.plan.nodes.status import is_active, is_reachable
 from swarmpy.plan.volumes import replicas
 from swarmpy.plan.volumes.lineage import as_old_copy, as_successor

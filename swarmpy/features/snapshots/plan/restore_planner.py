@@ -16,10 +16,10 @@ from swarmpy.model.objects import Node, Task, Volume, VolumeRestore
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.nodes.status import is_active, is_reachable
 from swarmpy.plan.types import Plan, earliest
+from swarmpy.plan.volume_lifecycle.moves import misfit, next_tasks, node_info
 from swarmpy.plan.volumes import replicas
 from swarmpy.plan.volumes.durability import safety
 from swarmpy.plan.volumes.mounts import task_volumes, user_of
-from swarmpy.plan.volumes.moves import misfit, next_tasks, node_info
 from swarmpy.plan.volumes.restores import is_restoring, name_for, restore_of
 from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.cluster_state import ClusterState

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from swarmpy.features.snapshots.plan.schedule import settings_of
-from swarmpy.plan.problems.model import DAY, Facts, Problem
+from swarmpy.plan.problem_types import DAY, Facts, Problem
 from swarmpy.plan.volumes.mounts import is_local
 from swarmpy.plan.volumes.waits import listed
 

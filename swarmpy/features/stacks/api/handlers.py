@@ -38,7 +38,7 @@ from swarmpy.plan import levels
 from swarmpy.plan.access.admission import admit_step
 from swarmpy.plan.access.roles import DEPLOY
 from swarmpy.plan.releases import history
-from swarmpy.plan.volumes.image_volumes import deployment_warnings
+from swarmpy.plan.volume_lifecycle.image_volumes import deployment_warnings
 from swarmpy.state.cluster_state import ClusterState
 
 MAX_BODY_BYTES = 32 * 1024 * 1024

@@ -29,7 +29,8 @@ from swarmpy.plan import levels
 from swarmpy.plan.access.admission import admit_step
 from swarmpy.plan.access.roles import DEPLOY, LOGS, READ
 from swarmpy.plan.dependencies.conditions import awaits_promotion
-from swarmpy.plan.releases import earlier_failures, history, outcome, specs
+from swarmpy.plan.diagnostics import earlier_failures, release_outcome
+from swarmpy.plan.releases import history, specs
 from swarmpy.state.cluster_state import ClusterState
 
 NOT_RECORDED = (
@@ -77,7 +78,7 @@ class ReleasesApi:
         now = max(state.at, self._context.clock.now())
         listed = [_summary(state, item) for item in releases]
         if releases and releases[-1].state == "running":
-            verdicts = outcome.judge_services(now, state, releases[-1])
+            verdicts = release_outcome.judge_services(now, state, releases[-1])
             listed[-1]["progress"] = {
                 name: progress.describe(state, name, verdict) for name, verdict in verdicts.items()
             }

@@ -30,9 +30,9 @@ from swarmpy.model.specs import (
 )
 from swarmpy.plan.access import commands, fields, specs
 from swarmpy.plan.access.ownership import Owner, stack_of
+from swarmpy.plan.admission.http_routes import check_own_ports
 from swarmpy.plan.allocator.ports import has_routes
-from swarmpy.plan.http_routes.admission import check_own_ports
-from swarmpy.plan.http_routes.catalog import cluster_settings
+from swarmpy.plan.lookup.routes import cluster_settings
 from swarmpy.state.cluster_state import ClusterState
 
 MAX_REPLANS = 10

@@ -18,8 +18,8 @@ from swarmpy.model.kinds import USER
 from swarmpy.model.objects import ApiListener, Credential, User
 from swarmpy.plan.access.roles import USER_GRANTS
 from swarmpy.plan.admission.cluster import require_cluster
-from swarmpy.plan.admission.declaration import Admitted, Declaration
 from swarmpy.plan.allocator import ports
+from swarmpy.plan.declaration import Admitted, Declaration
 from swarmpy.plan.levels import USERS
 from swarmpy.plan.network import host_conflicts
 from swarmpy.state.changes import Change, Delete, Put

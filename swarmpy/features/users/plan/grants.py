@@ -7,7 +7,7 @@ from swarmpy.model import commands as c
 from swarmpy.model.errors import InvalidArgument, NotFound
 from swarmpy.model.objects import StackGrants
 from swarmpy.plan import levels
-from swarmpy.plan.admission.declaration import Admitted, Declaration
+from swarmpy.plan.declaration import Admitted, Declaration
 from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.cluster_state import ClusterState
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from swarmpy.plan.problems.model import DAY, Facts, Problem
+from swarmpy.plan.problem_types import DAY, Facts, Problem
 
 NOTICE = 7 * DAY
 

@@ -21,9 +21,8 @@ from swarmpy.features.wireguard.adapter.probes import PLAIN_UDP_LENGTH
 from swarmpy.features.wireguard.adapter.userspace import SEARCH_PATH
 from swarmpy.model import drbd
 from swarmpy.model.network import addressing
-from swarmpy.model.network.tables import encrypted_port
+from swarmpy.model.network.tables import PROBE_PORT, encrypted_port
 from swarmpy.model.network.tunnels import DEVICE, TunnelConfig
-from swarmpy.plan.agent.network.probes import PORT as PROBE_PORT
 from swarmpy.ports import NetworkError
 
 NAME = "swarmpy_tunnel"

@@ -9,8 +9,8 @@ import time
 from collections.abc import Collection
 from contextlib import suppress
 
+from swarmpy.model.network.tables import PROBE_PORT
 from swarmpy.model.network.tunnels import DEVICE, Echo
-from swarmpy.plan.agent.network.probes import PORT as PROBE_PORT
 
 _IP_HEADER_SIZE = 20
 _ECHO = struct.Struct("!BxH4sQ")

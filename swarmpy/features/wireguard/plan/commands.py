@@ -8,7 +8,7 @@ from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.network.tunnels import WireGuard
 from swarmpy.model.objects import Node
 from swarmpy.plan.admission.cluster import require_cluster
-from swarmpy.plan.admission.declaration import ROUTINE, Admitted, Declaration
+from swarmpy.plan.declaration import ROUTINE, Admitted, Declaration
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.cluster_state import ClusterState
 

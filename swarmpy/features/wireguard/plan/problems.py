@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from swarmpy.features.wireguard.plan.config import members
-from swarmpy.plan.problems.model import Facts, Problem
+from swarmpy.plan.problem_types import Facts, Problem
 
 
 def tunnel_problems(facts: Facts) -> Iterator[Problem]:

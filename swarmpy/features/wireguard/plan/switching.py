@@ -13,11 +13,11 @@ from swarmpy.features.wireguard.plan.config import has_left, relay_of
 from swarmpy.features.wireguard.plan.paths import Connectivity, Reports
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.lifecycle import NodeState
+from swarmpy.model.network.tables import PROBE_PORT
 from swarmpy.model.network.tunnels import Tunnel, UnderlayChange, WireGuard
 from swarmpy.model.objects import Cluster, Node
 from swarmpy.model.specs import SECOND
 from swarmpy.plan import levels
-from swarmpy.plan.agent.network.probes import PORT as PROBE_PORT
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.cluster_state import ClusterState
 

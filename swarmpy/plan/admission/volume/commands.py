@@ -17,14 +17,14 @@ from swarmpy.model.objects import Volume, VolumeHold, VolumeUser
 from swarmpy.model.specs import SECOND
 from swarmpy.plan import levels
 from swarmpy.plan.admission.cluster import require_node
-from swarmpy.plan.admission.declaration import ROUTINE, Admitted, Declaration, Permission
+from swarmpy.plan.declaration import ROUTINE, Admitted, Declaration, Permission
 from swarmpy.plan.nodes.status import is_reachable
+from swarmpy.plan.volume_lifecycle.holds import end_hold
+from swarmpy.plan.volume_lifecycle.moves import check_move, volumes_moving_with
 from swarmpy.plan.volumes import replicas, survey
 from swarmpy.plan.volumes.affinity import has_one_replica, shared_by
-from swarmpy.plan.volumes.holds import end_hold
 from swarmpy.plan.volumes.lineage import as_old_copy, as_successor
 from swarmpy.plan.volumes.mounts import is_local, is_quiesced, new_volume, node_name, tasks_using, user_of
-from swarmpy.plan.volumes.moves import check_move, volumes_moving_with
 from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.cluster_state import ClusterState
 

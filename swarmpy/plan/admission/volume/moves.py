@@ -9,9 +9,9 @@ from swarmpy.model.errors import FailedPrecondition, NotFound
 from swarmpy.model.objects import VolumeMove
 from swarmpy.plan import levels
 from swarmpy.plan.admission.cluster import require_node
-from swarmpy.plan.admission.declaration import ROUTINE, Admitted, Declaration, Permission
+from swarmpy.plan.declaration import ROUTINE, Admitted, Declaration, Permission
+from swarmpy.plan.volume_lifecycle.moves import check_move, volumes_moving_with
 from swarmpy.plan.volumes.mounts import is_moving, new_volume, node_name
-from swarmpy.plan.volumes.moves import check_move, volumes_moving_with
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.cluster_state import ClusterState
 

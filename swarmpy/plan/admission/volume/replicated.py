@@ -8,6 +8,7 @@ from swarmpy.model.errors import FailedPrecondition, InvalidArgument
 from swarmpy.model.labels.replication import LABEL, declared_sizes, format_size
 from swarmpy.model.objects import Service
 from swarmpy.plan.orchestrator.slots import new_task
+from swarmpy.plan.scheduler.capacity import static_misfit
 from swarmpy.plan.volumes import conversions, durability, replicas
 from swarmpy.plan.volumes.mounts import is_local, is_plain, task_volumes
 from swarmpy.plan.volumes.shared import current_copies
@@ -42,7 +43,7 @@ def check(state: ClusterState, old: Service | None, new: Service) -> None:
     needed = sum(sizes[name] for name in added if not _has_copies(state, name))
     reasons = {
         node.hostname: replicas.lacks_support(node)
-        or replicas.misfit(state, [task], node)
+        or static_misfit(state, [task], node)
         or durability.refusal(node)
         or replicas.lacks_room(node, needed)
         for node in state.nodes

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from swarmpy.model.labels.volumes import SHARED
 from swarmpy.model.objects import Service, SharedVolume
 from swarmpy.plan import levels
-from swarmpy.plan.volumes import inference
+from swarmpy.plan.volume_lifecycle import inference
 from swarmpy.plan.volumes.affinity import affinity_of, protects_data, stays_local
 from swarmpy.plan.volumes.mounts import node_name
 from swarmpy.plan.volumes.shared import current_copies

@@ -11,8 +11,8 @@ from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.labels.volumes import AUTO
 from swarmpy.model.objects import Service
 from swarmpy.plan.orchestrator.slots import new_task
+from swarmpy.plan.volume_lifecycle.inference import stays_at_one
 from swarmpy.plan.volumes import affinity
-from swarmpy.plan.volumes.inference import stays_at_one
 from swarmpy.plan.volumes.mounts import task_volumes
 from swarmpy.plan.volumes.waits import listed
 from swarmpy.state.cluster_state import ClusterState

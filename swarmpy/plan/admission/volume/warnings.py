@@ -11,10 +11,11 @@ from itertools import chain, count, islice
 from swarmpy.model.labels.volumes import LABEL, NONE, PREFERRED
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task, Volume
+from swarmpy.plan import constraints
 from swarmpy.plan.orchestrator.modes.registry import mode_of
 from swarmpy.plan.orchestrator.slots import is_dirty, new_task, spec_parts
-from swarmpy.plan.scheduler import constraints
 from swarmpy.plan.scheduler.volumes import NO_ROOM, obstacle_at_home
+from swarmpy.plan.volume_lifecycle.notes import obstacle_to_moving
 from swarmpy.plan.volumes import affinity, anonymous
 from swarmpy.plan.volumes.copies import start_elsewhere
 from swarmpy.plan.volumes.homes import allows, find_home, is_pinned
@@ -27,7 +28,6 @@ from swarmpy.plan.volumes.mounts import (
     user_of,
     volume_mounts,
 )
-from swarmpy.plan.volumes.notes import obstacle_to_moving
 from swarmpy.plan.volumes.sharing import is_same_program
 from swarmpy.plan.volumes.waits import MAX_LISTED, for_reunion, listed, located
 from swarmpy.state.changes import Put

@@ -23,6 +23,7 @@ from swarmpy.model.network.dataplane import (
     VirtualService,
 )
 from swarmpy.model.network.tables import (
+    PROBE_PORT,
     Endpoint,
     IngressNode,
     NetworkTable,
@@ -30,7 +31,6 @@ from swarmpy.model.network.tables import (
     ServiceEntry,
     encrypted_port,
 )
-from swarmpy.plan.agent.network.probes import PORT as PROBE_PORT
 from swarmpy.plan.allocator import pools
 
 # ---------------------------------------------------------------- links and forwarding

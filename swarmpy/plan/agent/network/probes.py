@@ -25,9 +25,6 @@ from msgspec.structs import replace
 
 from swarmpy.model.network.tables import ESP_OVERHEAD, Endpoint, NetworkTable
 
-PORT = 7946
-"""UDP port for probes. Swarm uses the same one between nodes, so existing firewalls allow it."""
-
 PROBE_INTERVAL = 0.2
 """Seconds between probes of a healthy peer."""
 MAX_PROBE_RATE = 160.0
@@ -263,13 +260,3 @@ def probe_sizes(tables: Mapping[str, NetworkTable]) -> dict[str, int]:
         for peer in peer_addresses({table.id: table}):
             sizes[peer] = max(size, sizes.get(peer, 0))
     return sizes
-
-
-def mtu_error_message(peer: str, size: int) -> str:
-    """Return the error message for a path that passes only small packets."""
-    header_size = 48 if ":" in peer else 28
-    return (
-        f"the path to {peer} passes small packets but drops packets of {size + header_size} bytes: "
-        "large transfers over the overlay will hang. Raise the MTU along the path (switch, tunnel, "
-        "cloud network), or create the network with a lower --opt com.docker.network.driver.mtu"
-    )

@@ -18,8 +18,7 @@ from swarmpy.model import project_mounts
 from swarmpy.model.bundles import MAX_STORED_BYTES
 from swarmpy.model.messages import Payload
 from swarmpy.model.specs import ContainerSpec, FileReference
-from swarmpy.plan import template
-from swarmpy.plan.agent.tasks import api_socket
+from swarmpy.plan import api_socket, template
 
 
 @dataclass(frozen=True, slots=True)

@@ -14,7 +14,7 @@ from collections.abc import Iterable, Mapping
 import msgspec
 
 from swarmpy.model.labels.devices import Request, request_of
-from swarmpy.model.lifecycle import TERMINAL, TaskState
+from swarmpy.model.lifecycle import TERMINAL, UNHEALTHY, TaskState
 from swarmpy.model.limits import MAX_EXPOSED_PORTS
 from swarmpy.model.messages import AssignedTask
 from swarmpy.model.objects import PortStatus, TaskStatus
@@ -49,8 +49,6 @@ _MESSAGES = {
     TaskState.SHUTDOWN: "shutdown",
 }
 """Docker's status message for each state. A failure keeps the message of the last successful step."""
-UNHEALTHY = "unhealthy container"
-"""Docker's error for a container that failed its health check."""
 MAX_ERROR_LENGTH = 1000
 """Maximum characters in a task error. Engine errors can quote a whole command, and every status is stored."""
 MAX_HEALTH_OUTPUT = 200

@@ -13,6 +13,7 @@ from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.messages import AssignedTask
 from swarmpy.model.specs import endpoint_view, template_view
 from swarmpy.plan.network import draining
+from swarmpy.plan.orchestrator.drain_delay import ACK_TIMEOUT, drain_delay
 
 LEADER_TIMEOUT = 5.0
 """Seconds allowed for a leader to be found or to react. An election takes one or two."""
@@ -24,7 +25,7 @@ BUDGET = 20 * 60.0
 
 def stop_time(task: AssignedTask) -> float:
     """Return when to stop the task at the latest. A long drain delay never shortens the grace period."""
-    drain = draining.ACK_TIMEOUT + draining.drain_delay(task.service_labels) if task.networks else 0.0
+    drain = ACK_TIMEOUT + drain_delay(task.service_labels) if task.networks else 0.0
     drain += draining.REQUEST_TIMEOUT if endpoint_view(task.endpoint).routed else 0.0
     return LEADER_TIMEOUT + min(drain, max(0.0, BUDGET - _grace(task)))
 

@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 from swarmpy.model.lifecycle import Availability, TaskState
-from swarmpy.model.objects import Node, Service
-from swarmpy.plan.cron.runs import is_idle
-from swarmpy.plan.nodes.status import availability, is_shutting_down, is_usable
+from swarmpy.model.objects import Service
+from swarmpy.plan.nodes.eligibility import ineligible_reason
+from swarmpy.plan.nodes.status import availability
 from swarmpy.plan.orchestrator.restart_policy import occupants
 from swarmpy.plan.orchestrator.slots import Slot, is_stopped, new_task, retire
-from swarmpy.plan.scheduler import constraints
 from swarmpy.plan.types import EMPTY_PLAN, Plan
 from swarmpy.state.changes import Put
 from swarmpy.state.cluster_state import ClusterState
@@ -18,7 +17,7 @@ def reconcile_node(now: int, state: ClusterState, service: Service, node_id: str
     """Create the node's task if it is missing, or shut it down if the node is not eligible. `slot` holds the
     node's existing tasks, if any.
     """
-    if is_idle(service):
+    if service.is_between_runs:
         return EMPTY_PLAN
     node = state.nodes.get(node_id)
     if node is None:
@@ -41,22 +40,6 @@ def reconcile_node(now: int, state: ClusterState, service: Service, node_id: str
         desired=TaskState.READY if must_wait else TaskState.RUNNING,
     )
     return Plan((Put(task, f"global service {service.name} had no task on node {node.hostname}"),))
-
-
-def ineligible_reason(service: Service, node: Node) -> str:
-    """Return why the node cannot run the global service (down, drained or constraints), or "" if it can."""
-    if is_shutting_down(node):
-        return "is shutting down"
-    if not is_usable(node):
-        return "is drained" if availability(node) == Availability.DRAIN else "is down"
-    if not constraints.node_matches(service.view.task_template.placement.constraints, node):
-        return f"does not satisfy the constraints of service {service.name}"
-    return ""
-
-
-def is_eligible(service: Service, node: Node | None) -> bool:
-    """Return whether the service should have a task on the node."""
-    return node is not None and not ineligible_reason(service, node)
 
 
 def _shut_down_slot(now: int, slot: Slot | None, reason: str) -> Plan:

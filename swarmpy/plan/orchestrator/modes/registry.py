@@ -10,9 +10,9 @@ from abc import ABC, abstractmethod
 
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task
-from swarmpy.plan.cron.runs import is_idle
+from swarmpy.plan.nodes.eligibility import is_eligible
 from swarmpy.plan.nodes.status import is_active
-from swarmpy.plan.orchestrator.modes import global_, replicated
+from swarmpy.plan.orchestrator.modes import replicated
 from swarmpy.plan.orchestrator.slot_index import SlotIndex
 from swarmpy.plan.orchestrator.slots import retire
 from swarmpy.plan.types import EMPTY_PLAN, Plan
@@ -92,8 +92,7 @@ class Global(Mode):
             or is_job_completion(service, task)
         }
         return len(
-            occupied
-            | {node.id for node in state.nodes if is_active(node) and global_.is_eligible(service, node)}
+            occupied | {node.id for node in state.nodes if is_active(node) and is_eligible(service, node)}
         )
 
 
@@ -108,7 +107,7 @@ class ReplicatedJob(Mode):
         """Start more slots as earlier ones finish."""
         concurrent, total = service.view.mode.job_counts
         missing = total - len(slot_index.filled)
-        if missing <= 0 or is_idle(service):
+        if missing <= 0 or service.is_between_runs:
             return EMPTY_PLAN
         active = sum(bool(slot.live) for slot in slot_index.slots.values())
         target = len(slot_index.filled) + max(0, min(missing, concurrent - active))

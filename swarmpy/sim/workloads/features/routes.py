@@ -11,7 +11,7 @@ from swarmpy.model.commands import UpdateAcme
 from swarmpy.model.labels import ROUTES_LABEL
 from swarmpy.pki import server_certs
 from swarmpy.plan.agent.tasks import readiness
-from swarmpy.plan.http_routes.catalog import cluster_routes
+from swarmpy.plan.lookup.routes import cluster_routes
 from swarmpy.ports import ControlPlane
 from swarmpy.sim.checkers.base import CheckFailure, Transition
 from swarmpy.sim.checkers.network import serving_tasks

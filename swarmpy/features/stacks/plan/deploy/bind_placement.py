@@ -21,9 +21,9 @@ from swarmpy.model.lifecycle import TERMINAL, TaskState
 from swarmpy.model.objects import Service
 from swarmpy.model.specs import Mount, ServiceSpec
 from swarmpy.model.streams.bind_sources import Source
-from swarmpy.plan import levels
-from swarmpy.plan.agent.tasks.api_socket import is_docker_socket
-from swarmpy.plan.scheduler import constraints, filters
+from swarmpy.plan import constraints, levels
+from swarmpy.plan.api_socket import is_docker_socket
+from swarmpy.plan.scheduler import filters
 from swarmpy.plan.volumes import affinity
 from swarmpy.plan.volumes.mounts import is_local, node_name, task_volumes
 from swarmpy.state.cluster_state import ClusterState

@@ -14,7 +14,7 @@ from swarmpy.model.kinds import REGISTRY, SERVICE, Kind
 from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service
-from swarmpy.plan.admission.declaration import AdmitStep
+from swarmpy.plan.declaration import AdmitStep
 from swarmpy.plan.orchestrator.modes.registry import mode_of
 from swarmpy.plan.orchestrator.slots import is_dirty
 from swarmpy.state.cluster_state import ClusterState

@@ -21,9 +21,9 @@ from swarmpy.model.labels import ROUTES_LABEL, dependencies
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service
 from swarmpy.model.specs import ServiceSpec, compact_json, service_view
+from swarmpy.plan import constraints
 from swarmpy.plan.admission.placement import placement_warnings
 from swarmpy.plan.orchestrator.slots import is_template_dirty, new_task, spec_parts
-from swarmpy.plan.scheduler import constraints
 from swarmpy.plan.volumes.homes import home_node_id
 from swarmpy.plan.volumes.mounts import node_name
 

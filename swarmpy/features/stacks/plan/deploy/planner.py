@@ -13,8 +13,8 @@ from swarmpy.model.kinds import SERVICE
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service
 from swarmpy.model.specs import service_view
-from swarmpy.plan.admission.declaration import AdmitStep
 from swarmpy.plan.admission.network import without_removed
+from swarmpy.plan.declaration import AdmitStep
 from swarmpy.plan.lookup.stacks import owned
 from swarmpy.plan.orchestrator.slots import new_task
 from swarmpy.plan.volumes.affinity import contested_volumes

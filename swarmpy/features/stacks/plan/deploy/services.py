@@ -25,8 +25,8 @@ from swarmpy.plan.admission.volume import departures
 from swarmpy.plan.admission.volume.shared import separate_copies
 from swarmpy.plan.admission.volume.warnings import definition_conflicts
 from swarmpy.plan.allocator.attachments import SERVICE_PREDEFINED
-from swarmpy.plan.autoscale.policy import policy_of
 from swarmpy.plan.orchestrator import update
+from swarmpy.plan.orchestrator.autoscale_policy import policy_of
 from swarmpy.plan.orchestrator.modes.registry import mode_of
 from swarmpy.plan.orchestrator.progress import has_exhausted_restarts
 from swarmpy.plan.volumes.affinity import shared_by

@@ -10,7 +10,7 @@ from swarmpy.model import commands as c
 from swarmpy.model.audit import Caller
 from swarmpy.plan import levels
 from swarmpy.plan.access.roles import calling_user
-from swarmpy.plan.admission.declaration import ROUTINE, AdmitStep, Admitted, Compound, Declaration, Permission
+from swarmpy.plan.declaration import ROUTINE, AdmitStep, Admitted, Compound, Declaration, Permission
 from swarmpy.state.cluster_state import ClusterState
 
 

@@ -21,9 +21,10 @@ from swarmpy.model.objects import Release, Service, User
 from swarmpy.model.specs import SECOND
 from swarmpy.plan import levels
 from swarmpy.plan.access.roles import calling_user
-from swarmpy.plan.admission.declaration import AdmitStep
-from swarmpy.plan.dependencies.release import without_hold
-from swarmpy.plan.releases import history, outcome
+from swarmpy.plan.admission.held_services import without_hold
+from swarmpy.plan.declaration import AdmitStep
+from swarmpy.plan.diagnostics import release_outcome
+from swarmpy.plan.releases import history
 from swarmpy.plan.volumes.mounts import node_name
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.cluster_state import ClusterState
@@ -63,10 +64,10 @@ def advance(ledger: Ledger, release: Release, admit: AdmitStep) -> None:
         try:
             _apply_steps(attempt, release, admit, at_least=1)
         except ClusterError as error:
-            _fail(ledger, release, admit, outcome.Verdict("failed", error.message))
+            _fail(ledger, release, admit, release_outcome.Verdict("failed", error.message))
         else:
             ledger.apply(attempt.changes)
-    elif (verdict := outcome.judge(ledger.now, ledger.state, release)).state == "failed":
+    elif (verdict := release_outcome.judge(ledger.now, ledger.state, release)).state == "failed":
         _fail(ledger, release, admit, verdict)
     elif verdict.state == "succeeded":
         ledger.end(release, verdict)
@@ -138,7 +139,7 @@ def _admit_step(
     return changes
 
 
-def _fail(ledger: Ledger, release: Release, admit: AdmitStep, verdict: outcome.Verdict) -> None:
+def _fail(ledger: Ledger, release: Release, admit: AdmitStep, verdict: release_outcome.Verdict) -> None:
     """Record the failure and, for an atomic release, start the rollback."""
     failed = ledger.end(release, verdict)
     if not release.atomic:

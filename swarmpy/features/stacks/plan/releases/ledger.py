@@ -12,8 +12,9 @@ from swarmpy.model.ids import derive_id
 from swarmpy.model.kinds import NETWORK
 from swarmpy.model.objects import Release, ReleaseSpec
 from swarmpy.plan import levels
+from swarmpy.plan.diagnostics import earlier_failures, release_outcome
 from swarmpy.plan.lookup.stacks import owned
-from swarmpy.plan.releases import earlier_failures, history, outcome, specs
+from swarmpy.plan.releases import history, specs
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.cluster_state import ClusterState
 
@@ -57,7 +58,7 @@ class Ledger:
         if (finished := run_once.finished_services(self.state, last)) is not None:
             last = self.put(replace(last, finished=finished))
         if last.state == "running" or (last.state == "failed" and last.specs):
-            verdict = outcome.judge(self.now, self.state, last)
+            verdict = release_outcome.judge(self.now, self.state, last)
             if verdict.state == "running" and last.state == "running":
                 reason = "the stack changed again before it had converged"
                 self.put(replace(last, state="superseded", reason=reason, ended_at=self.now))
@@ -75,7 +76,7 @@ class Ledger:
             self.apply(levels.require(self.state, [levels.EARLIER_FAILURES]))
         return replace(release, already_failing=failing)
 
-    def end(self, release: Release, verdict: outcome.Verdict) -> Release:
+    def end(self, release: Release, verdict: release_outcome.Verdict) -> Release:
         """Record how a release ended."""
         reason = verdict.text[:MAX_REASON_LENGTH]
         ended = replace(release, state=verdict.state, reason=reason, failed=verdict.failed)

@@ -13,7 +13,7 @@ from swarmpy.model.labels import cron, routes
 from swarmpy.model.objects import Override, Release
 from swarmpy.model.specs import ServiceSpec, compact_json, parse_spec, service_view
 from swarmpy.plan import levels
-from swarmpy.plan.autoscale.policy import policy_of
+from swarmpy.plan.orchestrator.autoscale_policy import policy_of
 from swarmpy.plan.releases import history, specs
 from swarmpy.state.cluster_state import ClusterState
 

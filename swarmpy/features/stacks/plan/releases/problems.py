@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from urllib.parse import quote
 
-from swarmpy.plan.problems.model import EVENT_LIFETIME, Facts, Problem
+from swarmpy.plan.problem_types import EVENT_LIFETIME, Facts, Problem
 from swarmpy.plan.problems.services import with_outage
 from swarmpy.plan.releases import history
 

@@ -6,10 +6,10 @@ from collections.abc import Iterable, Iterator
 
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Release, Service, Task
-from swarmpy.plan.diagnostics import failures
 from swarmpy.plan.diagnostics.explain import task_report
+from swarmpy.plan.diagnostics.release_outcome import Verdict
+from swarmpy.plan.orchestrator import failures
 from swarmpy.plan.orchestrator.slots import service_slots
-from swarmpy.plan.releases.outcome import Verdict
 from swarmpy.state.cluster_state import ClusterState
 
 

@@ -10,7 +10,8 @@ from swarmpy.model.audit import Caller
 from swarmpy.model.objects import Release, Service
 from swarmpy.model.specs import SECOND
 from swarmpy.plan import levels
-from swarmpy.plan.releases import history, outcome, specs
+from swarmpy.plan.diagnostics import release_outcome
+from swarmpy.plan.releases import history, specs
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.cluster_state import ClusterState
 
@@ -109,5 +110,6 @@ def cancel_steps(ledger: Ledger, service: Service) -> None:
     """Fail the release that is being applied to a removed service's stack, or it would undo `stack rm`."""
     if (last := history.latest(ledger.state, history.stack_of(service))) is not None and last.steps:
         ledger.end(
-            last, outcome.Verdict("failed", f"service {service.name} was removed while it was applied")
+            last,
+            release_outcome.Verdict("failed", f"service {service.name} was removed while it was applied"),
         )

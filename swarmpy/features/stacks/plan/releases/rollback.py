@@ -17,12 +17,12 @@ from swarmpy.model.kinds import REGISTRY, SERVICE
 from swarmpy.model.labels import dependencies
 from swarmpy.model.objects import Override, Release, ReleaseSpec, Service, User
 from swarmpy.model.specs import ServiceSpec, service_view
-from swarmpy.plan.admission.declaration import AdmitStep
 from swarmpy.plan.admission.network import without_removed
 from swarmpy.plan.canary.status import wants_canary
+from swarmpy.plan.declaration import AdmitStep
 from swarmpy.plan.lookup.stacks import owned
 from swarmpy.plan.releases import history, specs
-from swarmpy.plan.volumes.image_volumes import unkept_paths
+from swarmpy.plan.volume_lifecycle.image_volumes import unkept_paths
 from swarmpy.plan.volumes.mounts import is_disposable
 from swarmpy.state.cluster_state import ClusterState
 

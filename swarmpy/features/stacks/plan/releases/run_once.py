@@ -13,8 +13,9 @@ from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Release
 from swarmpy.model.specs import ServiceSpec, service_view
 from swarmpy.plan import levels
+from swarmpy.plan.diagnostics import earlier_failures
 from swarmpy.plan.orchestrator.progress import count_finished_slots
-from swarmpy.plan.releases import earlier_failures, history, specs
+from swarmpy.plan.releases import history, specs
 from swarmpy.state.cluster_state import ClusterState
 
 

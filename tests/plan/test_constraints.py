@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from swarmpy.model.lifecycle import Role
-from swarmpy.plan.scheduler.constraints import Constraint, node_matches, parse
+from swarmpy.plan.constraints import Constraint, node_matches, parse
 from tests.plan.harness import make_node
 
 

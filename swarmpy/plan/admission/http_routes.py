@@ -16,7 +16,7 @@ from swarmpy.plan.allocator import ports
 from swarmpy.plan.allocator.attachments import uses_ingress
 from swarmpy.plan.canary.staging import runs_other_program
 from swarmpy.plan.canary.status import wants_canary
-from swarmpy.plan.http_routes.catalog import cluster_settings
+from swarmpy.plan.lookup.routes import cluster_settings
 from swarmpy.plan.network import host_conflicts
 from swarmpy.plan.orchestrator.slots import new_task
 from swarmpy.plan.volumes.affinity import exclusive_volumes, has_one_replica

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from swarmpy.model.commands import CreateService, ReportTasks, UpdateService
 from swarmpy.plan.admission.admit import admit
-from swarmpy.plan.volumes.image_volumes import deployment_warnings
+from swarmpy.plan.volume_lifecycle.image_volumes import deployment_warnings
 from tests.plan.harness import PlanHarness, make_node, spec
 
 DATA = "/var/lib/postgresql/data"

@@ -10,8 +10,8 @@ from swarmpy.model.labels.cron import QUEUE, Schedule
 from swarmpy.model.lifecycle import TERMINAL, TaskState
 from swarmpy.model.objects import JobRun, JobRuns, Service
 from swarmpy.plan import levels
-from swarmpy.plan.admission.declaration import Admitted, Declaration, Permission
 from swarmpy.plan.cron import runs
+from swarmpy.plan.declaration import Admitted, Declaration, Permission
 from swarmpy.state.changes import Put
 from swarmpy.state.cluster_state import ClusterState
 
@@ -56,7 +56,7 @@ def run(now: int, state: ClusterState, command: RunJob) -> Admitted:
             f"service {service.name} is not a job, so it runs all the time: to replace its tasks, use "
             f"`swarmpy service restart {service.name}`"
         )
-    busy = _has_unfinished_task(state, service) if service.runs is None else not runs.is_idle(service)
+    busy = _has_unfinished_task(state, service) if service.runs is None else not service.is_between_runs
     if busy and not command.replace:
         raise FailedPrecondition(
             f"job {service.name} is already running: wait for it to finish, or stop it and start again with "

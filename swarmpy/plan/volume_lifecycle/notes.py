@@ -9,14 +9,14 @@ from swarmpy.model.labels.volumes import NONE
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Node, Task, Volume, VolumeUser
 from swarmpy.plan.nodes.status import is_reachable
+from swarmpy.plan.volume_lifecycle.moves import choose_target, volumes_moving_with
+from swarmpy.plan.volume_lifecycle.relocation import must_leave
 from swarmpy.plan.volumes import replica_notes, replicas
 from swarmpy.plan.volumes.affinity import affinity_of
 from swarmpy.plan.volumes.copies import is_old_copy, start_elsewhere
 from swarmpy.plan.volumes.homes import is_pinned, keeps_data_of
 from swarmpy.plan.volumes.lineage import predecessors
 from swarmpy.plan.volumes.mounts import is_local, node_name, task_volumes, user_of, volume_mounts
-from swarmpy.plan.volumes.moves import choose_target, volumes_moving_with
-from swarmpy.plan.volumes.relocation import must_leave
 from swarmpy.plan.volumes.restores import name_for
 from swarmpy.plan.volumes.waits import listed
 from swarmpy.state.cluster_state import ClusterState

@@ -9,12 +9,13 @@ from swarmpy.model import limits
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Release, ReleaseSpec, Service
 from swarmpy.model.specs import SECOND
+from swarmpy.plan.admission.held_services import hold_status
 from swarmpy.plan.canary import notes as canary_notes
-from swarmpy.plan.dependencies.release import hold_status
-from swarmpy.plan.diagnostics.failures import Failing, find_failing
+from swarmpy.plan.diagnostics import earlier_failures
 from swarmpy.plan.orchestrator import progress
+from swarmpy.plan.orchestrator.failures import Failing, find_failing
 from swarmpy.plan.orchestrator.slots import service_slots
-from swarmpy.plan.releases import earlier_failures, history, specs
+from swarmpy.plan.releases import history, specs
 from swarmpy.plan.volumes import conversions
 from swarmpy.state.cluster_state import ClusterState
 

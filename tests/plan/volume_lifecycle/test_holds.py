@@ -6,8 +6,8 @@ from swarmpy.model import commands as c
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.lifecycle import NodeState
 from swarmpy.plan.diagnostics.explain import explain
+from swarmpy.plan.volume_lifecycle.moves import check_move, drain_moves
 from swarmpy.plan.volumes.mounts import is_quiesced
-from swarmpy.plan.volumes.moves import check_move, drain_moves
 from tests.plan.harness import GIB, spec
 from tests.plan.volumes.harness import VolumeHarness, mount, other_than, stateful
 

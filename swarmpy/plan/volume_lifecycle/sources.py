@@ -14,8 +14,8 @@ from swarmpy.model.errors import FailedPrecondition, InvalidArgument, NotFound
 from swarmpy.model.objects import Volume, VolumeRestore, VolumeUser
 from swarmpy.model.snapshots import Manifest, SavedVolume
 from swarmpy.plan.nodes.status import is_active, is_reachable
+from swarmpy.plan.volume_lifecycle.moves import volumes_moving_with
 from swarmpy.plan.volumes.mounts import node_name, tasks_using
-from swarmpy.plan.volumes.moves import volumes_moving_with
 from swarmpy.plan.volumes.restores import is_restoring, restore_of
 from swarmpy.plan.volumes.waits import listed
 from swarmpy.state.cluster_state import ClusterState

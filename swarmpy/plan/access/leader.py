@@ -10,7 +10,7 @@ from swarmpy.model.commands import AnyCommand
 from swarmpy.plan import levels
 from swarmpy.plan.access import admission as access
 from swarmpy.plan.access.roles import calling_user
-from swarmpy.plan.admission.declaration import Admitted, Compound
+from swarmpy.plan.declaration import Admitted, Compound
 from swarmpy.plan.rules import Rules
 from swarmpy.state.cluster_state import ClusterState
 

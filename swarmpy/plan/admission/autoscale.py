@@ -14,8 +14,14 @@ from swarmpy.model.labels import autoscale
 from swarmpy.model.objects import AutoscaleDecision, AutoscaleStatus, Service
 from swarmpy.model.specs import ServiceSpec, parse_spec
 from swarmpy.plan import levels
-from swarmpy.plan.admission.declaration import ROUTINE, Admitted, Declaration
-from swarmpy.plan.autoscale.policy import TOLERANCE, adopt_spec, policy_of, targets, with_replicas
+from swarmpy.plan.declaration import ROUTINE, Admitted, Declaration
+from swarmpy.plan.orchestrator.autoscale_policy import (
+    TOLERANCE,
+    adopt_spec,
+    policy_of,
+    targets,
+    with_replicas,
+)
 from swarmpy.state.changes import Put
 from swarmpy.state.cluster_state import ClusterState
 

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from swarmpy.model.commands import RebalanceServices, Result
 from swarmpy.model.errors import FailedPrecondition, NotFound
 from swarmpy.plan import levels
-from swarmpy.plan.admission.declaration import Admitted, Declaration
+from swarmpy.plan.declaration import Admitted, Declaration
 from swarmpy.plan.rebalance.progress import RUNNING, is_running
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.cluster_state import ClusterState

@@ -1,4 +1,4 @@
-"""Warnings about data in volumes that only an image declares (`VOLUME`), whether kept.py keeps it or not."""
+"""Warnings about data in volumes that only an image declares (`VOLUME`), whether it is kept or not."""
 
 from __future__ import annotations
 

@@ -18,18 +18,17 @@ from swarmpy.model.labels.volumes import REQUIRED
 from swarmpy.model.lifecycle import Availability, TaskState
 from swarmpy.model.objects import Node, Task, Volume, VolumeMove
 from swarmpy.model.specs import SECOND
-from swarmpy.plan import levels
+from swarmpy.plan import constraints, levels
 from swarmpy.plan.nodes.status import availability, is_reachable
 from swarmpy.plan.orchestrator.enforcer import evict, is_evicted
 from swarmpy.plan.orchestrator.slots import new_task
-from swarmpy.plan.scheduler import constraints
 from swarmpy.plan.scheduler.volumes import obstacle_at_home
 from swarmpy.plan.types import EMPTY_PLAN, Plan, earliest
+from swarmpy.plan.volume_lifecycle.moves import choose_target, next_tasks, volumes_moving_with
 from swarmpy.plan.volumes import shared
 from swarmpy.plan.volumes.affinity import affinity_of, exclusive_volumes, owners, shared_by, sharers
 from swarmpy.plan.volumes.homes import find_home
 from swarmpy.plan.volumes.mounts import task_volumes, tasks_using
-from swarmpy.plan.volumes.moves import choose_target, next_tasks, volumes_moving_with
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.cluster_state import ClusterState
 

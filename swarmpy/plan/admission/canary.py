@@ -10,8 +10,8 @@ from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Canary, Service, UpdateStatus
 from swarmpy.plan import levels
 from swarmpy.plan.admission import service as services
-from swarmpy.plan.admission.declaration import ROUTINE, Admitted, Declaration, Permission
 from swarmpy.plan.canary import staging, status
+from swarmpy.plan.declaration import ROUTINE, Admitted, Declaration, Permission
 from swarmpy.plan.orchestrator.update import MESSAGE_UPDATING
 from swarmpy.plan.orchestrator.update_failures import PAUSED, ROLLBACK_PAUSED, ROLLBACK_STARTED, UPDATING
 from swarmpy.state.changes import Change, Put

@@ -13,10 +13,9 @@ from msgspec.structs import replace
 
 from swarmpy.model.labels.volumes import AUTO, LABEL, PREFERRED, SHARED
 from swarmpy.model.objects import Service, SharedVolume, SharingReason, Task
-from swarmpy.plan import levels
-from swarmpy.plan.autoscale.policy import policy_of
+from swarmpy.plan import constraints, levels
+from swarmpy.plan.orchestrator.autoscale_policy import policy_of
 from swarmpy.plan.orchestrator.slots import new_task
-from swarmpy.plan.scheduler import constraints
 from swarmpy.plan.types import EMPTY_PLAN, Plan
 from swarmpy.plan.volumes.affinity import (
     affinity_of,

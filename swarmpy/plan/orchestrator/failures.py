@@ -9,10 +9,9 @@ import re
 from collections.abc import Iterable
 from dataclasses import dataclass
 
-from swarmpy.model.lifecycle import TaskState
+from swarmpy.model.lifecycle import UNHEALTHY, TaskState
 from swarmpy.model.objects import Service, Task
 from swarmpy.model.specs import SECOND
-from swarmpy.plan.agent.tasks.reconcile import UNHEALTHY
 from swarmpy.plan.orchestrator.moves import is_displaced, is_unfinished_move, is_withdrawn
 from swarmpy.plan.orchestrator.restart_policy import exited_on_its_own
 from swarmpy.plan.orchestrator.slots import Slot, is_dirty

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from swarmpy.model.commands import JudgeUpdate, Result
 from swarmpy.model.errors import OutOfSequence
 from swarmpy.plan import levels
-from swarmpy.plan.admission.declaration import ROUTINE, Admitted, Declaration
+from swarmpy.plan.declaration import ROUTINE, Admitted, Declaration
 from swarmpy.plan.orchestrator.update_failures import UPDATING, fail_update
 from swarmpy.state.changes import Put
 from swarmpy.state.cluster_state import ClusterState

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Release, Service
-from swarmpy.plan.dependencies.release import hold_status
-from swarmpy.plan.diagnostics.failures import find_failing
+from swarmpy.plan.admission.held_services import hold_status
+from swarmpy.plan.orchestrator.failures import find_failing
 from swarmpy.plan.orchestrator.progress import compute_progress
 from swarmpy.plan.orchestrator.slots import service_slots
 from swarmpy.plan.orchestrator.update_failures import PAUSED, ROLLBACK_PAUSED

@@ -1,4 +1,4 @@
-"""Releasing holds, and reporting those that remain."""
+"""Releases the services that wait for dependencies by admitting their held specs, and reports the others."""
 
 from __future__ import annotations
 
@@ -13,7 +13,6 @@ from swarmpy.plan.admission import service as services
 from swarmpy.plan.canary import staging
 from swarmpy.plan.dependencies import conditions, first_start
 from swarmpy.plan.dependencies.conditions import Wait
-from swarmpy.plan.dependencies.holds import held_services
 from swarmpy.plan.types import Plan, earliest
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.cluster_state import ClusterState
@@ -23,7 +22,7 @@ def plan(now: int, state: ClusterState) -> Plan:
     """Release each held service whose dependencies meet their conditions."""
     changes: list[Change] = []
     deadlines: list[int] = []
-    for service in held_services(state):
+    for service in state.held_services():
         deadlines += (ahead := first_start.deadlines(now, state, service)).values()
         if ahead or any(conditions.unmet(state, service)):
             continue
