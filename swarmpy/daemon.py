@@ -65,6 +65,7 @@ from swarmpy.features.disks.feature import Disks
 from swarmpy.features.disks.port import DiskPorts
 from swarmpy.features.git.adapter import make_ports as make_git_ports
 from swarmpy.features.git.feature import Git
+from swarmpy.features.history.feature import History
 from swarmpy.features.images.adapter.engine import DockerImages
 from swarmpy.features.images.adapter.store import FileBlobStore
 from swarmpy.features.images.feature import Images
@@ -207,6 +208,7 @@ class SystemDependencies:
             Users(),
             OneOffs(EngineConsoles(self.task_access, self.engine.client)),
             Stacks(),
+            History(),
             Snapshots(self.snapshots.restic, self.snapshots.live_volumes, blobs),
             Replication(drbd),
             Notifications(AppriseMessenger(), self.disk),

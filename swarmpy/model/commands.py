@@ -22,6 +22,7 @@ from swarmpy.model.objects import (
     Credential,
     FollowSettings,
     GitRepository,
+    HistoryPurge,
     Image,
     InternalCA,
     NodeDescription,
@@ -588,6 +589,12 @@ class PruneImages(Command, frozen=True, kw_only=True, tag="prune-images"):
     ids: tuple[str, ...]
 
 
+class PurgeHistory(Command, frozen=True, kw_only=True, tag="purge-history"):
+    """Have every node delete a part of the history, including the nodes that are away now."""
+
+    purge: HistoryPurge
+
+
 class ExpireImages(Command, frozen=True, kw_only=True, tag="expire-images"):
     """Record which pushed images are in use, and remove those that have dropped out of history."""
 
@@ -875,7 +882,7 @@ class IsolateSnapshots(Command, frozen=True, kw_only=True, tag="isolate-snapshot
 
 SnapshotCommand = ConfigureSnapshots | StartSnapshot | RecordSnapshot | IsolateSnapshots
 
-ImageCommand = RecordImage | RecordPlatforms | UntagImage | PruneImages | ExpireImages
+ImageCommand = RecordImage | RecordPlatforms | UntagImage | PruneImages | ExpireImages | PurgeHistory
 
 MoveCommand = MoveVolume | CancelMove | ReportMove
 

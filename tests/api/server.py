@@ -6,6 +6,7 @@ from swarmpy.features.addresses.feature import Addresses
 from swarmpy.features.disks.feature import Disks
 from swarmpy.features.git.feature import Git
 from swarmpy.features.git.port import GitPorts
+from swarmpy.features.history.feature import History
 from swarmpy.features.images.feature import Images
 from swarmpy.features.notifications.adapter.messenger import AppriseMessenger
 from swarmpy.features.notifications.feature import Notifications
@@ -39,6 +40,7 @@ def api_server(local, engine_url, clock=None, listener=LOOPBACK, images=None):
         Users(listener),
         OneOffs(consoles=None),
         Stacks(),
+        History(),
         Snapshots(lambda: restic(), live_volumes=None, blobs=None),  # noqa: PLW0108  tests replace it
         Replication(None),
         Notifications(AppriseMessenger(), disk=None),

@@ -5,6 +5,7 @@ from functools import partial
 from swarmpy.features.addresses.feature import Addresses
 from swarmpy.features.disks.feature import Disks
 from swarmpy.features.git.feature import Git
+from swarmpy.features.history.feature import History
 from swarmpy.features.images.feature import Images
 from swarmpy.features.notifications.feature import Notifications
 from swarmpy.features.oneoff.feature import OneOffs
@@ -26,6 +27,7 @@ FEATURES = [
     Users,
     OneOffs,
     Stacks,
+    History,
     Snapshots,
     Replication,
     Notifications,

@@ -8,7 +8,7 @@ from typing import Any
 
 from swarmpy.compose.export.source import Json, dig
 from swarmpy.compose.export.values import duration
-from swarmpy.model.labels import disks, ingress
+from swarmpy.model.labels import disks, history, ingress
 
 _AFFINITY_LABEL = "io.swarmpy.volume-affinity"
 _SETTINGS: dict[tuple[str, ...], tuple[object, str]] = {
@@ -18,6 +18,7 @@ _SETTINGS: dict[tuple[str, ...], tuple[object, str]] = {
     ("Spec", "Labels", _AFFINITY_LABEL): ("auto", "swarm update --volume-affinity"),
     ("Spec", "Labels", disks.THRESHOLD_LABEL): ("85", "swarm update --disk-threshold"),
     ("Spec", "Labels", disks.ROTATION_LABEL): (disks.ON, "swarm update --log-rotation"),
+    ("Spec", "Labels", history.CLUSTER_LABEL): (history.ON, "swarm update --history"),
     ("Spec", "Labels", ingress.ISOLATION_LABEL): (ingress.ON, "swarm update --ingress-isolation"),
     ("Spec", "Orchestration", "TaskHistoryRetentionLimit"): (5, "swarm update --task-history-limit"),
     ("Spec", "Dispatcher", "HeartbeatPeriod"): (5 * 10**9, "swarm update --dispatcher-heartbeat"),

@@ -14,7 +14,7 @@ from typing import get_args
 from swarmpy.model.objects.addresses import Address
 from swarmpy.model.objects.base import Object
 from swarmpy.model.objects.certificates import AcmeAccount, Certificate, InternalCA, OrderFailure
-from swarmpy.model.objects.cluster import ApiListener, Cluster, RevokedNode, RootRotation
+from swarmpy.model.objects.cluster import ApiListener, Cluster, HistoryPurge, RevokedNode, RootRotation
 from swarmpy.model.objects.files import Config, Secret, StoredFile
 from swarmpy.model.objects.git import (
     Build,
@@ -132,6 +132,7 @@ __all__ = [
     "Follow",
     "FollowSettings",
     "GitRepository",
+    "HistoryPurge",
     "Image",
     "ImageVolume",
     "InternalCA",

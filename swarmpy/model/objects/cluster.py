@@ -50,6 +50,18 @@ class ApiListener(StrictStruct, frozen=True, kw_only=True):
         return f"ApiListener(port={self.port})"
 
 
+class HistoryPurge(StrictStruct, frozen=True, kw_only=True):
+    """Deletes the history of the stack or service `name`, or all history if that is empty."""
+
+    name: str = ""
+    before: int
+    """The wall-clock time of the purge, in ns."""
+
+    def covers(self, stack: str, service_name: str, at: int) -> bool:
+        """Return whether a record of that time is to be deleted."""
+        return at <= self.before and self.name in ("", stack, service_name)
+
+
 class Cluster(Object, frozen=True, kw_only=True, tag="cluster"):
     """The singleton cluster object. Its `id` is the organization (O) of every node certificate."""
 
@@ -88,6 +100,9 @@ class Cluster(Object, frozen=True, kw_only=True, tag="cluster"):
     snapshots: SnapshotSettings | None = None
     wireguard: WireGuard | None = None
     underlay_change: UnderlayChange | None = None
+    history_bytes: int = 0
+    """The size of the logs that each node keeps. 0 turns the history off, as in a cluster before 0.5.0."""
+    history_purges: tuple[HistoryPurge, ...] = ()
 
     @property
     def view(self) -> SwarmSpec:

@@ -30,6 +30,8 @@ class User(Object, frozen=True, kw_only=True, tag="user"):
     credentials: tuple[Credential, ...] = ()
     hosts: tuple[str, ...] = ()
     """The hosts that its docker contexts dial, which the managers' certificates must name."""
+    stacks_added: tuple[tuple[str, int], ...] = ()
+    """The stacks that it was given after its creation, and when (cluster time, ns)."""
 
 
 class StackGrants(Object, frozen=True, kw_only=True, tag="grant"):

@@ -16,6 +16,7 @@ from swarmpy.features.addresses.feature import Addresses
 from swarmpy.features.disks.feature import Disks
 from swarmpy.features.git.feature import Git
 from swarmpy.features.git.port import GitPorts
+from swarmpy.features.history.feature import History
 from swarmpy.features.images.feature import Images
 from swarmpy.features.notifications.feature import Notifications
 from swarmpy.features.oneoff.feature import OneOffs
@@ -193,6 +194,7 @@ class SimDependencies:
             Users(),
             OneOffs(SimConsoles(machine.dockerd)),
             Stacks(),
+            History(),
             Snapshots(lambda: self.restic, lambda: self.live_volumes, blobs=None),
             Replication(machine.replicas),
             Notifications(machine.sim.messenger, self.disk),

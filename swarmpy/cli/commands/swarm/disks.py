@@ -1,4 +1,4 @@
-"""The flags of `swarm init` and `swarm update` for the disk threshold and the defaults for logs."""
+"""The flags of `swarm init` and `swarm update` for the disk threshold, the history and log defaults."""
 
 from __future__ import annotations
 
@@ -6,13 +6,18 @@ from typing import Any
 
 from swarmpy.cli.parser.definitions import CommandError, Flag, ParsedArgs
 from swarmpy.cli.parser.values import LIST, STRING, choice, parse_key_values
-from swarmpy.model.labels import disks
+from swarmpy.model.labels import disks, history
 
 FLAGS = (
     Flag(
         "disk-threshold",
         STRING,
         'Percentage of a disk past which nodes remove unused images, or "off" (swarmpy extension)',
+    ),
+    Flag(
+        "history",
+        STRING,
+        'Keep logs, figures and events ("on", "off", or the size of the logs per node; swarmpy extension)',
     ),
     Flag("log-driver", STRING, 'Logging driver for services that set none, or "" for each Engine\'s own'),
     Flag("log-opt", LIST, "Options of that logging driver"),
@@ -24,6 +29,7 @@ FLAGS = (
 )
 _LABELS = {
     "disk-threshold": (disks.THRESHOLD_LABEL, disks.parse_threshold),
+    "history": (history.CLUSTER_LABEL, history.parse_limit),
     "log-rotation": (disks.ROTATION_LABEL, disks.parse_rotation),
 }
 

@@ -210,6 +210,7 @@ def _print_new_defaults(run: Rollout) -> None:
         ("disk-threshold", "85", "disk-cleanup" in kinds),
         ("log-rotation", "on", "logs" in kinds),
         ("ingress-isolation", "on", status.get("ingress_isolation") is False),
+        ("history", "on", status.get("history_bytes") == 0),
     )
     flags = [
         f"--{name} {on}" for name, on, is_off in defaults if is_off and f"io.swarmpy.{name}" not in labels

@@ -1,0 +1,1 @@
+"""The history's files, and the sources that fill them."""

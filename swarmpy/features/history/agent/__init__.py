@@ -1,0 +1,1 @@
+"""What every node does to record and serve its history."""

@@ -1,0 +1,1 @@
+"""What every manager does for the history."""

@@ -1,0 +1,1 @@
+"""Pure decisions about what the history keeps, and who may read it."""

@@ -1,0 +1,61 @@
+"""Admission of purges and of the history setting, and the record of when a user was given a stack."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from swarmpy.features.history.plan import settings
+from swarmpy.model.commands import AnyCommand, PurgeHistory, Result, UpdateCluster, UpdateUser
+from swarmpy.model.errors import FailedPrecondition
+from swarmpy.model.objects import Cluster, User
+from swarmpy.plan import levels
+from swarmpy.plan.admission.cluster import require_cluster
+from swarmpy.plan.declaration import Admitted, Declaration
+from swarmpy.state.changes import Change, Put
+from swarmpy.state.cluster_state import ClusterState
+
+MAX_PURGES = 500
+PURGE_LIFETIME = 100 * 86400 * 10**9
+"""A purge is remembered, for nodes that are away, until everything that it covers has expired anyway."""
+
+
+def _purge(_now: int, state: ClusterState, command: PurgeHistory) -> Admitted:
+    cluster = require_cluster(state)
+    new = command.purge
+    kept = [
+        old
+        for old in cluster.history_purges
+        if old.before > new.before - PURGE_LIFETIME and not new.covers(old.name, old.name, old.before)
+    ]
+    if len(kept) >= MAX_PURGES:
+        raise FailedPrecondition(
+            f"{MAX_PURGES} names were purged in the last 100 days, which is the limit: purge with --all"
+        )
+    level = max(cluster.feature_level, levels.HISTORY.level)
+    updated = replace(cluster, history_purges=(*kept, new), feature_level=level)
+    return [Put(updated, "history purged")], Result()
+
+
+def amend(now: int, state: ClusterState, command: AnyCommand, admitted: Admitted) -> Admitted:
+    """Add the history's fields to an updated cluster or user. Raises ClusterError."""
+    if not isinstance(command, UpdateCluster | UpdateUser):
+        return admitted
+    changes, result = admitted
+    return [_amended(now, state, change) for change in changes], result
+
+
+def _amended(now: int, state: ClusterState, change: Change) -> Change:
+    match change:
+        case Put(Cluster() as cluster, cause):
+            updated = settings.with_label_applied(cluster)
+            if updated.history_bytes and levels.require(state, [levels.HISTORY]):
+                updated = replace(updated, feature_level=levels.HISTORY.level)
+            return Put(updated, cause)
+        case Put(User() as user, cause) if levels.is_in_use(state, levels.HISTORY):
+            added = [(stack, at) for stack, at in user.stacks_added if stack in user.stacks]
+            added += ((stack, now) for stack in user.stacks if stack not in state.users[user.id].stacks)
+            return Put(replace(user, stacks_added=tuple(added)), cause)
+    return change
+
+
+COMMANDS = (Declaration(PurgeHistory, _purge, feature=levels.HISTORY),)

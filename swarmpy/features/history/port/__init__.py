@@ -1,0 +1,1 @@
+"""The interfaces to a node's stored history."""

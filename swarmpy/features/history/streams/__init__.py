@@ -1,0 +1,1 @@
+"""A manager's requests for the history that the nodes hold."""
