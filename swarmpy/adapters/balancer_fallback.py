@@ -155,6 +155,8 @@ class MigratingBalancer:
         if len(self._migrated) + len(self._draining) >= _MAX_TRACKED:  # mostly ended sandboxes
             self._migrated.clear()
             self._draining.clear()
-        (self._draining if draining else self._migrated).add(sandbox)
-        if not draining:
+        if draining:
+            self._draining.add(sandbox)
+        else:
+            self._migrated.add(sandbox)
             self._draining.discard(sandbox)

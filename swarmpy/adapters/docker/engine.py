@@ -170,9 +170,8 @@ class DockerEngine:
                 if "errorDetail" in progress or "error" in progress:  # "error" is deprecated
                     detail = progress.get("errorDetail")
                     message = detail.get("message") if isinstance(detail, dict) else None
-                    raise (DownloadError if found else EngineError)(
-                        str(message or progress.get("error") or detail)
-                    )
+                    error_type = DownloadError if found else EngineError
+                    raise error_type(str(message or progress.get("error") or detail))
                 found = found or "id" in progress
 
     async def create(self, name: str, config: Mapping[str, Any]) -> str:

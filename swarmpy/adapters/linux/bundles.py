@@ -26,7 +26,8 @@ def provide(directory: Path, mounts: Mounts, files: Mapping[str, str]) -> tuple[
     sources = {**dict(mounts.mount_points), **files, **{path: str(root) for path, root in roots.items()}}
     for target, root in roots.items():
         for path, source in sorted(sources.items()):
-            if bundles.is_plain_path(relative := below(path, target)):
+            relative = below(path, target)
+            if bundles.is_plain_path(relative):
                 _add_mount_point(root, relative, is_directory=not source or os.path.isdir(source))
     return tuple(map(str, roots.values()))
 

@@ -49,7 +49,9 @@ class DeviceFiles:
     def _candidates(self) -> Iterator[str]:
         """Yield the matches and the files below them, except in mounts such as /dev/pts and /dev/shm."""
         for pattern in self._patterns:
-            for match in glob.iglob(pattern) if pattern.startswith("/") else ():
+            if not pattern.startswith("/"):
+                continue
+            for match in glob.iglob(pattern):
                 yield match
                 if os.path.islink(match) and match != pattern:
                     continue  # such as /dev/fd

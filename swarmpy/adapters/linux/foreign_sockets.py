@@ -37,7 +37,8 @@ def _descriptors(process: Path) -> Iterator[tuple[int, str]]:
 
 def _reset(pid: int, number: int, inodes: Set[int]) -> None:
     with ExitStack() as stack:
-        stack.callback(os.close, process := os.pidfd_open(pid))
+        process = os.pidfd_open(pid)
+        stack.callback(os.close, process)
         copy = _libc.syscall(_PIDFD_GETFD, process, number, 0)
         if copy < 0:
             return  # it was closed meanwhile

@@ -143,7 +143,9 @@ def desired_state(table: IpsecTable) -> XfrmState:
         for direction in (DIR_IN, DIR_OUT)
         for family in (socket.AF_INET, socket.AF_INET6)
     }
-    for peer in table.peers if table.secrets else ():
+    if not table.secrets:
+        return XfrmState(frozenset(associations), frozenset(policies))
+    for peer in table.peers:
         remote = _packed(peer)
         if len(remote) != len(local):
             continue  # no traffic flows between IPv4 and IPv6 addresses
