@@ -168,7 +168,9 @@ def _foreign_ports(sockets: Iterable[HostSocket], containers: list[ContainerPort
     by_id = {container.id: container for container in containers}
     published = {(protocol, port) for container in containers for protocol, _, port in container.ports}
     for container in containers:
-        for protocol, address, port in container.ports if TASK_LABEL not in container.labels else ():
+        if TASK_LABEL in container.labels:
+            continue
+        for protocol, address, port in container.ports:
             yield HostPort(port, port, protocol, address, f"container {container.name}")
     for item in sockets:
         holder = by_id.get(item.container_id)  # a container on the host network

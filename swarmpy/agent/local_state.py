@@ -62,9 +62,10 @@ class LocalState:
         """Return the tasks that are serving and are meant to, or None if that is not known yet."""
         if self.task_sandboxes is None and not self.tasks:
             return None
+        containers = () if self.tasks_complete else self.task_containers
         without_record = [
             running_task(container)
-            for container in (() if self.tasks_complete else self.task_containers)
+            for container in containers
             if container.state == "running"
             and container.health in ("", "healthy")
             and TASK_LABEL in container.labels

@@ -58,8 +58,11 @@ class _Subscriber:
 
     async def send_frames(self, frames: list[Body]) -> None:
         """Send log frames, in one message if the manager accepts that."""
-        for body in [{"batch": frames}] if self._accepts_batches else frames:
-            await self.channel.send(body)
+        if self._accepts_batches:
+            await self.channel.send({"batch": frames})
+            return
+        for frame in frames:
+            await self.channel.send(frame)
 
 
 class LogSender:
@@ -212,7 +215,9 @@ class LogSender:
             local = self._worker.tasks.get(task)
             if container is not None and container.state != "created":
                 return container
-            if loop.time() > deadline if local is None else local.status.state in TERMINAL:
+            if local is None and loop.time() > deadline:
+                return None
+            if local is not None and local.status.state in TERMINAL:
                 return None
             with suppress(TimeoutError):
                 async with asyncio.timeout(TASK_WAIT_TIMEOUT):

@@ -371,9 +371,12 @@ class Session:
             while stable_polls < ADDRESS_STABLE_POLLS:
                 await asyncio.sleep(ADDRESS_POLL_INTERVAL)
                 current = self._address()
-                stable_polls = (
-                    0 if current in ("", self._advertised) else stable_polls + 1 if current == previous else 1
-                )
+                if current in ("", self._advertised):
+                    stable_polls = 0
+                elif current == previous:
+                    stable_polls += 1
+                else:
+                    stable_polls = 1
                 previous = current
             logger.info("node address changed, reconnecting")
 

@@ -88,7 +88,8 @@ class TaskStreams:
             except EngineUnavailableError as error:
                 raise Unavailable(str(error)) from None
             except EngineError as error:
-                raise (NotFound if error.missing else FailedPrecondition)(str(error)) from None
+                error_type = NotFound if error.missing else FailedPrecondition
+                raise error_type(str(error)) from None
 
         async def run(channel: Channel, params: P) -> None:
             await handler(channel, params)
@@ -120,9 +121,8 @@ class TaskStreams:
         """Supply the bind sources that were deleted when the task ended: a copy mounts all of them."""
         with ExitStack() as stack:
             target = params.target
-            if params.operation.startswith("archive.") and (
-                sources := await self._access.stopped_bind_sources(target.container)
-            ):
+            is_copy = params.operation.startswith("archive.")
+            if is_copy and (sources := await self._access.stopped_bind_sources(target.container)):
                 try:
                     stack.enter_context(self._mounts.placeholders(target.task, sources))
                 except OSError as error:

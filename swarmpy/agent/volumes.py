@@ -122,12 +122,14 @@ class VolumeStreams:
 
     async def _send(self, channel: Channel, params: vs.VolumeParams) -> None:
         name = params.name
-        vs.check_access(volume := await self._get(name))
+        volume = await self._get(name)
+        vs.check_access(volume)
         if obstacle := await self._volumes.check_incremental(volume):
             raise Unimplemented(obstacle)
         async for kind in _passes(channel):
             idle = kind is not vs.Pass.PRECOPY
-            vs.check_access(volume := await self._get(name), idle=idle)
+            volume = await self._get(name)
+            vs.check_access(volume, idle=idle)
             await self._volumes.send(volume, _ChannelLink(channel), kind)
             if kind is vs.Pass.VERIFY:
                 vs.check_access(await self._get(name), idle=True)
@@ -193,7 +195,8 @@ async def _passes(channel: Channel) -> AsyncIterator[vs.Pass]:
     await channel.send({"ready": True})
     kind = None
     while kind is not vs.Pass.VERIFY:
-        yield (kind := decoding.convert((await channel.recv()).get("pass"), vs.Pass))
+        kind = decoding.convert((await channel.recv()).get("pass"), vs.Pass)
+        yield kind
         await channel.send({"passed": True})
 
 

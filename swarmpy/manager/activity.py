@@ -38,7 +38,8 @@ def count_changes(
             if change.kind == "service":
                 counters.failures.pop(change.id, None)
                 counters.restarts.pop(change.id, None)
-        elif isinstance(task := change.item, Task) and task.service_id in after.services:
+        elif isinstance(change.item, Task) and change.item.service_id in after.services:
+            task = change.item
             old = before.tasks.get(task.id)
             if task.status.state == TaskState.ASSIGNED and (
                 old is None or old.status.state < task.status.state

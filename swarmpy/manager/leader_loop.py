@@ -90,9 +90,11 @@ class LeaderContext:
 
     async def wait_until(self, find: Callable[[ClusterState], T]) -> T:
         """Return the first true result of `find`. It is called after any change, so it must be cheap."""
-        while not (found := find(state := self.state)):
+        while True:
+            state = self.state
+            if found := find(state):
+                return found
             await self.wait_changed(state.version, timeout=IDLE_TIMEOUT)
-        return found
 
     async def wait_changed(self, since: int, *, timeout: float) -> ClusterState:
         """Return the state once its version exceeds `since`, or after `timeout` seconds."""

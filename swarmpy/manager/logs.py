@@ -140,7 +140,8 @@ class LogBroker:
         cluster = self._store.state.cluster
         missing = await self._forward_to_leader(body)
         # A CA rotation closes every session once, and a subscription that was sent just before is lost.
-        for _ in range(RESEND_ATTEMPTS if cluster and cluster.root_rotation else 0):
+        resends = RESEND_ATTEMPTS if cluster and cluster.root_rotation else 0
+        for _ in range(resends):
             await asyncio.sleep(RESEND_INTERVAL)
             if waiting := sorted(subscription.nodes.keys() - subscription.connected):
                 nodes = {node: list(subscription.nodes[node]) for node in waiting}
@@ -245,7 +246,8 @@ def _parse_frames(node: str, body: Body, services: dict[str, str]) -> list[TaskL
     """Return the valid frames in an agent's message. `services` has each requested task's service."""
     batch = body.get("batch")
     frames = []
-    for item in batch[:MAX_BATCH_FRAMES] if isinstance(batch, list) else (body,):
+    items = batch[:MAX_BATCH_FRAMES] if isinstance(batch, list) else (body,)
+    for item in items:
         if not isinstance(item, dict):
             continue
         task_id = str(item.get("task"))

@@ -167,9 +167,11 @@ class Writer:
     async def _begin_term(self, *, first: bool) -> None:
         """Commit the changes from `liveness.begin_term` before any others, in as many entries as needed."""
         started = self.now()
-        while changes := take_fitting(
-            begin_term(started, self._store.state, cold_start=first), MAX_ENTRY_BYTES, min_count=1
-        ):
+        while True:
+            remaining = begin_term(started, self._store.state, cold_start=first)
+            changes = take_fitting(remaining, MAX_ENTRY_BYTES, min_count=1)
+            if not changes:
+                return
             batch = Batch(based_on=self._store.state.version, at=self.now(), changes=tuple(changes))
             await self._log.propose(self._store.encode_entry(batch))
 

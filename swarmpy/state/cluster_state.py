@@ -342,9 +342,10 @@ class _StateEditor(dict[str, _TableEditor[Any]]):
         for change in changes:
             if not isinstance(change, Put):
                 self[change.kind].delete(change.id)
-            elif isinstance(item := change.item, Cluster):
-                cluster = self._stamp(item, cluster)
+            elif isinstance(change.item, Cluster):
+                cluster = self._stamp(change.item, cluster)
             else:
+                item = change.item
                 table = self[kind_of(item)]
                 old = table.rows.get(item.id)
                 table.put(self._stamp(item, old), old)

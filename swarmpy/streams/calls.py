@@ -35,7 +35,8 @@ class Exchange(Generic[R]):
 
     def extend(self, seconds: float | None = None) -> None:
         """Let the call go on for `seconds` from now, or else for its timeout once more."""
-        if (seconds := seconds or self._call.timeout) is not None:
+        seconds = seconds or self._call.timeout
+        if seconds is not None:
             self._deadline.reschedule(asyncio.get_running_loop().time() + seconds)
 
     async def send(self, body: Body) -> None:

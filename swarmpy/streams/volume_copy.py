@@ -61,7 +61,8 @@ async def find_volumes(
                     raise msgspec.ValidationError("a message has no volume")
                 if name not in ("", volume.name):  # a move would write to that name on another node
                     raise msgspec.ValidationError(f"it names another volume than {name}")
-                if (size := size + len(msgspec.msgpack.encode(volume))) > MAX_LIST_BYTES:
+                size += len(msgspec.msgpack.encode(volume))
+                if size > MAX_LIST_BYTES:
                     raise Unavailable(f"node {node.hostname} has too many volumes to list: remove some there")
                 volumes.append(volume)
     except TimeoutError:
@@ -161,7 +162,11 @@ async def read_archive(
     """Pass a volume's tar archive to `write`, and verify the checksum that its node computed."""
     checksum = vs.Checksum()
     async with open_call(open_stream, node, vs.EXPORT, params) as stream:
-        while isinstance(data := (message := await stream.recv()).get("data"), bytes):
+        while True:
+            message = await stream.recv()
+            data = message.get("data")
+            if not isinstance(data, bytes):
+                break
             checksum.update(data)
             await write(data)
             progress(checksum.size)
@@ -224,9 +229,11 @@ class _IncrementalCopy:
         data = None
         while data != b"":
             message = await origin.recv()
-            if isinstance(data := message.get("data"), bytes):
+            data = message.get("data")
+            size = message.get("bytes")
+            if isinstance(data, bytes):
                 await destination.send({"data": data})
-            elif isinstance(size := message.get("bytes"), int):
+            elif isinstance(size, int):
                 self._progress(size)
             else:
                 raise Unavailable("a node sent an unexpected message during the copy: check its version")

@@ -148,7 +148,9 @@ class Move:
         self, before: ClusterState, now: ClusterState, names: tuple[str, ...]
     ) -> None:
         """The target's old copy may have come into use during the first pass."""
-        for name in () if self.status.overwrite else names:
+        if self.status.overwrite:
+            return
+        for name in names:
             was, still = (
                 is_superseded(one, one.volume_on(name, self.status.target)) for one in (before, now)
             )

@@ -262,7 +262,9 @@ class PeerMonitor:
                 for key, size in sizes.items()
                 if key not in self._checked or self._checked[key][1] <= loop.time()
             }
-            for path in await self.probe_paths(due) if due else ():
+            if not due:
+                continue
+            for path in await self.probe_paths(due):
                 self._checked[path.peer] = (
                     path.size,
                     inf if path.full else loop.time() + PATH_RECHECK_INTERVAL,

@@ -293,7 +293,8 @@ class NetworkReconciler:
 
     async def reconcile_now(self) -> None:
         """Verify and repair everything now. Returns after the pass, even if some actions failed."""
-        self._waiters.append(done := asyncio.get_running_loop().create_future())
+        done = asyncio.get_running_loop().create_future()
+        self._waiters.append(done)
         self.wake_up()
         await done
 
@@ -374,7 +375,8 @@ class NetworkReconciler:
             for is_balancer, batch in groupby(actions, lambda item: isinstance(item, p.ProgramBalancer)):
                 queue = iter(tuple(batch))
                 async with TaskGroup() as group:
-                    for _ in range(MAX_CONCURRENT_SANDBOXES if is_balancer else 1):
+                    concurrency = MAX_CONCURRENT_SANDBOXES if is_balancer else 1
+                    for _ in range(concurrency):
                         group.create_task(self._execute(queue, failed))
             self._defer_additions = True  # leave new non-urgent work to the next iteration
             state = self.current_state()

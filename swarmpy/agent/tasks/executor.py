@@ -189,9 +189,10 @@ class TaskExecutor:
         return container_id
 
     async def _check_volumes(self, names: tuple[str, ...]) -> None:
-        if (volumes := self._volumes) is not None and (
-            gone := [one for one in names if not await volumes.exists(one)]
-        ):
+        if self._volumes is None:
+            return
+        gone = [name for name in names if not await self._volumes.exists(name)]
+        if gone:
             raise MissingVolumesError(tuple(gone))
 
     async def _prepare_mounts(self, task_id: str, mounts: Mounts) -> MountSources:

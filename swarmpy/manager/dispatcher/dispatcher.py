@@ -130,7 +130,9 @@ class Dispatcher:
             self._sessions[node_id].dirty.set()
         affects_all = before.nodes is not after.nodes or before.services is not after.services
         networks = {attachment.network_id for workload in workloads for attachment in workload.networks}
-        for session in self._sessions.values() if affects_all or networks else ():
+        if not affects_all and not networks:
+            return
+        for session in self._sessions.values():
             if session.networks.tables and (affects_all or not networks.isdisjoint(session.networks.tables)):
                 session.dirty.set()
 

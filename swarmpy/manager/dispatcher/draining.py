@@ -78,9 +78,8 @@ class DrainTracker:
         unconfirmed = {
             key for key, sync in self._others() if sync.may_be_stale(now, network_ids, entry.version)
         }
-        if lost := {item for item in self._lost() if self._may_route_traffic(now, state, item)} - {
-            task.node_id
-        }:
+        lost = {item for item in self._lost() if self._may_route_traffic(now, state, item)} - {task.node_id}
+        if lost:
             ingress = state.ingress_network()
             on_ingress = ingress is not None and ingress.id in network_ids
             attached_nodes = {

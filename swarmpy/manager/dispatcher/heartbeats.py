@@ -108,11 +108,10 @@ class HeartbeatMonitor:
                     continue
                 if node.status.state is NodeState.READY:
                     group.create_task(self._mark_disconnected(node.id, 0.0))
-                elif (
-                    node.status.state is NodeState.UNKNOWN
-                    and (silent_for := raft_silence.get(node.id, 0.0)) > threshold
-                ):
-                    group.create_task(self._mark_disconnected(node.id, silent_for))
+                elif node.status.state is NodeState.UNKNOWN:
+                    silent_for = raft_silence.get(node.id, 0.0)
+                    if silent_for > threshold:
+                        group.create_task(self._mark_disconnected(node.id, silent_for))
 
     async def observe(
         self, node_id: str, state: NodeState, message: str = "", silent_for: float = 0.0
