@@ -257,9 +257,14 @@ def node(item: Node, cluster: Cluster | None, managers: ManagersView) -> Json:
     result["Status"] = {**status, "Addr": item.status.address}
     if item.manager_address:
         is_leader = item.id == managers.leader
-        stalled = "" if is_leader else stall_reason(cluster.feature_level if cluster else 0, item.description)
+        level = cluster.feature_level if cluster else 0
+        stalled = "" if is_leader else stall_reason(level, item.description)
         reachable = is_leader or (item.id in managers.reachable and not stalled)
-        manager_status: Json = {"Leader": True} if is_leader else {"Stalled": stalled} if stalled else {}
+        manager_status: Json = {}
+        if is_leader:
+            manager_status["Leader"] = True
+        elif stalled:
+            manager_status["Stalled"] = stalled
         manager_status["Reachability"] = "reachable" if reachable else "unreachable"
         result["ManagerStatus"] = {**manager_status, "Addr": item.manager_address}
     return result

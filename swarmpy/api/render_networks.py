@@ -153,12 +153,13 @@ def diagnosis(state: ClusterState, report: Diagnosis) -> Json:
         known = [(item, state.nodes.get(item)) for item in ids]
         return [{"id": one, "name": node.description.hostname if node else ""} for one, node in known]
 
+    def network(network_id: str) -> Json:
+        known = state.networks.get(network_id)
+        return {"id": network_id, "name": known.name if known else ""}
+
     return {
         "healthy": report.healthy,
-        "networks": [
-            {"id": item, "name": known.name if (known := state.networks.get(item)) else ""}
-            for item in report.networks
-        ],
+        "networks": [network(item) for item in report.networks],
         "reported": nodes(report.reported),
         "silent": nodes(report.unresponsive),
         "tried": report.paths_probed,

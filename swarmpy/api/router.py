@@ -118,7 +118,8 @@ class Router:
         if len(segments) > 3 and segments[0] == "distribution":  # an image name may contain slashes
             segments[1:-1] = ["/".join(segments[1:-1])]
         allowed = set()
-        for method, pattern, handler in self._index.get((segments[0], len(segments)), ()) if segments else ():
+        candidates = self._index.get((segments[0], len(segments)), ()) if segments else ()
+        for method, pattern, handler in candidates:
             params = _match_pattern(pattern, segments)
             if params is None:
                 continue

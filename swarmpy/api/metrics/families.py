@@ -228,13 +228,20 @@ def _nodes(state: ClusterState) -> Iterator[Metric]:
     yield _gauge(
         "node_disk_pressure",
         "1 if a disk of the node is filling up, 2 if it is nearly full.",
-        ((key, 1 + disk.is_full if (disk := node.description.disk) else 0) for key, node in nodes),
+        ((key, _disk_pressure(node)) for key, node in nodes),
     )
     yield _gauge(
         "node_running_tasks",
         "Tasks that run on the node and should.",
         ((key, _running_on(state, node)) for key, node in nodes),
     )
+
+
+def _disk_pressure(node: Node) -> int:
+    disk = node.description.disk
+    if not disk:
+        return 0
+    return 2 if disk.is_full else 1
 
 
 def _node_info(node: Node) -> dict[str, str]:

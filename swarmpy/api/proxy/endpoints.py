@@ -116,9 +116,9 @@ def rewrite_create(
     dns_config = dns_host_config(
         user_dns, [local_networks[network.network_id] for network in standalone.networks]
     )
-    servers = (
-        ("" if dns_config.get("Dns", ())[1:] else ",".join(user_dns["Dns"])) if user_dns["Dns"] else None
-    )
+    servers = None
+    if user_dns["Dns"]:
+        servers = "" if len(dns_config.get("Dns", ())) > 1 else ",".join(user_dns["Dns"])
     isolated = len(cluster_networks) == len(requested) and all(
         local_networks[network.network_id].internal for network in standalone.networks
     )

@@ -171,7 +171,8 @@ class EventHub:
                 await asyncio.sleep(RETRY_INTERVAL)
 
     def _publish(self, event: Event) -> None:
-        (self.task_history if event["Type"] == TASK else self.history).append(event)
+        history = self.task_history if event["Type"] == TASK else self.history
+        history.append(event)
         for queue in [queue for queue, wanted in self._subscribers.items() if wanted(event)]:
             try:
                 queue.put_nowait(event)

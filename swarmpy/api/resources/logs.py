@@ -232,7 +232,11 @@ class _LogReader:
         """Start reading the services' new tasks as they are assigned, until `services` ends the stream."""
         state = self._state
         full_query = replace(self._query, tail=-1, since=0)
-        while (ids := services(state := await self._newer_state(state.version))) is not None:
+        while True:
+            state = await self._newer_state(state.version)
+            ids = services(state)
+            if ids is None:
+                break
             new_tasks = tuple(
                 task.id
                 for key in ids

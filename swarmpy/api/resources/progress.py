@@ -79,14 +79,12 @@ def _update_status(state: ClusterState, service: Service) -> render.Json | None:
     if service.update is None:
         return None
     last = max(update_failures(state, service), key=lambda task: task.state_since, default=None)
-    return {
-        "state": service.update.state,
-        "message": service.update.message,
-        **({"by_user": True} if service.update.by_user else {}),
-        **({"judging": check.reason} if service.awaits_verdict and (check := service.traffic_check) else {}),
-        "error": _error(last) if last else "",
-        "log_task": log_task(last),
-    }
+    status: render.Json = {"state": service.update.state, "message": service.update.message}
+    if service.update.by_user:
+        status["by_user"] = True
+    if service.awaits_verdict and service.traffic_check:
+        status["judging"] = service.traffic_check.reason
+    return status | {"error": _error(last) if last else "", "log_task": log_task(last)}
 
 
 def _conversion(now: int, state: ClusterState, service: Service) -> render.Json:

@@ -89,7 +89,10 @@ class TargetsApi:
         caller = replace(await caller_of(request), pid=0)  # over SSH, each connection has its own process
         key = (caller, request.query.get("session", "")[:64], remote.task.id, port)
         now = asyncio.get_running_loop().time()
-        while self._audited and self._audited[oldest := next(iter(self._audited))] < now - AUDIT_INTERVAL:
+        while self._audited:
+            oldest = next(iter(self._audited))
+            if self._audited[oldest] >= now - AUDIT_INTERVAL:
+                break
             del self._audited[oldest]
         if key not in self._audited:
             self._audited[key] = now

@@ -56,8 +56,13 @@ class VolumeMoves:
 
     async def move_all(self, source: Node) -> None:
         """Move the volumes that replicated services use off a node, one group at a time."""
-        while moves := drain_moves(state := await self._control.read_state(), source.id):
-            await self.move(moves[0][0][0], source, state.nodes[moves[0][1]])
+        while True:
+            state = await self._control.read_state()
+            moves = drain_moves(state, source.id)
+            if not moves:
+                return
+            names, target_id = moves[0]
+            await self.move(names[0], source, state.nodes[target_id])
 
     async def _follow(self, move_id: str, name: str, source: Node, display: _Display) -> None:
         """Return once the move is committed. Waiting needs no leader, so that this outlasts an election."""

@@ -99,7 +99,8 @@ class VolumeOperations:
         self, params: vs.ImportParams, node: Node, archive: AsyncIterator[bytes], *, stop: bool
     ) -> None:
         """Fill a volume from a tar archive, which may be compressed. Tasks stop only once it is staged."""
-        levels.require(state := await self._control.read_state(), [levels.VOLUMES])
+        state = await self._control.read_state()
+        levels.require(state, [levels.VOLUMES])
         _check_replaceable(state, params.name, node, stop=stop)
         async with AsyncExitStack() as stack:
             try:
@@ -201,7 +202,8 @@ async def _decompressed(archive: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
     decompressor = Decompressor()
     data = None
     while data != b"":
-        chunks = decompressor.feed(data := await anext(archive, b""))
+        data = await anext(archive, b"")
+        chunks = decompressor.feed(data)
         try:
             for chunk in chunks:
                 yield chunk
@@ -240,9 +242,8 @@ def check_deletion(state: ClusterState, volume: vs.LocalVolume, node: Node, *, f
     """Check a deletion through Docker's API as `remove` would. There `force` usually means that the volume
     need not exist, so it covers no data of an existing service. Raises ClusterError.
     """
-    if (replicated := replicas.active(state, volume.name)) and any(
-        one.node_id == node.id for one in replicated.copies
-    ):
+    replicated = replicas.active(state, volume.name)
+    if replicated and any(one.node_id == node.id for one in replicated.copies):
         raise FailedPrecondition(f"volume {volume.name} is replicated: remove it with 'swarmpy volume rm'")
     record = state.volume_on(volume.name, node.id)
     if record is not None and (record.hold or record.restore or is_moving(record)):

@@ -38,7 +38,12 @@ def render(state: ClusterState, name: str, node_id: str, status: str) -> dict[st
     )
     if volume is None or copy is None:
         return None
-    role = "" if volume.phase == "retired" else "primary" if copy is volume.copies[0] else "secondary"
+    if volume.phase == "retired":
+        role = ""
+    elif copy is volume.copies[0]:
+        role = "primary"
+    else:
+        role = "secondary"
     details = [role, replica_notes.describe_copy(state, volume, copy)]
     if role == "primary" and volume.is_active and volume.capacity:
         details.append(f"{volume.used_percent}% of {format_size(volume.capacity)}")
