@@ -182,7 +182,8 @@ class Managers:
         """Try each manager. A request that may have changed something is never repeated."""
         failures: list[str] = []
         headers = {**headers, "Authorization": self._authorization, "Connection": "keep-alive"}
-        for address in (addresses := self._addresses):
+        addresses = self._addresses
+        for address in addresses:
             if (link := self._reuse(address) or self._open(address, failures)) is None:
                 continue
             is_last = address == addresses[-1]

@@ -41,7 +41,8 @@ def device(node: Node, path: str, context: Context) -> Any:
         if is_unresolved("".join(parts), node, context):
             return Section(node.where, **{"target": entry["source"], **entry})
         return Section(node.where, **_checked(devices.make_device, node, path, *parts)._asdict())
-    if is_unresolved(text := string(node, path, context), node, context):
+    text = string(node, path, context)
+    if is_unresolved(text, node, context):
         return text
     return Section(node.where, **_checked(devices.parse_device, node, path, text)._asdict())
 

@@ -105,7 +105,9 @@ class _Builder:
         return node
 
     def _children(self) -> Iterator[Any]:
-        while not isinstance(event := next(self.events), yaml.CollectionEndEvent):
+        for event in self.events:
+            if isinstance(event, yaml.CollectionEndEvent):
+                return
             yield event
 
     def _mapping(self, depth: int) -> dict[str, Node]:
@@ -122,7 +124,8 @@ class _Builder:
             value = self.node(next(self.events), depth)
             own[key.source] = value if value.where == key.where else replace(value, where=key.where)
         if merge := own.pop("<<", None):
-            for source in merge.value if isinstance(merge.value, list) else [merge]:
+            sources = merge.value if isinstance(merge.value, list) else [merge]
+            for source in sources:
                 if not isinstance(source.value, dict):
                     raise ComposeError(merge.where, "`<<` merges mappings only; refer to a mapping's anchor")
                 for name, value in source.value.items():
@@ -139,7 +142,8 @@ def parse(text: str, name: str, context: Context) -> Node:
             return Node(None, f"{name}:1")
         root = _Builder(events, name, context).node(next(events), 1)
         next(events)
-        if isinstance(event := next(events), yaml.DocumentStartEvent):
+        event = next(events)
+        if isinstance(event, yaml.DocumentStartEvent):
             line = getattr(event.start_mark, "line", 0) + 1
             context.warn(f"{name}:{line}", "only the first YAML document of a file is read")
     except yaml.MarkedYAMLError as error:

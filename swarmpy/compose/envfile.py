@@ -35,7 +35,10 @@ def read_dotenv(
     position = 0
     counted = 0
     line = 1
-    while (position := _end(_BLANK, text, position)) < len(text):
+    while True:
+        position = _end(_BLANK, text, position)
+        if position >= len(text):
+            break
         line += text.count("\n", counted, position)
         counted = position
         where = f"{name}:{line}"

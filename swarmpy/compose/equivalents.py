@@ -113,8 +113,9 @@ def _security_option(node: Node, path: str, context: Context) -> str:
     advice = "services support no-new-privileges, label, seccomp and apparmor=unconfined"
     text: str = checked(privilege, advice)(node, path, context)
     with suppress(ValueError):  # it has a variable, and interpolation is off
-        if (found := privilege(text))[0] == "Seccomp.Profile":
-            return f"seccomp={context.path(found[1])}"
+        field, value = privilege(text)
+        if field == "Seccomp.Profile":
+            return f"seccomp={context.path(value)}"
     return text
 
 

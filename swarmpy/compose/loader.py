@@ -247,7 +247,8 @@ def _weight(value: Any) -> tuple[int, int]:
     """The number of values and of characters in a normalised value."""
     if not isinstance(value, dict | list):
         return 1, len(value) if isinstance(value, str) else 0
-    weights = [_weight(item) for item in ([*value, *value.values()] if isinstance(value, dict) else value)]
+    children = [*value, *value.values()] if isinstance(value, dict) else value
+    weights = [_weight(item) for item in children]
     return 1 + sum(values for values, _ in weights), sum(text for _, text in weights)
 
 
@@ -355,25 +356,33 @@ def _resolve_environment(name: str, service: Section, environ: Mapping[str, str]
         )
     if "" in result:
         raise ComposeError(result.where, "an environment variable has no name; write NAME=VALUE")
-    path = f"services.{name}.environment"
-    for key, value in result.items() if context.interpolate else ():
-        if value == "":  # it may be empty on purpose, so only a release's record tells of a loss
-            is_set = key in environ
-            has_effect = bool(environ.get(key))
-            context.uses.append(VariableUse(key, result.where, path, is_set, has_effect, has_default=True))
-        if value is None:
-            result[key] = context.lookup(key, result.where)
-            context.note_passed(key, result[key], result.where, path)
-        elif not value and environ.get(key):
-            result[key] = environ[key]
-            context.warn(
-                result.where,
-                f"{quote(key)} is empty, so it takes its value from your environment, as in `docker stack "
-                "deploy`; unset it there to keep it empty",
-            )
-        context.budget.spend(result.where, 0, 0 if value else len(result[key] or ""))
+    if context.interpolate:
+        _fill_empty_variables(result, f"services.{name}.environment", environ, context)
     for key, source in sources.items():
         if source is not None and key not in written:
             source.in_effect[key] = result[key]
     if result:
         service["environment"] = result
+
+
+def _fill_empty_variables(
+    variables: Section, path: str, environ: Mapping[str, str], context: Context
+) -> None:
+    """Give each variable that has no value, or an empty one, its value from the user's environment."""
+    where = variables.where
+    for key, value in variables.items():
+        if value == "":  # it may be empty on purpose, so only a release's record tells of a loss
+            is_set = key in environ
+            has_effect = bool(environ.get(key))
+            context.uses.append(VariableUse(key, where, path, is_set, has_effect, has_default=True))
+        if value is None:
+            variables[key] = context.lookup(key, where)
+            context.note_passed(key, variables[key], where, path)
+        elif not value and environ.get(key):
+            variables[key] = environ[key]
+            context.warn(
+                where,
+                f"{quote(key)} is empty, so it takes its value from your environment, as in `docker stack "
+                "deploy`; unset it there to keep it empty",
+            )
+        context.budget.spend(where, 0, 0 if value else len(variables[key] or ""))

@@ -177,11 +177,8 @@ def _lost_keys(base: Section, override: Section) -> Iterator[str]:
     for key, value in base.items():
         if key in override.tags or value is False:
             continue
-        if (
-            isinstance(value, Section)
-            and value
-            and isinstance(other := override.get(key, Section()), Section)
-        ):
+        other = override.get(key, Section())
+        if isinstance(value, Section) and value and isinstance(other, Section):
             yield from (f"{key}.{inner}" for inner in _lost_keys(value, other))
         elif key not in override or (isinstance(value, list) and value != override[key]):
             yield key

@@ -57,7 +57,10 @@ def _only_port(service: Section) -> int:
     for match in filter(None, map(_EXPOSED.fullmatch, service.get("expose", ()))):
         if (match[3] or "tcp").lower() == "tcp":
             targets |= {int(match[1]), int(match[2] or match[1])}
-    return port if len(targets) == 1 and (port := min(targets)) < 2**16 else 0
+    if len(targets) != 1:
+        return 0
+    (port,) = targets
+    return port if port < 2**16 else 0
 
 
 def _claims(services: dict[str, Section]) -> Iterator[tuple[str, str, str, str]]:

@@ -281,8 +281,13 @@ def record(fields: Mapping[str, Reader], *required: str) -> Reader:
 
 
 def short_or_long(short: Reader, long: Reader) -> Reader:
-    """`long` for a mapping, otherwise `short`."""
-    return lambda node, path, context: (long if isinstance(node.value, dict) else short)(node, path, context)
+    """Return a reader that uses `long` for a mapping, and `short` for anything else."""
+
+    def read(node: Node, path: str, context: Context) -> Any:
+        reader = long if isinstance(node.value, dict) else short
+        return reader(node, path, context)
+
+    return read
 
 
 def shorthand(key: str, long: Reader) -> Reader:
@@ -296,8 +301,11 @@ def ignored(keys: str, reason: str, met: str = "") -> dict[str, Reader]:
     """
 
     def read(node: Node, path: str, context: Context) -> None:
-        is_scalar = not isinstance(node.value, list | dict)
-        if node.source.lower() not in ("", *met.split()) if is_scalar else node.value:
+        if isinstance(node.value, list | dict):
+            is_set = bool(node.value)
+        else:
+            is_set = node.source.lower() not in ("", *met.split())
+        if is_set:
             context.warn(node.where, f"{path} is ignored: {reason}")
 
     return dict.fromkeys(keys.split(), read)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Any
 
 from swarmpy.compose import readers
@@ -39,13 +40,17 @@ def _parse(value: str | Section, where: str, path: str) -> routes.Route:
     try:
         if isinstance(value, str):
             return routes.parse_route(value)
-        return routes.from_options(
-            (key, str(item).lower() if isinstance(item, bool) else item)
-            for key, items in value.items()
-            for item in (items if isinstance(items, list) else [items])
-        )
+        return routes.from_options(_option_pairs(value))
     except ValueError as error:
         raise ComposeError(where, f"invalid {path}: {error}") from None
+
+
+def _option_pairs(route: Section) -> Iterator[tuple[str, Any]]:
+    """Yield the options of a route in the long syntax. A list repeats its key."""
+    for key, value in route.items():
+        items = value if isinstance(value, list) else [value]
+        for item in items:
+            yield key, str(item).lower() if isinstance(item, bool) else item
 
 
 def label(service: Section) -> dict[str, str]:

@@ -91,7 +91,8 @@ _long_port = record(
 def _port(node: Node, path: str, context: Context) -> list[Any]:
     if isinstance(node.value, dict):
         ports = [_long_port(node, path, context)]
-        if isinstance(published := ports[0].get("published"), range):
+        published = ports[0].get("published")
+        if isinstance(published, range):
             ports = [Section(node.where, **{**ports[0], "published": number}) for number in published]
     else:
         ports = shortforms.port(node, path, context)

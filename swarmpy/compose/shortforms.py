@@ -63,7 +63,9 @@ def volume(node: Node, path: str, context: Context) -> Section | str:
         return Section(node.where, type="volume", target=text)
     kind = "bind" if text[0] in "./~" else "volume"
     result = ShortMount(node.where, type=kind, source=parts[0], target=parts[1])
-    for option in parts[2].split(",") if len(parts) == 3 else ():
+    if len(parts) != 3:
+        return result
+    for option in parts[2].split(","):
         if option in ("ro", "rw"):
             result["read_only"] = option == "ro"
         elif option == "nocopy":
@@ -79,7 +81,10 @@ def split_words(text: str) -> list[str]:
     """Split a command line as Docker does. Unlike in `shlex`, `#` starts a comment only before a word."""
     words: list[str] = []
     position = 0
-    while (gap := _SEPARATOR.match(text, position)) and (position := gap.end()) < len(text):
+    while gap := _SEPARATOR.match(text, position):
+        position = gap.end()
+        if position == len(text):
+            break
         parts = []
         while match := _WORD_PART.match(text, position):
             part = match[match.lastindex or 0]

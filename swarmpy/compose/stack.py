@@ -50,7 +50,9 @@ def convert(project: Project, namespace: str) -> Stack:
     for name, service in project.model["services"].items():
         spec = _add_service(name, service, scope, stack)
         on_host = not service.get("networks") and spec["TaskTemplate"]["Networks"] == [{"Target": "host"}]
-        for key, attachment in () if on_host else service_networks(service).items():
+        if on_host:
+            continue
+        for key, attachment in service_networks(service).items():
             networks.setdefault(key, scope.definition("networks", key, attachment.where))
     specs = dict(zip(project.model["services"], stack.services, strict=True))
     stack.optional = optional.convert(project, scope, specs, stack.warnings)

@@ -29,7 +29,9 @@ def explain_updates(stack: Stack, namespace: str, deployed: Mapping[str, Json]) 
                 f"service {applied.service} is updated to apply `{applied.key}`, which swarmpy 0.2.0 and "
                 "`docker stack deploy` ignore",
             )
-    for spec in stack.services if stack.uses_name else ():
+    if not stack.uses_name:
+        return
+    for spec in stack.services:
         if (old := deployed.get(spec["Name"])) is None:
             continue
         where = stack.locations[f"service/{spec['Name']}"]

@@ -246,8 +246,10 @@ def _literal(token: Token) -> str | int | float:
     text = token.text
     if token.kind == "string":
         return unquote(text)
-    if token.kind == "char" and len(character := unquote(text)) == 1:
-        return to_bytes(character)[0] if "\udc80" <= character <= "\udcff" else ord(character)
+    if token.kind == "char":
+        character = unquote(text)
+        if len(character) == 1:
+            return to_bytes(character)[0] if "\udc80" <= character <= "\udcff" else ord(character)
     if token.kind != "number":
         raise _unexpected(token)
     if len(text) <= _MAX_NUMBER_LENGTH:

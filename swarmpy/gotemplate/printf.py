@@ -91,7 +91,14 @@ def _scalar(value: Any, verb: str, flags: str, width: int, precision: int | None
 
 
 def _integer(value: int, verb: str, flags: str, width: int, precision: int | None) -> str:
-    sign = "-" if value < 0 else "+" if "+" in flags and verb != "v" else " " if " " in flags else ""
+    if value < 0:
+        sign = "-"
+    elif "+" in flags and verb != "v":
+        sign = "+"
+    elif " " in flags:
+        sign = " "
+    else:
+        sign = ""
     prefix = {"b": "0b", "o": "0", "x": "0x", "X": "0X"}.get(verb, "") if "#" in flags else ""
     if precision is None:
         precision = width - len(sign) if "0" in flags and "-" not in flags else 0

@@ -183,7 +183,12 @@ def _enable_live_restore(machine: Machine) -> tuple[list[Change], str]:
     is_flag = re.search(rf"^[^#\n]*--{_LIVE_RESTORE}\b", machine.engine_unit, re.MULTILINE)
     if is_flag or config.get(_LIVE_RESTORE) is True:
         return [], ""
-    was = "no file" if DAEMON_JSON not in machine.files else "false" if _LIVE_RESTORE in config else "unset"
+    if DAEMON_JSON not in machine.files:
+        was = "no file"
+    elif _LIVE_RESTORE in config:
+        was = "false"
+    else:
+        was = "unset"
     return _write(machine, DAEMON_JSON, _json(config | {_LIVE_RESTORE: True})), was
 
 

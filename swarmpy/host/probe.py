@@ -126,7 +126,9 @@ def _listed_modules(root: Path, index: str) -> set[str]:
 def _text(path: Path) -> str:
     try:
         data = path.read_bytes()
-        return (gzip.decompress(data) if path.suffix == ".gz" else data).decode(errors="replace")
+        if path.suffix == ".gz":
+            data = gzip.decompress(data)
+        return data.decode(errors="replace")
     except OSError:
         return ""
 

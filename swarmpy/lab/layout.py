@@ -300,7 +300,8 @@ def clean_up_root() -> None:
         if any(base.glob("*/lab.json")):
             return
         record_file = base / "made"
-        for point in record_file.read_text().split() if record_file.exists() else []:
+        mount_points = record_file.read_text().split() if record_file.exists() else []
+        for point in mount_points:
             try:
                 Path(point).rmdir()
             except OSError:

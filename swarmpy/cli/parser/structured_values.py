@@ -347,7 +347,9 @@ def parse_file_reference(text: str) -> dict[str, Any]:
     name = ""
     file: dict[str, Any] = {"Name": "", "UID": "0", "GID": "0", "Mode": 0o444}
     fields = _split_csv(text)
-    for field in [f"source={text}"] if len(fields) == 1 and "=" not in text else fields:
+    if len(fields) == 1 and "=" not in text:
+        fields = [f"source={text}"]
+    for field in fields:
         key, equals, value = field.partition("=")
         key = key.lower()
         if not equals:

@@ -52,7 +52,10 @@ class ProtocolError(Exception):
 
 def read_frames(source: IO[bytes]) -> Iterator[tuple[Frame, int, bytes]]:
     """Yield the type, channel and payload of each frame until `source` ends. Raises ProtocolError."""
-    while len(header := source.read(_HEADER.size)) == _HEADER.size:
+    while True:
+        header = source.read(_HEADER.size)
+        if len(header) != _HEADER.size:
+            return
         kind, channel, length = _HEADER.unpack(header)
         if not min(Frame) <= kind <= max(Frame) or length > MAX_PAYLOAD:
             raise ProtocolError(f"invalid frame header {header.hex()}")
@@ -158,7 +161,10 @@ class _Channel:
 
     def _copy_from_socket(self) -> None:
         with suppress(OSError):
-            while (size := self._await_credit()) and (data := self._sock.recv(size)):
+            while size := self._await_credit():
+                data = self._sock.recv(size)
+                if not data:
+                    break
                 with self._changed:
                     self._credit -= len(data)
                 self._send(Frame.DATA, data)

@@ -46,7 +46,8 @@ def setup_script(objects: Iterable[tuple[str, Json]], notes: list[str]) -> str:
         if kind == "network":
             words += [*networks.flags(spec), "--", name]
         else:
-            words += [f"--template-driver={driver}"] if (driver := dig(spec, "Templating", "Name")) else []
+            if driver := dig(spec, "Templating", "Name"):
+                words.append(f"--template-driver={driver}")
             words += ["--", name, f"{kind}s/{file_name(name)}"]
         lines.append(f"exists {kind} {shlex.quote(name)} || swarmpy {kind} create {shlex.join(words)}\n")
     return _SETUP + "".join(lines)

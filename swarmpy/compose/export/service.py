@@ -120,7 +120,8 @@ def _host_settings(container: Fields) -> Json:
         privileges.skip(profile, {"Mode": "default"})
     hosts = []
     for entry in container.take("Hosts") or ():
-        if len(words := entry.split()) < 2:
+        words = entry.split()
+        if len(words) < 2:
             container.note("Hosts", f"{entry!r} is left out, because it is not an address and a name")
         hosts += [f"{name}:{words[0]}" for name in words[1:]]
     ulimits = {}

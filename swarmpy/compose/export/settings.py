@@ -62,4 +62,6 @@ def notes(cluster: Json) -> list[str]:
 def _flag_values(field: str, value: Any) -> list[Any]:
     if field in _DURATIONS:
         return [duration(value)]
-    return value if isinstance(value, list) else ["true" if value is True else value]
+    if isinstance(value, list):
+        return value
+    return ["true" if value is True else value]

@@ -48,7 +48,8 @@ def describe(summary: dict[str, Any], *, from_file: bool = True) -> Iterator[str
         yield f"{kind.capitalize() + ':':11}{', '.join(items) or 'none'}"
     if receivers := summary.get("receivers"):
         yield f"Receivers: {', '.join(receivers)}"
-    for number, item in enumerate(images := summary.get("images", [])):
+    images = summary.get("images", [])
+    for number, item in enumerate(images):
         source = "pushed" if item["pushed"] else "registry"
         yield f"{'' if number else 'Images:':11}{item['image']} ({source}; for {', '.join(item['services'])})"
     if from_file and any(item["pushed"] for item in images):

@@ -79,7 +79,8 @@ def create(parsed: ParsedArgs) -> int:
 def use(parsed: ParsedArgs) -> int:
     """Make a context the current one, and name the variables that override it."""
     with _locked() as stored:
-        context = stored.get(name := parsed.args[0])
+        name = parsed.args[0]
+        context = stored.get(name)
         _save(stored._replace(current=name))
     echo(name)
     overriding = [

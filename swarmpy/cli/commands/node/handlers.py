@@ -92,7 +92,9 @@ def ls(parsed: ParsedArgs) -> int:
         rows = [row | dict.fromkeys(USAGE_HEADERS, "-") | usage.get(row["ID"], {}) for row in rows]
         columns += tuple(USAGE_HEADERS)
     print_list(rows, _HEADERS | USAGE_HEADERS, columns, format_=format_, quiet=quiet)
-    for node in nodes if not quiet else ():
+    if quiet:
+        return 0
+    for node in nodes:
         if reason := (node.get("ManagerStatus") or {}).get("Stalled"):
             warn(escape_control(f"Warning: manager {node['Description']['Hostname']} is stalled: {reason}"))
         if (message := (node.get("Status") or {}).get("Message", "")).startswith(_DUPLICATE_NOTICE):

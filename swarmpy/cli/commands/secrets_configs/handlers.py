@@ -72,8 +72,9 @@ def update(parsed: ParsedArgs) -> int:
         "POST", f"/swarmpy/v1/{kind}s/{path_segment(name)}/revisions", {"Data": _read_base64(kind, path)}
     )
     echo(name)
-    for service in response["Services"] if not parsed.get_bool("quiet") else ():
-        warn(f"Updating service {service['Name']}")
+    if not parsed.get_bool("quiet"):
+        for service in response["Services"]:
+            warn(f"Updating service {service['Name']}")
     if not parsed.get_bool("detach"):
         ids = [item["ID"] for item in response["Services"]]
         wait_for_services(client, ids, quiet=parsed.get_bool("quiet"), skip_canaries=kind == "secret")

@@ -83,7 +83,8 @@ def _wait_for_run(client: Client, service_id: str, iteration: int, *, quiet: boo
         if found["state"] != "running":
             return found
         if status and not quiet and (line := f"run {found['number']}: {_progress(status)}") != shown:
-            echo(shown := line)
+            shown = line
+            echo(line)
         if status and (reason := stall.observe(status, time.monotonic(), count_failures=False)):
             raise CommandError(escape_control(f"run {found['number']} is still waiting: {reason}"))
         time.sleep(POLL_INTERVAL)

@@ -129,7 +129,9 @@ def print_services(services: list[dict[str, Any]], parsed: ParsedArgs) -> None:
     print_list(
         rows, _HEADERS, _DEFAULT_COLUMNS, format_=parsed.get_str("format"), quiet=parsed.get_bool("quiet")
     )
-    for service in () if parsed.get_bool("quiet") or parsed.get_str("format") else services:
+    if parsed.get_bool("quiet") or parsed.get_str("format"):
+        return
+    for service in services:
         for wait in ((service.get("ServiceStatus") or {}).get("VolumeWaits") or ())[:1]:
             warn(escape_control(f"Warning: service {service['Spec']['Name']} is {wait}"))
 

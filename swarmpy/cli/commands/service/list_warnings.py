@@ -144,7 +144,9 @@ def _check_dns(before: Spec, after: Spec, parsed: ParsedArgs) -> Iterator[str]:
             yield f"--{field.flag}-add and --{field.flag}-rm sort the list: the order is now {', '.join(new)}"
     options = _DNS_OPTIONS.entries(after)
     for added in parsed.get_list("dns-option-add"):
-        for other in options if added in options else ():
+        if added not in options:
+            continue
+        for other in options:
             if other != added and other.partition(":")[0] == added.partition(":")[0]:
                 yield f"--dns-option-add {added} does not replace {other}: add --dns-option-rm {other}"
 
@@ -207,7 +209,9 @@ def _check_ports(before: Spec, after: Spec, parsed: ParsedArgs) -> Iterator[str]
             ]
             hint = f"; did you mean '{_port_target(similar[0])}'?" if similar else ""
             yield f"{flag} has no effect: no port has this target port, protocol and mode{hint}"
-        for other in matches if port.get("PublishedPort") else ():
+        if not port.get("PublishedPort"):
+            continue
+        for other in matches:
             if _format_port(other) not in map(_format_port, [*removals, *new]):
                 yield f"{flag} removes {_format_port(other)}: the published port is not compared"
     remaining = [other for other in old if _port_target(other) not in map(_port_target, removals)]

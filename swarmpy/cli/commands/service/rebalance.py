@@ -52,7 +52,10 @@ def _plan_lines(services: list[Json]) -> Iterator[str]:
         for move in service["moves"]:
             yield f"{name}.{move['slot']}: move from {move['from']['hostname']} to {move['to']['hostname']}"
     count = sum(len(service["moves"]) for service in services)
-    yield f"{count} {'task' if count == 1 else 'tasks'} to move" if count else "Nothing to move"
+    if count:
+        yield f"{count} {'task' if count == 1 else 'tasks'} to move"
+    else:
+        yield "Nothing to move"
 
 
 def _follow(client: Client, names: dict[str, str]) -> int:

@@ -23,7 +23,8 @@ def restart(parsed: ParsedArgs) -> int:
             echo(name)
         except CommandError as error:
             failures[name] = error.message
-    for name in [] if parsed.get_bool("detach") else [name for name in services if name not in failures]:
+    awaited = [] if parsed.get_bool("detach") else [name for name in services if name not in failures]
+    for name in awaited:
         try:
             wait_for_service(client, name, quiet=parsed.get_bool("quiet"), skip_hold=True)
         except CommandError as error:

@@ -34,7 +34,9 @@ DEFAULTS: dict[str, Spec] = {
 
 def ensure_section(spec: Spec, path: str) -> Spec:
     """Return the object at a dotted path, creating it if it is missing or null."""
-    for name in path.split(".") if path else ():
+    if not path:
+        return spec
+    for name in path.split("."):
         inner = spec.get(name)
         if inner is None:
             inner = spec[name] = {}

@@ -419,8 +419,14 @@ def _update_capabilities(spec: Spec, parsed: ParsedArgs) -> None:
         to_drop = to_drop - {"RESET"}
         drop = set()
     for cap in to_drop - to_add:
-        (add.discard if cap in add else drop.add)(cap)
+        if cap in add:
+            add.discard(cap)
+        else:
+            drop.add(cap)
     for cap in to_add:
-        (drop.discard if cap in drop else add.add)(cap)
+        if cap in drop:
+            drop.discard(cap)
+        else:
+            add.add(cap)
     set_field(container, "CapabilityAdd", ["ALL"] if "ALL" in add else sorted(add))
     set_field(container, "CapabilityDrop", ["ALL"] if "ALL" in drop else sorted(drop))

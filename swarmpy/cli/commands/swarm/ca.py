@@ -116,7 +116,11 @@ def _follow(client: Client, *, quiet: bool) -> str:
     total = 0
     reported = set[str]()
     try:
-        while rotation := (status := _poll(client))["rotation"]:
+        while True:
+            status = _poll(client)
+            rotation = status["rotation"]
+            if not rotation:
+                break
             if rotation["phase"] != phase:
                 phase, since = rotation["phase"], time.monotonic()
             total = rotation["nodes"]
@@ -129,8 +133,9 @@ def _follow(client: Client, *, quiet: bool) -> str:
     except KeyboardInterrupt:
         warn("Operation continuing in background. Run `swarmpy swarm ca` to check its progress.")
         raise
-    for label in PHASES.values() if total else ():
-        writer.update_line(label, f"{total}/{total}")
+    if total:
+        for label in PHASES.values():
+            writer.update_line(label, f"{total}/{total}")
     return str(status["root"])
 
 

@@ -65,9 +65,10 @@ def format_report(report: dict[str, Any]) -> list[str]:
         lines += [f"{'':10}Fix: {finding['fix']}", ""]
     counts = Counter(finding["severity"] for finding in report["findings"])
     if counts:
-        words = (
-            f"{count} {name}{'s' * (count > 1 and name != 'critical')}" for name, count in counts.items()
-        )
+        words = []
+        for name, count in counts.items():
+            is_plural = count > 1 and name != "critical"
+            words.append(f"{count} {name}s" if is_plural else f"{count} {name}")
         lines.append(f"{', '.join(words)}.")
     elif report["without"]:
         lines.append(f"Every service would keep running without {', '.join(report['without'])}.")

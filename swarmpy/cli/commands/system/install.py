@@ -79,8 +79,9 @@ def _apply_changes(action: str, changes: Sequence[Change], *, dry_run: bool) -> 
     for change in changes:
         echo(f"would {change}" if dry_run else str(change))
         if dry_run:
-            for line in change.diff() if isinstance(change, Write) else ():
-                echo(f"    {line}")
+            if isinstance(change, Write):
+                for line in change.diff():
+                    echo(f"    {line}")
             continue
         sys.stdout.flush()
         try:

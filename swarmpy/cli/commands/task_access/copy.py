@@ -52,7 +52,10 @@ def run(parsed: ParsedArgs) -> int:
     client = Client(parsed.host)
     with Progress(quiet=parsed.get_bool("quiet") or not sys.stderr.isatty()) as progress:
         copy = _Copy(client, container_path(client, source_task or target_task), parsed, progress)
-        (copy.download if source_task else copy.upload)(source, destination)
+        if source_task:
+            copy.download(source, destination)
+        else:
+            copy.upload(source, destination)
         progress.say(f"Copied {format_bytes(copy.size)} to {parsed.args[1]}")
     return 0
 

@@ -64,9 +64,8 @@ def run(parsed: ParsedArgs) -> int:
         if interactive:
             threading.Thread(target=copy_input, args=(sock,), daemon=True).start()
         chunks = receive(sock)
-        for kind, data in (
-            ((STDOUT, chunk) for chunk in chunks) if terminal else _frames(client, path, chunks)
-        ):
+        frames = ((STDOUT, chunk) for chunk in chunks) if terminal else _frames(client, path, chunks)
+        for kind, data in frames:
             write(STDOUT if kind == STDOUT else STDERR, data)
     return _exit_code(client, path)
 

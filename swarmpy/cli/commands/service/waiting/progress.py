@@ -370,7 +370,12 @@ class ServiceProgress:
                 node: task for node, task in latest.items() if STATE_ORDER[task["DesiredState"]] <= RUNNING
             }
         replicas = ((spec.get("Mode") or {}).get("Replicated") or {}).get("Replicas")
-        desired_count = len(latest) if is_global else (1 if replicas is None else int(replicas))
+        if is_global:
+            desired_count = len(latest)
+        elif replicas is None:
+            desired_count = 1
+        else:
+            desired_count = int(replicas)
         if not self._initialize(is_global, desired_count):
             return False
         if self._done:
@@ -449,11 +454,12 @@ class ServiceProgress:
             self._writer.update_line(
                 "active tasks", f"{active} out of {min(job['MaxConcurrent'], total - complete)} tasks"
             )
-        for slot_key, task in latest.items() if total <= MAX_PROGRESS_BARS else ():
-            text = task["Status"].get("Err") or task["Status"]["State"].ljust(STATE_WIDTH)
-            self._writer.update_line(f"{slot_key + 1}/{total}" if job else short_id(slot_key), text)
         if total > MAX_PROGRESS_BARS:
             self._show_first_error(latest)
+        else:
+            for slot_key, task in latest.items():
+                text = task["Status"].get("Err") or task["Status"]["State"].ljust(STATE_WIDTH)
+                self._writer.update_line(f"{slot_key + 1}/{total}" if job else short_id(slot_key), text)
         self._show_failures(client, statuses[0])
         if statuses[0]["gave_up"] and not active and complete < total:
             reason = statuses[0]["failures"][-1]["error"] if statuses[0]["failures"] else "a task was stopped"
