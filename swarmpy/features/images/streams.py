@@ -234,7 +234,8 @@ async def relay_blobs(sender: Stream, receiver: Stream) -> None:
 
 async def _chunks(stream: Stream) -> AsyncGenerator[bytes, None]:
     while message := await next_message(stream):
-        if not isinstance(data := message.get("data"), bytes) or not data:
+        data = message.get("data")
+        if not isinstance(data, bytes) or not data:
             raise Unavailable(str(message.get("failed", "malformed message"))[:500])
         yield data
 
@@ -245,7 +246,8 @@ async def verified(blob: Blob, chunks: AsyncGenerator[bytes, None]) -> AsyncGene
     size = 0
     async with aclosing(chunks):
         async for data in chunks:
-            if (size := size + len(data)) > blob.size:
+            size += len(data)
+            if size > blob.size:
                 break
             checksum.update(data)
             yield data

@@ -121,7 +121,8 @@ class AccessLog:
             while request.follow or not live:
                 reply = await stream.reply()
                 entries += filter(request.selects, reply.entries)
-                if live := live or reply.live:
+                live = live or reply.live
+                if live:
                     resume = self._since.get(node.id, request.since)
                     self._since[node.id] = max([resume, *(entry.at + 1 for entry in entries)])
                     yield [Line(node, entry) for entry in entries]

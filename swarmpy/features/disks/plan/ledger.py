@@ -180,7 +180,8 @@ def is_foreign(ledger: Ledger, image: EngineImage) -> bool:
 
 
 def _own_tags(ledger: Ledger, image_id: str) -> tuple[str, ...]:
-    return own.tags if (own := ledger.images.get(image_id)) else ()
+    own = ledger.images.get(image_id)
+    return own.tags if own else ()
 
 
 def _is_own(ledger: Ledger, image: EngineImage) -> bool:

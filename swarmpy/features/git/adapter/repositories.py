@@ -74,7 +74,8 @@ class _Sandbox:
 
 @asynccontextmanager
 async def _sandbox(repository: GitRepository) -> AsyncIterator[_Sandbox]:
-    for program in ("git",) if repository.url.startswith("https:") else ("git", "ssh"):
+    programs = ("git",) if repository.url.startswith("https:") else ("git", "ssh")
+    for program in programs:
         if shutil.which(program, path="/usr/local/bin:/usr/bin:/bin") is None:
             raise Unavailable(f"{program} is not installed: install it on every manager")
     pipe = asyncio.subprocess.PIPE

@@ -142,10 +142,12 @@ def _fetch(repository: GitRepository, commit: str, branch: str) -> None:
 def _check_out(repository: GitRepository, commit: str, options: LoadOptions) -> tuple[Reply, loader.Contexts]:
     """The commit is fetched by its ID, so no branch's name is ever an argument."""
     _give(_GIT)
-    _give(tree := _FILES / loader.DIRECTORY.lstrip("/"))
+    tree = _FILES / loader.DIRECTORY.lstrip("/")
+    _give(tree)
     is_fetched = False
     try:
-        _git("init", "--quiet", "--bare", "--template=", *(["--object-format=sha256"] * (len(commit) == 64)))
+        object_format = ["--object-format=sha256"] if len(commit) == 64 else []
+        _git("init", "--quiet", "--bare", "--template=", *object_format)
         _fetch(repository, commit, options.branch)
         is_fetched = True
         shutil.rmtree(_KEYS)

@@ -193,7 +193,8 @@ class FollowsApi:
             secret = (secret or self._context.entropy.token(24).hex()) if changes.webhook else ""
         for auth in new.logins.values():
             body.validate_auth(auth)
-        rules.check(new := replace(new, limits=limits, webhook_secret=secret))
+        new = replace(new, limits=limits, webhook_secret=secret)
+        rules.check(new)
         return new
 
     async def unfollow(self, request: web.Request) -> web.Response:
@@ -248,7 +249,8 @@ def _held_reply(state: ClusterState, follow: Follow) -> render.Json:
 
 
 def _find(state: ClusterState, request: web.Request) -> Follow:
-    follow = state.follows.get(name := request.match_info["name"])
+    name = request.match_info["name"]
+    follow = state.follows.get(name)
     if follow is None or not follow.branch:
         raise HttpError(404, f"stack {name[:100]} follows no repository: see 'swarmpy stack ls'")
     return follow

@@ -134,11 +134,10 @@ def follow(parsed: ParsedArgs) -> int:
             echo(f"Add this deploy key to the repository, with read access, and repeat the command:\n{key}")
         raise
     _print_host_key(reply)
-    echo(
-        escape_control(
-            f"Stack {name} follows {reply['branch']}" + f" of {reply.get('url')}" * ("url" in reply)
-        )
-    )
+    summary = f"Stack {name} follows {reply['branch']}"
+    if "url" in reply:
+        summary += f" of {reply['url']}"
+    echo(escape_control(summary))
     for warning in reply.get("warnings", ()):
         warn(f"Warning: {warning}")
     if secret := reply.get("webhook_secret"):

@@ -300,7 +300,8 @@ class Deployment:
         await self._report("deployed", release=release)
 
     async def _prepare(self, user: User, step: stacks.Step, removed: tuple[str, ...]) -> None:
-        if isinstance(command := step.command, ReviseFile):
+        command = step.command
+        if isinstance(command, ReviseFile):
             command = msgspec.structs.replace(command, skip=command.skip + removed)
         if command is not None:
             await self._leader.submit_for(_caller(user), command)

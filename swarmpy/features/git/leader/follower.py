@@ -143,8 +143,10 @@ async def _persist(name: str, job: Job) -> None:
         try:
             await job()
         except (ClusterError, TimeoutError) as error:
-            if logged != (logged := str(error)):
-                logger.info("followed stack waits: job=%r reason=%r", name, logged)
+            reason = str(error)
+            if reason != logged:
+                logger.info("followed stack waits: job=%r reason=%r", name, reason)
+                logged = reason
             await asyncio.sleep(delay)
             delay = min(2 * delay, MAX_RETRY)
         else:

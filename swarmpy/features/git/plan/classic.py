@@ -29,7 +29,8 @@ def with_owned_workdirs(body: list[str], base_users: Sequence[str]) -> list[str]
             users[stage] = "" if "$" in inherited else inherited  # an ARG ends with its stage
         elif keyword == "USER":
             users[stage] = rest
-        elif keyword == "WORKDIR" and _USER.fullmatch(owner := users[stage]):
+        elif keyword == "WORKDIR" and _USER.fullmatch(users[stage]):
+            owner = users[stage]
             if {":", "$"}.isdisjoint(owner):
                 owner += ":0"  # COPY would need a group with the user's name
             lines.append(f"COPY --from=empty_0 --chown={owner} {json.dumps(['/empty', rest])}")

@@ -85,7 +85,10 @@ def rewrite(
     for instruction in instructions.parse(text):
         if instruction.keyword == "FROM":
             stages.append([])
-        (stages[-1] if stages else preamble).append(instruction)
+        if stages:
+            stages[-1].append(instruction)
+        else:
+            preamble.append(instruction)
     names: dict[str, int] = {}
     for index, stage in enumerate(stages):
         for name in stage[0].rest.lower().split()[2:3]:

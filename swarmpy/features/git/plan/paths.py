@@ -188,7 +188,8 @@ class _Paths:
         own = {use.path for use in uses}
         for use in uses:
             is_whole = "." in (use.path, use.bind.project_path)
-            for path in sorted(self._volumes & own if is_whole else self._volumes):
+            candidates = self._volumes & own if is_whole else self._volumes
+            for path in sorted(candidates):
                 if relative := below(path, use.path):
                     target = f"{use.target}/{relative}"
                     inner = (other for other in taken if below(other, use.target))

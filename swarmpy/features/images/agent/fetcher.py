@@ -191,7 +191,8 @@ class ImageFetcher:
             config = parse_config(b"".join([data async for data in self._read(channel, image.config)]))
         except ValueError as error:
             raise EngineError(f"image {image.name} has a malformed configuration: {error}") from None
-        if not platforms.runs_on(config.architecture, architecture := self._facts().architecture):
+        architecture = self._facts().architecture
+        if not platforms.runs_on(config.architecture, architecture):
             raise EngineError(
                 f"image {image.name} is built for {config.architecture}, but this node is {architecture}: "
                 "build it for this architecture, or constrain the service with node.platform.arch"

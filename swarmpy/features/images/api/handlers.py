@@ -107,15 +107,19 @@ class ImagesApi:
         nodes = await inventory.collect(control, state) if ask else []
         uses = images.uses(state)
         parts = {variant.id for image in state.images for variant in image.variants}
-        listed = [
-            _image(image, held := images.parts(state, image))
-            | {
+
+        def describe(image: Image) -> dict[str, Any]:
+            held = images.parts(state, image)
+            return _image(image, held) | {
                 "tags": image.tags,
                 "pushed_at": render.timestamp(image.created_at),
                 "used_by": uses.get(image.id, []),
                 "copies": [_node(item.node) for item in nodes if all(map(item.stores, held))],
                 "nodes": [_node(item.node) for item in nodes if any(one.id in item.loaded for one in held)],
             }
+
+        listed = [
+            describe(image)
             for image in sorted(state.images, key=lambda image: -image.created_at)
             if image.id not in parts or image.tags or image.id in uses
         ]

@@ -86,7 +86,8 @@ class BodyReader:
         is_last = False
         try:
             while not is_last:
-                is_last = not (chunk := await anext(chunks, b""))
+                chunk = await anext(chunks, b"")
+                is_last = not chunk
                 for data in decompressor.feed(chunk):
                     yield data
                     await asyncio.sleep(0)  # a small chunk can hold a lot

@@ -92,8 +92,9 @@ def build_all(client: Client, builds: Sequence[Build], *, quiet: bool, record: b
                     if not quiet:
                         warn(tail[-1])
         except (CommandError, OSError, ValueError) as error:
-            for line in tail if quiet else ():
-                warn(line)
+            if quiet:
+                for line in tail:
+                    warn(line)
             hint = EMULATION_HINT if any("exec format error" in line for line in tail) else ""
             raise CommandError(
                 f"{build.where}: cannot build {build.title}: {error}\n{hint}Nothing was changed."

@@ -139,18 +139,20 @@ def prune(parsed: ParsedArgs) -> int:
         name = names.get(image_id, _short(image_id))
         echo(escape_control(f"{'Would remove' if dry_run else 'Removed'} {name} from {', '.join(places)}"))
     size = format_bytes(reply["reclaimed_bytes"])
-    echo(
-        f"{'Would reclaim' if dry_run else 'Reclaimed'} {size} in each store" if names else "No unused images"
-    )
+    if names:
+        echo(f"{'Would reclaim' if dry_run else 'Reclaimed'} {size} in each store")
+    else:
+        echo("No unused images")
     for node in reply["unreachable"]:
         warn(
             escape_control(f"Warning: node {node['name']} was skipped, so prune again later: {node['error']}")
         )
-    if failures := [
+    failures = [
         escape_control(f"cannot remove {_short(copy['id'])} from {copy['node']['name']}: {copy['error']}")
         for copy in reply["copies"]
         if copy["error"]
-    ]:
+    ]
+    if failures:
         raise CommandError("\n".join(failures))
     return 0
 

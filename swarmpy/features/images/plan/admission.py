@@ -71,13 +71,14 @@ def _record_platforms(state: ClusterState, command: c.RecordPlatforms, name: str
     """Merging happens here, so that concurrent pushes of different platforms all count."""
     image = images.combine(command.images, images.find(state, name) if command.merge else None)
     recorded = {put.item.id: put for put in _record(state, image, name)}
-    for part in command.images.values() if image.variants else ():
-        known = state.images.get(part.id)
-        if known is None:
-            recorded[part.id] = Put(replace(part, name=name), "image push")
-        elif known.layers != part.layers:  # the Engine has compressed them differently
-            tags = tuple(tag for tag in known.tags if tag != name)
-            recorded[part.id] = Put(replace(known, tags=tags, layers=part.layers), "image push")
+    if image.variants:
+        for part in command.images.values():
+            known = state.images.get(part.id)
+            if known is None:
+                recorded[part.id] = Put(replace(part, name=name), "image push")
+            elif known.layers != part.layers:  # the Engine has compressed them differently
+                tags = tuple(tag for tag in known.tags if tag != name)
+                recorded[part.id] = Put(replace(known, tags=tags, layers=part.layers), "image push")
     return list(recorded.values()), c.Result(id=image.id)
 
 

@@ -50,7 +50,8 @@ class Rollout:
         wanted = [self.api.get(f"/nodes/{path_segment(name)}")["ID"] for name in names]
         for address in [parse_address(text) for text in self.parsed.args if text not in names]:
             self._log_in(cluster, address.host, self._with_user(address), None)
-        for key in cluster.nodes if self.parsed.get_bool("all") else wanted:
+        selected = cluster.nodes if self.parsed.get_bool("all") else wanted
+        for key in selected:
             if key not in self.machines:
                 self._log_in(cluster, cluster.nodes[key].name, self._address(cluster.nodes[key]), key)
         if any(cluster.nodes[key].manager for key in self.machines):

@@ -72,13 +72,14 @@ def alarm(facts: Facts, begun: Sequence[tuple[Problem, Sequence[Problem]]]) -> N
     lines = [f"{outage}: {fix}." for outage, fix in outages.items()]
     for problem, effects in begun:
         lines.append(_describe(problem))
-        if (
-            problem.kind == "node"
-            and (node := facts.state.nodes[problem.subject]).status.state == NodeState.DOWN
-        ):
-            names = {service.name for service in services_lost_with(facts.state, node)}
-            lines += [f"Services that had tasks or data there: {listed(names)}."] if names else []
-        lines += [] if problem.outage else [f"Fix: {problem.fix}."]
+        if problem.kind == "node":
+            node = facts.state.nodes[problem.subject]
+            if node.status.state == NodeState.DOWN:
+                names = {service.name for service in services_lost_with(facts.state, node)}
+                if names:
+                    lines.append(f"Services that had tasks or data there: {listed(names)}.")
+        if not problem.outage:
+            lines.append(f"Fix: {problem.fix}.")
         lines += [f"As a result: {_describe(effect)}" for effect in effects]
     is_critical = bool(outages) or any(item.severity == "critical" for item in everything)
     title = _headline(begun[0][0]) + _and_more(len(begun) - 1)
@@ -101,7 +102,7 @@ def recovery(facts: Facts, ended: Sequence[Alert], remaining: Sequence[Problem])
 
 def lost_quorum(wall: int, state: ClusterState, reached: Iterable[str], members: int) -> Notification:
     """Report that the managers with the node IDs `reached` find no leader."""
-    names = [node.hostname if (node := state.nodes.get(key)) else key for key in reached]
+    names = [state.nodes[key].hostname if key in state.nodes else key for key in reached]
     lines = [
         f"No leader: {len(names)} of {members} managers answer ({listed(names)}), "
         f"and {majority(members)} must work. Tasks keep running, but nothing is replaced or deployed.",

@@ -149,7 +149,10 @@ def _wait_while(state: str, ask: Callable[[], Any]) -> None:
     """Repeat `ask` while the task is in `state`, and say why if that takes long. Raises CommandError."""
     explain_at = time.monotonic() + QUIET_TIME
     shown = ""
-    while (found := _progress(ask))["state"] == state:
+    while True:
+        found = _progress(ask)
+        if found["state"] != state:
+            return
         if time.monotonic() > explain_at and found["message"] not in ("", shown):
             shown = found["message"]
             warn(f"Waiting: {shown}")
@@ -179,7 +182,10 @@ def _progress(ask: Callable[[], Any]) -> Any:
 
 def _exit_code(client: Client, path: str) -> int:
     deadline = time.monotonic() + TIMEOUT
-    while (found := _progress(lambda: client.get(path)))["delivered"] and time.monotonic() < deadline:
+    while True:
+        found = _progress(lambda: client.get(path))
+        if not found["delivered"] or time.monotonic() >= deadline:
+            break
         if found["state"] == "exited":
             return int(found["exit_code"])
         time.sleep(POLL_INTERVAL)

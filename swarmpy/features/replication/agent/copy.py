@@ -153,9 +153,8 @@ class CopyWorker:
         for volume in await self._agent.volumes.find(name):
             if volume.driver != "local" or volume.options:
                 raise ReplicaError(f"volume {name} has a driver or options, so it cannot be replicated")
-            if users := [
-                item.name for item in volume.containers if item.running and (idle or not item.task_id)
-            ]:
+            users = [item.name for item in volume.containers if item.running and (idle or not item.task_id)]
+            if users:
                 raise ReplicaError(
                     f"volume {name} is in use by running container {', '.join(users)}: stop that"
                 )

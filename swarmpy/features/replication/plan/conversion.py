@@ -116,9 +116,10 @@ def free_port(state: ClusterState) -> int:
     taken.update(port.published_port for service in state.services for port in service.ports)
     used = (item for node in state.nodes for item in node.host_usage.ports)
     taken.update(port for item in used for port in range(item.first, item.last + 1))
-    if (port := next((port for port in PORTS if port not in taken), None)) is None:
-        raise FailedPrecondition(f"all TCP ports from {PORTS[0]} to {PORTS[-1]} are in use")
-    return port
+    for port in PORTS:
+        if port not in taken:
+            return port
+    raise FailedPrecondition(f"all TCP ports from {PORTS[0]} to {PORTS[-1]} are in use")
 
 
 def without_copies(volume: ReplicatedVolume) -> ReplicatedVolume:

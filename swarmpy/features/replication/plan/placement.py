@@ -85,11 +85,10 @@ def obstacle(state: ClusterState, volume: ReplicatedVolume, tasks: Collection[Ta
     """Return why the node cannot get a new copy of the volume now, or ""."""
     if not is_reachable(node) or is_shutting_down(node):
         return "it is down"
-    if (
-        reason := replicas.lacks_support(node)
-        or unsuitable(state, tasks, node)
-        or durability.refusal(node, volume)
-    ):
+    reason = (
+        replicas.lacks_support(node) or unsuitable(state, tasks, node) or durability.refusal(node, volume)
+    )
+    if reason:
         return reason
     if safety(node) is Safety.UNKNOWN and durability.can_report(node):
         return "it has not reported its file system yet"

@@ -43,9 +43,8 @@ def volume_problems(facts: Facts) -> Iterator[Problem]:
             yield from _copy_problems(facts.state, volume)
             yield from _storage_problems(facts.state, volume)
             yield from _size_problems(volume)
-        if volume.phase in ("converting", "reverting") and (
-            error := replica_notes.obstacle(facts.now, volume)
-        ):
+        is_changing = volume.phase in ("converting", "reverting")
+        if is_changing and (error := replica_notes.obstacle(facts.now, volume)):
             fix = f"remove the cause, and it is tried again; {_SEE}"
             yield _problem(volume, "volume-conversion", "warning", "Not converted", error, fix)
 
@@ -114,9 +113,10 @@ def risks(facts: Facts) -> Iterator[Problem]:
             detail = f"only ext4 and XFS are safe, and swarmpy on {listed(older)} does not check for them"
             fix = "run 'swarmpy node upgrade --all'"
             yield _problem(volume, "volume-unchecked", "warning", "Unknown file system", detail, fix)
-        if plain := [
+        plain = [
             name for name in placement.companions(state, volume.name) if not replicas.active(state, name)
-        ]:
+        ]
+        if plain:
             detail = f"its tasks also need volume {listed(plain)}, and would wait for the node that has that"
             fix = f"run 'swarmpy volume replicate {plain[0]} --size SIZE', or add x-replicated to it"
             yield _problem(volume, "volume-companion", "warning", "Cannot fail over", detail, fix)

@@ -69,7 +69,10 @@ def due_steps(assignment: Assignment, device: Device | None, known: Circumstance
         if is_new and not known.has_namesake:
             yield Step.RESERVE
     elif assignment.role == "primary":
-        yield from (_converting if assignment.converting else _primary)(assignment, device, known)
+        if assignment.converting:
+            yield from _converting(assignment, device, known)
+        else:
+            yield from _primary(assignment, device, known)
     elif device.primary:
         yield Step.ABANDON if device.frozen or device.mounted else Step.DEMOTE
     elif assignment.role == "discarded":

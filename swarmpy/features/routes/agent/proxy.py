@@ -90,8 +90,10 @@ class RouteProxy(AgentPart):
                 self._session_number += 1
             case m.NetworkUpdates():
                 self.changed()
-            case m.RouteCertificates() if (complete := self._cache.update(message)) is not None:
-                self.set_certificates(complete)
+            case m.RouteCertificates():
+                complete = self._cache.update(message)
+                if complete is not None:
+                    self.set_certificates(complete)
 
     def set_certificates(self, certificates: Certificates) -> None:
         """Replace all certificates. Until the first call, the proxy keeps those that it has."""
@@ -227,7 +229,8 @@ class RouteProxy(AgentPart):
 
     async def _serve_status(self, _request: Empty) -> traffic.ProxyStatus:
         if self.proxy is not None:
-            self._waiters.append(passed := asyncio.Event())
+            passed = asyncio.Event()
+            self._waiters.append(passed)
             self._wake.set()
             await passed.wait()
         is_running = self.proxy is not None and self.proxy.is_running()

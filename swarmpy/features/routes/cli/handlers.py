@@ -41,5 +41,6 @@ def warn_of_certificates(routes: list[dict[str, Any]]) -> None:
     """Warn once of each host whose certificate has a problem."""
     for host, certificate in {route["host"]: route["certificate"] for route in routes}.items():
         if certificate["error"]:
-            retry = f"; next attempt at {at[:19]}Z" if (at := certificate["next_attempt"]) else ""
+            at = certificate["next_attempt"]
+            retry = f"; next attempt at {at[:19]}Z" if at else ""
             warn(f"Warning: certificate for {host}: {certificate['error']}{retry}")

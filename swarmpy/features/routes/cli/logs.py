@@ -29,7 +29,8 @@ def logs(parsed: ParsedArgs) -> int:
     follow = parsed.get_bool("follow")
     status = 0
     query = [("tail", parse_tail(parsed.get_str("tail"))), ("follow", str(int(follow)))]
-    query += [("since", parse_since(since))] if (since := parsed.get_str("since")) else []
+    if since := parsed.get_str("since"):
+        query.append(("since", parse_since(since)))
     query += [("ref", reference) for reference in parsed.args]
     for line in read_lines(Client(parsed.host).stream(f"/swarmpy/v1/routes/logs?{urlencode(query)}", {})):
         entry = json.loads(line)

@@ -211,11 +211,12 @@ class _OpenOrder:
 
     async def _advance(self, *, resumed: bool) -> OrderStatus:
         status = await self._read()
-        for delay in VALIDATION_DELAYS if resumed else ():
-            if status.state != "answer":
-                break
-            await asyncio.sleep(delay)
-            status = await self._read()
+        if resumed:
+            for delay in VALIDATION_DELAYS:
+                if status.state != "answer":
+                    break
+                await asyncio.sleep(delay)
+                status = await self._read()
         answered = False
         for delay in POLL_DELAYS:
             if status.state in ("valid", "invalid"):

@@ -36,11 +36,18 @@ def certificate_status(now: int, state: ClusterState, service: Service, route: R
     item = certificates.needed_by(state, service, route)
     error = certificates.obstacle(state, item) or (item.failure.message if item.failure else "")
     name: State = "failed" if error else "pending"
-    if item.chain:
-        name = "expired" if item.not_after <= now else "renewal-failed" if error else "valid"
+    if item.chain and item.not_after <= now:
+        name = "expired"
+    elif item.chain:
+        name = "renewal-failed" if error else "valid"
     if name == "expired" and not error and certificates.secret_of(state, item):
         error = "the certificate has expired: store a new one with 'swarmpy secret update'"
     step = orders.next_step(now, state, item)
-    at = 0 if step is None else orders.renewal_time(now, item) if step.action == "ask" else step.at
+    if step is None:
+        at = 0
+    elif step.action == "ask":
+        at = orders.renewal_time(now, item)
+    else:
+        at = step.at
     in_use = certificates.served(state, item) or item
     return CertificateStatus(name, in_use.not_before, in_use.not_after, error, at if at > now else 0)

@@ -69,7 +69,9 @@ def backend_name(service: str, route: Route) -> str:
 
 
 def _servers(route: Route, endpoints: Iterable[Endpoint]) -> Iterator[Server]:
-    for endpoint in () if route.redirect else endpoints:
+    if route.redirect:
+        return
+    for endpoint in endpoints:
         port = dict(endpoint.route_ports).get(route.port, route.port)
         if port and endpoint.addresses:
             yield Server(endpoint.id, endpoint.addresses[0], port, endpoint.version)

@@ -85,7 +85,8 @@ class RestoresApi:
         check_name(query.get("as") or name)
         async with output.reporting():
             control = self._context.control()
-            cluster = require_cluster(state := await control.read_state())
+            state = await control.read_state()
+            cluster = require_cluster(state)
             if cluster.snapshots is None:
                 raise FailedPrecondition("no repository is configured: run 'swarmpy snapshot configure'")
             target = lookup.node(state, query["node"]).id if query.get("node") else ""
@@ -152,7 +153,8 @@ class RestoresApi:
             if dry_run:
                 await audit(request, backup.VERIFIED, cluster=manifest.cluster_id, snapshot=manifest.id)
             else:
-                with (store := self._store()).hold():  # until the state that refers to the blobs is in use
+                store = self._store()
+                with store.hold():  # until the state that refers to the blobs is in use
                     await self._load_images(repository, manifest.cluster, recovery.state, store, output.emit)
                     manager = await backup.become_manager(self._context, request, recovery.state, grace)
                 await output.emit({"manager": manager})

@@ -181,7 +181,8 @@ async def _test(
 async def disable(context: ApiContext, request_id: str) -> dict[str, Any]:
     """Remove the settings and the nodes' local copies, and return the nodes that still have theirs."""
     control = context.control()
-    if settings_of(state := await control.read_state()) is not None:
+    state = await control.read_state()
+    if settings_of(state) is not None:
         await context.submit(ConfigureSnapshots(request_id=request_id, settings=None))
     nodes = [node for node in state.nodes if levels.node_level(node.description) >= levels.SNAPSHOTS.level]
     problems = await ask_each(nodes, lambda node: remove_copies(control.open_stream, node))

@@ -78,7 +78,12 @@ def _require_complete(result: dict[str, Any], outcome: str) -> None:
 def _volume_row(volume: dict[str, Any]) -> list[str]:
     stored = not volume["error"] and not volume["retired"]
     how = _METHODS.get(volume["method"], f"frozen for {volume['frozen_for'] / 1e9:.2f}s")
-    result = "FAILED" if volume["error"] else f"stored, {how}" if stored else how
+    if volume["error"]:
+        result = "FAILED"
+    elif stored:
+        result = f"stored, {how}"
+    else:
+        result = how
     cells = volume["name"], volume["node"]["name"], format_bytes(volume["size"]) if stored else "-", result
     return [escape_control(cell) for cell in cells]
 
@@ -109,7 +114,8 @@ def _run(parsed: ParsedArgs, *, verify: bool) -> dict[str, Any] | None:
         waiting = "waiting for an earlier snapshot or verification" if result["state"] == "queued" else ""
         progress = "removing expired snapshots" if pending else waiting or result["progress"]
         if progress not in ("", shown) and not parsed.get_bool("quiet"):
-            warn(escape_control(shown := progress))
+            shown = progress
+            warn(escape_control(progress))
 
 
 def _row(item: dict[str, Any], *, full: bool) -> dict[str, str]:

@@ -54,11 +54,10 @@ def restore_volume(parsed: ParsedArgs) -> int:
     if parsed.get_bool("list") == bool(parsed.args):
         raise CommandError("name one volume, or use --list without one")
     mode, allowed = ("cancel", ("from",)) if parsed.args else ("list", ())
-    for flag in (
-        ("at", "as", "cancel", "cluster", "from", "node", "overwrite") if parsed.get_bool(mode) else ()
-    ):
-        if parsed.has(flag) and flag not in (mode, *allowed):
-            raise CommandError(f"--{flag} cannot be combined with --{mode}")
+    if parsed.get_bool(mode):
+        for flag in ("at", "as", "cancel", "cluster", "from", "node", "overwrite"):
+            if parsed.has(flag) and flag not in (mode, *allowed):
+                raise CommandError(f"--{flag} cannot be combined with --{mode}")
     if not parsed.args:
         _print_restores(client.get(RESTORES)["restores"])
         return 0

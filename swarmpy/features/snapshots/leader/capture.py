@@ -194,7 +194,8 @@ class Capture:
     async def _open_and_save_cluster(self, results: Results) -> None:
         self._activities[""] = "opening the repository"
         present = {item.id for item in await self._read_repository()}
-        for entry in self._previous.volumes if self._previous else ():
+        previous_entries = self._previous.volumes if self._previous else ()
+        for entry in previous_entries:
             node = self._state.nodes.get(entry.node_id)
             if (
                 entry.restic_id in present

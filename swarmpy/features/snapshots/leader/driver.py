@@ -138,7 +138,8 @@ class SnapshotDriver:
         try:
             while not (await asyncio.wait([work], timeout=PROGRESS_INTERVAL))[0]:
                 if (progress := "; ".join(sorted(activities.values())[:5])) != run.progress:
-                    await self._record(run := replace(run, progress=progress))
+                    run = replace(run, progress=progress)
+                    await self._record(run)
         finally:
             work.cancel()
             await asyncio.wait([work])

@@ -82,7 +82,8 @@ class _Attempt:
                 repository, snapshot = await access.enter_async_context(await self._source(state, node))
                 params = vs.RestoreParams(repository=repository, snapshot=snapshot, target=target)
                 opening = open_call(self._leader.open_stream, node, vs.RESTORE, params)
-                await self._stage(stream := await streams.enter_async_context(opening))
+                stream = await streams.enter_async_context(opening)
+                await self._stage(stream)
                 await access.aclose()
                 await self._commit(stream, node)
         except AlreadyExists:
@@ -106,7 +107,8 @@ class _Attempt:
         await expect(stream, "ready")
         await self._enter("copying")
         while "staged" not in (message := await stream.recv()):
-            if not isinstance(size := message.get("bytes"), int) or not 0 <= size < 1 << 63:
+            size = message.get("bytes")
+            if not isinstance(size, int) or not 0 <= size < 1 << 63:
                 raise Unavailable("the node sent an unexpected message: check its version")
             if size != self.status.copied:
                 await self._enter("copying", copied=size)
@@ -170,7 +172,8 @@ class VolumeRestorer:
     def _reconcile(self, group: TaskGroup, state: ClusterState) -> None:
         self._jobs = {key: job for key, job in self._jobs.items() if not job[1].done()}
         for key, (attempt, task) in self._jobs.items():
-            wanted = volume.restore if (volume := state.volumes.get(key)) else None
+            volume = state.volumes.get(key)
+            wanted = volume.restore if volume else None
             is_wanted = wanted and (wanted.id, wanted.target) == (attempt.status.id, attempt.status.target)
             if not is_wanted and not task.cancelling() and (wanted or attempt.status.phase != "committing"):
                 task.cancel()

@@ -110,7 +110,8 @@ def _configure(state: ClusterState, settings: SnapshotSettings | None) -> list[C
         if settings.legacy_nodes is not None or (old is not None and old.legacy_nodes is not None):
             settings = replace(settings, legacy_nodes=isolation.legacy_nodes(state))
     is_isolated = settings is not None and settings.legacy_nodes is not None
-    level = max(cluster.feature_level, (ISOLATED_SNAPSHOTS if is_isolated else SNAPSHOTS).level)
+    feature = ISOLATED_SNAPSHOTS if is_isolated else SNAPSHOTS
+    level = max(cluster.feature_level, feature.level)
     cluster = replace(cluster, snapshots=settings, feature_level=level)
     changes: list[Change] = [Put(cluster, "snapshot settings")]
     if settings is None or old is None or old.repository.location != settings.repository.location:

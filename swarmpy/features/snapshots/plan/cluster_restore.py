@@ -40,10 +40,10 @@ def prepare(state: ClusterState, manifest: Manifest, repository: Repository, *, 
     changes: list[Change] = [Put(replace(cluster, snapshots=replace(settings, suspended=True)))]
     changes += [Delete("image", image.id) for image in images.unused(state)]
     changes += _known_snapshots(state, manifest)
-    for node in () if grace else state.nodes:
-        changes.append(
-            Put(replace(node, status=replace(node.status, state=NodeState.DOWN, message=MESSAGE_LOST)))
-        )
+    if not grace:
+        for node in state.nodes:
+            down = replace(node.status, state=NodeState.DOWN, message=MESSAGE_LOST)
+            changes.append(Put(replace(node, status=down)))
     recorded = [
         (item, sources.entry_for(state, manifest, item)) for item in state.volumes if _is_current(item)
     ]

@@ -66,9 +66,8 @@ def conclude(
     assert state.cluster is not None
     present = by_short_id(stored)
     fresh, errors = _fresh_entries(state, run, results, present)
-    old = (
-        one for one in (previous.volumes if previous else ()) if one.restic_id[:SHORT_ID_LENGTH] in present
-    )
+    previous_entries = previous.volumes if previous else ()
+    old = (one for one in previous_entries if one.restic_id[:SHORT_ID_LENGTH] in present)
     entries = {(one.name, one.node_id): one for one in old if not _has_moved(state, one, fresh)} | fresh
     cluster = results.cluster or (previous.cluster if previous else None)
     messages = [*results.errors, *_describe(state, errors)]

@@ -80,7 +80,8 @@ def plan(now: int, state: ClusterState) -> Plan:
     unplaced: list[Volume] = []
     for volume in state.restoring_volumes():
         restore = restore_of(volume)
-        if _due(restore) <= now if restore.requested else _is_old_copy(volume):
+        is_over = _due(restore) <= now if restore.requested else _is_old_copy(volume)
+        if is_over:
             changes.append(end(volume, "its restore is over"))
         elif restore.requested:
             continue
@@ -188,9 +189,10 @@ class Targets:
 
         obstacles = []
         for node in sorted(self._nodes, key=rank):
-            if not (
-                obstacle := self.obstacle(group, node) or ("" if is_active(node) else "it is not active")
-            ):
+            obstacle = self.obstacle(group, node)
+            if not obstacle and not is_active(node):
+                obstacle = "it is not active"
+            if not obstacle:
                 self._record(group, node.id)
                 return node.id
             obstacles.append(f"{node.hostname}: {obstacle}")
@@ -226,7 +228,10 @@ class Targets:
         state = self._state
         members = {item.id for item in group}
         for task in self._tasks(group).values():
-            for other in state.volumes_of(user := user_of(task)) if task.slot else ():
+            if not task.slot:
+                continue
+            user = user_of(task)
+            for other in state.volumes_of(user):
                 is_needed = user in other.users and other.name in task_volumes(state, task, other.node_id)
                 node = state.nodes.get(restore_of(other).target if is_restoring(other) else other.node_id)
                 if is_needed and other.id not in members and is_reachable(node):

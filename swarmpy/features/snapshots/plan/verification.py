@@ -29,7 +29,8 @@ def due(now: int, state: ClusterState) -> int:
     last = latest(state, verify=True)
     if last is not None and last.errors:
         return last.requested_at if last.scheduled and abs(now - last.ended_at) >= RETRY_INTERVAL else 0
-    return now if _week(state, now) != _week(state, last.requested_at if last else settings.since) else 0
+    since = last.requested_at if last else settings.since
+    return now if _week(state, now) != _week(state, since) else 0
 
 
 def part_of(state: ClusterState, run: Snapshot) -> tuple[int, int]:

@@ -145,7 +145,10 @@ async def unpack_blobs(
 ) -> None:
     """Store the blobs of an archive, each only if it is `wanted` and has its digest."""
     reader = _Reader(chunks, progress)
-    while any(header := await reader.read(tarfile.BLOCKSIZE)):
+    while True:
+        header = await reader.read(tarfile.BLOCKSIZE)
+        if not any(header):  # a block of zeros ends the archive
+            break
         try:
             entry = tarfile.TarInfo.frombuf(header, "ascii", "replace")
         except tarfile.HeaderError:

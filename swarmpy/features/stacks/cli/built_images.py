@@ -86,7 +86,8 @@ def _with_service_platforms(
             for key, service in project.model["services"].items()
             if sections.image_name(key, service, name) == item.image
         }
-        if len(wanted := set(users.values()) - {""}) != 1:
+        wanted = set(users.values()) - {""}
+        if len(wanted) != 1:
             continue
         specs = (one["Spec"] for one in list_stack_objects(client, name, "/services"))
         offers = [dig(spec, "TaskTemplate.Placement.Platforms") for spec in specs if spec["Name"] in users]

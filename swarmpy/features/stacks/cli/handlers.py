@@ -92,9 +92,10 @@ def ps(parsed: ParsedArgs) -> int:
 def services(parsed: ParsedArgs) -> int:
     """List a stack's services."""
     name = parsed.args[0]
-    if objects := list_stack_objects(
+    objects = list_stack_objects(
         Client(parsed.host), name, "/services", parsed.get_list("filter"), status="true"
-    ):
+    )
+    if objects:
         print_services(objects, parsed)
     else:
         warn(f"Nothing found in stack: {name}")
@@ -126,9 +127,10 @@ def remove(parsed: ParsedArgs) -> int:
                         failures.append(f"cannot remove {kind} {object_name}: {error.message}")
     for name in sorted(followed.by_stack(client).keys() & names):
         warn(f"Warning: the next commit deploys {name} again, unless you run 'swarmpy stack unfollow {name}'")
-    for name in names if not parsed.get_bool("detach") and not failures else ():
-        outlast_outage(partial(_wait_until_stopped, client, name), warn)
-        wait_for_nodes(client)
+    if not parsed.get_bool("detach") and not failures:
+        for name in names:
+            outlast_outage(partial(_wait_until_stopped, client, name), warn)
+            wait_for_nodes(client)
     if failures:
         raise CommandError("\n".join(failures))
     return 0

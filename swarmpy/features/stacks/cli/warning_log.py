@@ -29,12 +29,14 @@ class WarningLog:
 
     def is_new(self, warning: str, line: str) -> bool:
         """Note a warning, which is printed as `line`. Return whether the caller should do that."""
-        self.keys.add(key := warning_key(warning))
+        key = warning_key(warning)
+        self.keys.add(key)
         if key in self._printed_before:
             self._repeated[key] = line
         return key not in self._printed_before
 
     def add(self, warning: str, text: str = "") -> None:
         """Print a warning if it is new. `text` is its wording for the user, if that differs."""
-        if self.is_new(warning, line := f"Warning: {text or warning}"):
+        line = f"Warning: {text or warning}"
+        if self.is_new(warning, line):
             warn(line)

@@ -141,7 +141,9 @@ def _check_member(state: ClusterState, stack: str, kind: str, name: str, label: 
     if label != stack:
         raise PermissionDenied(f"Labels[{NAMESPACE_LABEL}] must be {stack}")
     if (found := state.named(REGISTRY[kind], name)) is not None and stack_of(found) != stack:
-        external = f", or declare it as external, which needs the grant {kind}={name}" * (kind != "service")
+        external = ""
+        if kind != "service":
+            external = f", or declare it as external, which needs the grant {kind}={name}"
         raise PermissionDenied(
             f"Name: it exists, and is not part of stack {stack}: use another name{external}"
         )

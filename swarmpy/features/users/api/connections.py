@@ -261,7 +261,8 @@ class Connections:
         current_user.set(user)  # each request has a task, and so a context, of its own
         current_caller.set(self._caller(connection, user))
         spare_connection.set(connection.spare)
-        unused_read.set(reads := [read] if request.method == "GET" else [])
+        reads = [read] if request.method == "GET" else []
+        unused_read.set(reads)
         connection.request = request
         connection.body_progress = None
         try:

@@ -205,13 +205,19 @@ class UsersApi:
         # The user of a followed stack acts without credentials.
         is_active = user.credentials or any(follow.user_id == user.id for follow in state.follows)
         retiring = [one.expires_at for one in user.credentials if one.expires_at > now]
+        if 0 < user.expires_at <= now:
+            status = "expired"
+        elif is_active:
+            status = "active"
+        else:
+            status = "revoked"
         return {
             "ID": user.id,
             "Name": user.name,
             "Role": user.role,
             "Stacks": user.stacks,
             "Grants": user.grants,
-            "State": "expired" if 0 < user.expires_at <= now else "active" if is_active else "revoked",
+            "State": status,
             "ExpiresAt": render.timestamp(user.expires_at) if user.expires_at else None,
             "OldTokensExpireAt": render.timestamp(max(retiring)) if retiring else None,
             "DockerHosts": user.hosts,

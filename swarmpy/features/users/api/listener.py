@@ -79,7 +79,8 @@ class Listener:
 
     def _hosts(self, state: ClusterState) -> list[str]:
         view = self._context.local.view()
-        own = [node.hostname] if (node := state.nodes.get(view.node_id)) else []
+        node = state.nodes.get(view.node_id)
+        own = [node.hostname] if node else []
         dialled = (host for user in state.users.rows.values() for host in user.hosts)
         return sorted({"localhost", "127.0.0.1", "::1", view.address, *own, *dialled})
 

@@ -18,8 +18,10 @@ def update(_now: int, state: ClusterState, command: c.UpdateGrants) -> Admitted:
     """Add and remove grants. The stack need not exist. Raises ClusterError."""
     from swarmpy.model import grants
 
-    check_stack_name(stack := command.stack)
-    present = set(found.grants if (found := state.grants.get(stack)) else ())
+    stack = command.stack
+    check_stack_name(stack)
+    found = state.grants.get(stack)
+    present = set(found.grants if found else ())
     try:
         added = [grants.parse(text) for text in command.add]
         removed = {text if text in present else str(grants.parse(text)) for text in command.remove}

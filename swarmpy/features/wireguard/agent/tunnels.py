@@ -94,11 +94,10 @@ class TunnelReconciler:
             known = self._paths
             self._paths = {}
             self.config = config
-            for peer in config.peers if config else ():
-                path = known.get(peer.node_id) or p.new_path(peer, "")
-                self._paths[peer.node_id] = p.with_keys(
-                    path, peer, config.public_key if config else "", _now()
-                )
+            if config:
+                for peer in config.peers:
+                    path = known.get(peer.node_id) or p.new_path(peer, "")
+                    self._paths[peer.node_id] = p.with_keys(path, peer, config.public_key, _now())
             self._apply_at = -inf if config else inf
             self._wake.set()
 

@@ -33,7 +33,8 @@ class PeersApi:
         """Report the WireGuard path of each pair of nodes, or of the pairs that include ?node=."""
         control = self._context.control()
         state = await control.read_state()
-        only = lookup.node(state, name) if (name := request.query.get("node", "")) else None
+        name = request.query.get("node", "")
+        only = lookup.node(state, name) if name else None
         if state.cluster is None or state.cluster.wireguard is None:
             raise HttpError(
                 409,

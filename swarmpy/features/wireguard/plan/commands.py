@@ -45,8 +45,8 @@ def amend(_now: int, state: ClusterState, command: c.AnyCommand, admitted: Admit
 
 
 def _with_tunnel(state: ClusterState, settings: WireGuard, node_id: str, change: Change) -> Change:
-    if isinstance(change, Put) and isinstance(node := change.item, Node) and node.id == node_id:
-        return Put(admission.with_tunnel(state, settings, node), change.cause)
+    if isinstance(change, Put) and isinstance(change.item, Node) and change.item.id == node_id:
+        return Put(admission.with_tunnel(state, settings, change.item), change.cause)
     return change
 
 

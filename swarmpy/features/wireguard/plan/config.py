@@ -39,6 +39,11 @@ def build(state: ClusterState, node: Node) -> TunnelConfig | None:
     everyone = members(state)
     tests_plain = change is not None and change.target == "plain" and not change.errors
     keyed = {peer.id: (peer, tunnel) for peer, tunnel in everyone if tunnel.public_key and peer.id != node.id}
+
+    def usable_relay(peer: Node) -> str:
+        relay = relay_of(node, peer)
+        return relay if relay in keyed else ""
+
     peers = tuple(
         TunnelPeer(
             node_id=peer.id,
@@ -46,7 +51,7 @@ def build(state: ClusterState, node: Node) -> TunnelConfig | None:
             address=tunnel.address,
             probe_address=probe_address(tunnel.address, settings.subnet),
             candidates=candidates(node, peer, settings.port),
-            relay=relay if (relay := relay_of(node, peer)) in keyed else "",
+            relay=usable_relay(peer),
             goes_first=_reachability(peer) > _reachability(node),
             plain_address=peer.plain_vtep if tests_plain else "",
         )

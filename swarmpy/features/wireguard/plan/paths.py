@@ -102,7 +102,8 @@ class Connectivity:
         return usable[0] if usable else current
 
     def _is_direct(self, one: str, other: str) -> bool:
-        return all((seen := self.seen(*pair)) and seen.direct for pair in ((one, other), (other, one)))
+        directions = (self.seen(one, other), self.seen(other, one))
+        return all(seen and seen.direct for seen in directions)
 
     def _is_leg(self, end: Node, relay: str) -> bool:
         """Return whether `end` reaches `relay` directly, and their own pair uses that path."""
@@ -126,7 +127,8 @@ class Connectivity:
         """Return where the node's NAT maps its port. Workers are believed only if no manager sees a NAT."""
         for observers in (self._managers, self._nodes):
             reported = (seen for key in observers if (seen := self.seen(key, node.id)) and seen.direct)
-            if endpoints := [found for seen in reported if (found := _translated(node, seen.endpoint))]:
+            endpoints = [found for seen in reported if (found := _translated(node, seen.endpoint))]
+            if endpoints:
                 return tunnel.endpoint if tunnel.endpoint in endpoints else endpoints[0]
         return tunnel.endpoint
 

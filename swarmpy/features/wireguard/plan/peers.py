@@ -45,7 +45,9 @@ def _pair(state: ClusterState, view: Connectivity, node: Node, peer: Node) -> Pa
     ends = [end for end in (own, view.seen(peer.id, node.id)) if end]
     if not ends:
         return Pair(node, peer, "unknown", relay)
-    legs = [leg for end in (node, peer) if (leg := view.seen(end.id, relay.id))] if relay else ends
+    legs = ends
+    if relay:
+        legs = [leg for end in (node, peer) if (leg := view.seen(end.id, relay.id))]
     age = max((leg.handshake_age for leg in legs if leg.handshake_age is not None), default=None)
     if not all(end.connected for end in ends):
         return Pair(node, peer, "down", relay, handshake_age=age)

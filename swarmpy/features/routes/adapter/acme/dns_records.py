@@ -47,6 +47,8 @@ def set_record(provider: DnsProvider, host: str, value: str, *, present: bool) -
 def _redact(text: str, provider: DnsProvider) -> str:
     """Replace each option's value with its name. Some providers put credentials in URLs."""
     for key, value in sorted(provider.options.items(), key=lambda item: -len(item[1])):
-        for form in (value, quote(value), quote_plus(value)) if value else ():
+        if not value:
+            continue
+        for form in (value, quote(value), quote_plus(value)):
             text = text.replace(form, f"<{key}>")
     return text

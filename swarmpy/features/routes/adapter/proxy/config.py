@@ -257,7 +257,12 @@ def _dispatch_plain(directory: str) -> Iterator[str]:
 
 def _health(config: ProxyConfig) -> Iterator[str]:
     """Answer load balancers, whatever host they name. They ask too often to be logged."""
-    text = "draining" if config.draining else "unavailable" if config.cut_off else "ok"
+    if config.draining:
+        text = "draining"
+    elif config.cut_off:
+        text = "unavailable"
+    else:
+        text = "ok"
     status = 200 if text == "ok" else 503
     yield f" acl health path -m str {HEALTH_PATH}"
     yield " http-request set-log-level silent if health"

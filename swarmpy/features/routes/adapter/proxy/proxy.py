@@ -261,8 +261,10 @@ class HAProxy:
                 weights[key] = 0 if backend.versions else 1
                 arguments = backends.server_arguments(backend, server)
                 additions.append(f"add server {'/'.join(key)} {arguments} weight {weights[key]:d}")
-                additions += [f"enable dynamic-cookie backend {key[0]}"] * backend.route.sticky
-                additions += [f"enable health {'/'.join(key)}"] * backends.is_checked(backend.route)
+                if backend.route.sticky:
+                    additions.append(f"enable dynamic-cookie backend {key[0]}")
+                if backends.is_checked(backend.route):
+                    additions.append(f"enable health {'/'.join(key)}")
             if not present.get(key):
                 additions.append(f"enable server {'/'.join(key)}")
         replies = await run(*additions)

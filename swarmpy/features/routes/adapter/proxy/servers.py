@@ -71,8 +71,12 @@ async def read_servers(worker: int, ask: Callable[[str], Awaitable[list[str]]]) 
 
 def parse_stats(lines: Sequence[str]) -> dict[str, ServerStats]:
     """Parse `show stat` into the tasks' servers, by BACKEND/SERVER."""
-    return {
-        name: ServerStats(
+    stats = {}
+    for row in csv.DictReader(lines, quoting=csv.QUOTE_NONE):
+        name = f"{row.get('# pxname')}/{row.get('svname')}"
+        if not re.fullmatch(r"\S+:\S+/\S+\.\d+", name):
+            continue
+        stats[name] = ServerStats(
             enabled=not (row.get("status") or "").startswith("MAINT") and row.get("weight") != "0",
             sent=_sum(row, "stot"),
             answered=_sum(row, "hrsp_other", *(f"hrsp_{status}" for status in STATUS_CLASSES)),
@@ -82,9 +86,7 @@ def parse_stats(lines: Sequence[str]) -> dict[str, ServerStats]:
             aborted=_sum(row, "cli_abrt"),
             sessions=_sum(row, "scur"),
         )
-        for row in csv.DictReader(lines, quoting=csv.QUOTE_NONE)
-        if re.fullmatch(r"\S+:\S+/\S+\.\d+", name := f"{row.get('# pxname')}/{row.get('svname')}")
-    }
+    return stats
 
 
 def _sum(row: dict[str, str], *columns: str) -> int:
@@ -101,5 +103,5 @@ def parse_pending(lines: Sequence[str]) -> tuple[Counter[str], Counter[str]]:
         is_connecting = int(request, 16) and not int(response, 16)
         if is_connecting or int(response, 16) & _WAITS_FOR_HEADERS:
             pending[f"{backend}/{server}"] += 1
-            waiting[f"{backend}/{server}"] += age != "0s"
+            waiting[f"{backend}/{server}"] += 0 if age == "0s" else 1
     return pending, waiting

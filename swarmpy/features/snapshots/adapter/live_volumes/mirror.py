@@ -356,7 +356,8 @@ class Mirror:
             if block != (os.pread(copy, len(block), offset) if offset < old_size else bytes(len(block))):
                 if offset >= old_size:
                     self._grow(len(block))
-                (write_sparse if sparse else _write)(copy, block, offset)
+                write = write_sparse if sparse else _write
+                write(copy, block, offset)
             elif sparse and _has_filled_hole(origin, copy, offset, offset + len(block)):
                 write_sparse(copy, block, offset)
             offset += len(block)

@@ -106,7 +106,8 @@ def _is_inexact(entry: Entry, info: os.stat_result) -> bool:
 
 def _walk(directory: int, prefix: str = "", *, live: bool = False) -> Iterator[tuple[Entry, os.stat_result]]:
     """Yield the directory and all that is below it."""
-    yield _describe(directory, ".", f"{prefix}.", info := os.fstat(directory)), info
+    info = os.fstat(directory)
+    yield _describe(directory, ".", f"{prefix}.", info), info
     for name in sorted(os.listdir(directory)):
         path = prefix + name
         try:

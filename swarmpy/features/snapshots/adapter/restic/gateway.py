@@ -141,7 +141,8 @@ class RcloneGateway:
             raise ResticError(f"cannot understand rclone's output: {error}") from None
         for file in files:
             volume, node_id, kind, *name = file.path.split("/")
-            if is_volume_directory(directory := f"{root}/{volume}/{node_id}"):
+            directory = f"{root}/{volume}/{node_id}"
+            if is_volume_directory(directory):
                 found[directory].locked |= kind == "locks"
                 if kind == "snapshots" and RESTIC_ID.fullmatch(name[0]):
                     found[directory].snapshots[name[0]] = round(file.mod_time.timestamp() * 1e6) * 1000
@@ -224,7 +225,8 @@ class RcloneGateway:
 
     @asynccontextmanager
     async def _server(self, storage: Repository) -> AsyncIterator[rclone.Server]:
-        shared = self._servers[key := msgspec.json.encode(storage)]
+        key = msgspec.json.encode(storage)
+        shared = self._servers[key]
         shared.users += 1
         try:
             async with shared.starting:
@@ -258,7 +260,8 @@ class RcloneGateway:
         if (path := Path(grant.storage.location)).is_absolute():
             try:
                 for part in posixpath.dirname(grant.directory).split("/"):
-                    await asyncio.to_thread((path := path / part).mkdir, mode=0o700, exist_ok=True)
+                    path /= part
+                    await asyncio.to_thread(path.mkdir, mode=0o700, exist_ok=True)
             except OSError as error:
                 raise ResticError(f"cannot create {path}: {error.strerror}") from None
         async with self._opening:

@@ -161,8 +161,10 @@ class Guard:
         if wanted and kind == "locks":
             return NOT_FOUND if name else _listing({})
         if wanted and kind == "snapshots" and name != wanted:
-            size = None if name else await server.size(f"{self._grant.directory}/snapshots/{wanted}")
-            return NOT_FOUND if name else _listing({} if size is None else {wanted: size})
+            if name:
+                return NOT_FOUND
+            size = await server.size(f"{self._grant.directory}/snapshots/{wanted}")
+            return _listing({} if size is None else {wanted: size})
         if not wanted and kind == "data" and name and method == "GET":
             return None if await self._holds_trees(server, key, name) else FORBIDDEN
         return None

@@ -101,10 +101,12 @@ class ServiceBinds:
         """The sources without which the service is deployed. Its tasks are rejected until a node has them."""
         self.spec = spec
         self.mounts = checked_mounts(spec)
-        self.old: Service | None = old.requested if (old := state.service_named(spec.name)) else None
+        old = state.service_named(spec.name)
+        self.old: Service | None = old.requested if old else None
         self.nodes = {node.id for node in state.nodes if constraints.node_matches(self._own, node)}
         """The IDs of the nodes that the file allows."""
-        started = (task for task in (state.tasks_of(old.id) if old else ()) if task.status.container_id)
+        tasks = state.tasks_of(old.id) if old else ()
+        started = (task for task in tasks if task.status.container_id)
         self._tasks = sorted(
             started, key=lambda task: (task.status.state == TaskState.RUNNING, task.created_at)
         )
@@ -250,7 +252,9 @@ class ServiceBinds:
         pinned = {key for text in texts for key in text.removeprefix("node.id==").split("|")}
         if len(pinned) == 1:
             return pinned
-        return {task.node_id for task in (tasks[-1:] if self._single else tasks)}
+        if self._single:
+            tasks = tasks[-1:]
+        return {task.node_id for task in tasks}
 
     def _may_create(self, mount: Mount) -> bool:
         """Return whether a missing source is created. Unless the file says so, only a new data directory is:
@@ -330,7 +334,9 @@ class ServiceBinds:
     def _check_volumes(self, allowed: set[str]) -> None:
         """Refuse to move a running task away from a local volume that the service still mounts."""
         names = {mount.source for mount in self.spec.task_template.container.mounts}
-        for task in self._tasks if not self._per_node and self._follows_data() else ():
+        if self._per_node or not self._follows_data():
+            return
+        for task in self._tasks:
             if task.status.state != TaskState.RUNNING or task.node_id not in self.nodes - allowed:
                 continue
             mounted = names & {mount.source for mount in task.view.container.mounts}

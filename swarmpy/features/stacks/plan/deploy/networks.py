@@ -52,7 +52,9 @@ def changed_settings(network: Network, desired: NetworkSpec) -> list[str]:
     if not old.keys() <= new.keys() <= old.keys() | allocated or any(old[key] != new[key] for key in old):
         changed.append("subnets")
     drivers = {spec.ipam.driver or "default" for spec in (view, desired)}
-    return changed + ["ipam"] * (len(drivers) > 1 or view.ipam.options != desired.ipam.options)
+    if len(drivers) > 1 or view.ipam.options != desired.ipam.options:
+        changed.append("ipam")
+    return changed
 
 
 def list_leftovers(draft: Draft) -> None:

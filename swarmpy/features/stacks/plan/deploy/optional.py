@@ -160,11 +160,8 @@ def _start_order(
 
 
 def _aliases(draft: Draft, view: ServiceSpec, old: Service | None, keys: OptionalKeys) -> Iterator[_Setting]:
-    present = {
-        (item.target, alias)
-        for item in (old.view.task_template.networks if old else ())
-        for alias in item.aliases
-    }
+    attachments = old.view.task_template.networks if old else ()
+    present = {(item.target, alias) for item in attachments for alias in item.aliases}
     for alias in keys.aliases:
         if (network := draft.state.network_named(alias.network)) is None:
             continue  # the service is refused for that
@@ -204,9 +201,8 @@ def _platform(draft: Draft, view: ServiceSpec, old: Service | None, keys: Option
 
     if any(is_for_platform(text.replace(" ", "")) for text in own):
         return
-    if present := next(
-        filter(is_for_platform, old.view.task_template.placement.constraints if old else ()), ""
-    ):
+    old_constraints = old.view.task_template.placement.constraints if old else ()
+    if present := next(filter(is_for_platform, old_constraints), ""):
         yield _Setting(title, partial(_add_constraint, present), is_urgent=True)
         return
     nodes = [node for node in draft.state.nodes if constraints.node_matches(own, node)]
@@ -243,17 +239,21 @@ def _why_unplaceable(draft: Draft, service: Service) -> str:
 def _route_ports(
     draft: Draft, view: ServiceSpec, old: Service | None, keys: OptionalKeys
 ) -> Iterator[_Setting]:
-    before = {route.address: route for route in (old.view.routes if old else ()) if not route.redirect}
+    if not keys.route_port:
+        return
+    old_routes = old.view.routes if old else ()
+    before = {route.address: route for route in old_routes if not route.redirect}
     tasks = list(draft.state.tasks_of(old.id)) if old else []
     running = any(task.status.state == TaskState.RUNNING for task in tasks)
-    for route in view.routes if keys.route_port else ():
+    for route in view.routes:
         if route.port or route.redirect:
             continue
         title = f"port {keys.route_port} for route {route.address}"
         obstacle = ""
         uses_image = route.address in before and not before[route.address].port
-        for task in tasks if uses_image else ():
-            if len(exposed := task.status.exposed_ports) == 1 and exposed[0] != keys.route_port:
+        for task in tasks:
+            exposed = task.status.exposed_ports
+            if uses_image and len(exposed) == 1 and exposed[0] != keys.route_port:
                 obstacle = f"it is served on the image's port {exposed[0]}; add port= to choose one"
         edit = partial(_set_route_port, route.address, keys.route_port)
         yield _Setting(title, edit, not (uses_image and running), obstacle, is_silent=True)

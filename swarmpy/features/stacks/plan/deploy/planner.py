@@ -33,8 +33,9 @@ def plan(
     for step in bound.directories:
         draft.add(step)
     orphans = [service for service in owned(state, SERVICE, stack.name) if service.name not in names]
-    for service in orphans if stack.prune else ():
-        draft.admit("service", service.name, "remove", c.RemoveService(service=service.id))
+    if stack.prune:
+        for service in orphans:
+            draft.admit("service", service.name, "remove", c.RemoveService(service=service.id))
     if stack.recreate:
         recreate.remove_outdated(draft, survey or Survey(), orphans if stack.prune else [])
     for spec in stack.networks:
@@ -44,10 +45,11 @@ def plan(
     services.deploy(draft, bound.placements)
     files.prune(draft, state)
     networks.list_leftovers(draft)
-    for service in () if stack.prune else orphans:
-        _check_not_renamed(state, draft, service)
-        message = "is no longer in the file and keeps running: --prune removes it"
-        draft.add(Step("service", service.name, "leave", service.id, remaining=(message,)))
+    if not stack.prune:
+        for service in orphans:
+            _check_not_renamed(state, draft, service)
+            message = "is no longer in the file and keeps running: --prune removes it"
+            draft.add(Step("service", service.name, "leave", service.id, remaining=(message,)))
     return draft.steps
 
 

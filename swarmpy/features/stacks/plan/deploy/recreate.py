@@ -34,7 +34,8 @@ def remove_outdated(draft: Draft, survey: Survey, pruned: Iterable[Service]) -> 
             reasons[name] = f"its mode changes from {old.view.mode.api_name} to {view.mode.api_name}"
     outdated: dict[str, tuple[Network, list[str]]] = {}
     for spec in map(network_view, draft.stack.networks):
-        if (network := draft.find_owned(NETWORK, spec.name)) and (changed := changed_settings(network, spec)):
+        network = draft.find_owned(NETWORK, spec.name)
+        if network and (changed := changed_settings(network, spec)):
             outdated[network.id] = (network, changed)
             for service in draft.state.services_using(NETWORK, [network.id]):
                 if service.name not in desired:

@@ -117,7 +117,8 @@ def _deploy_service(draft: Draft, text: str, auth: str, placement: Placement | N
     optional.deploy(draft, spec, old and old.requested, submit)
     stored = draft.state.services[draft.steps[-1].id]
     draft.amend(remaining=tuple(_remaining(draft, stored, service_view(text))))
-    if policy_of(view := stored.requested.view) and view.replicas != service_view(text).replicas:
+    view = stored.requested.view
+    if policy_of(view) and view.replicas != service_view(text).replicas:
         draft.amend(notes=(f"the autoscaler sets its replica count, which is {view.replicas} now",))
     draft.amend(warnings=tuple(databases.warnings(old and old.requested.view, stored.requested.view)))
     draft.amend(notes=tuple(databases.restart_notes(view, draft.steps[-1])))

@@ -87,9 +87,10 @@ def _apply_steps(ledger: Ledger, release: Release, admit: AdmitStep, *, at_least
             )
         except ClusterError as error:
             raise type(error)(f"{step.subject}: {error.message}") from None
-        if changes is None or (
-            (size := size + len(codec.encode(changes))) > MAX_STEP_BYTES and done >= at_least
-        ):
+        if changes is None:
+            break
+        size += len(codec.encode(changes))
+        if size > MAX_STEP_BYTES and done >= at_least:
             break
         ledger.apply(changes)
         done += 1

@@ -30,7 +30,9 @@ def from_plan(steps: Iterable[Step]) -> list[StoredStep]:
     for step in steps:
         if step.command is not None:
             after = tuple(one.id for one in stopping if one.stage < step.stage)
-            stopping = [one for one in stopping if one.id not in after] + [step] * step.awaits_tasks
+            stopping = [one for one in stopping if one.id not in after]
+            if step.awaits_tasks:
+                stopping.append(step)
             stored.append(
                 StoredStep(
                     subject=f"{step.kind} {step.name}",
