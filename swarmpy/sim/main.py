@@ -83,7 +83,8 @@ def main(argv: Sequence[str] | None = None) -> int:
                 features=ALL_BUGS[options.bug].features if options.bug else None,
             )
         _report(outcome, options)
-        failures += outcome.violation is not None
+        if outcome.violation is not None:
+            failures += 1
         if failures and options.first:
             break
     return 1 if failures else 0

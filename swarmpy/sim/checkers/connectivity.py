@@ -58,7 +58,9 @@ class ConnectivityChecker(Checker):
             backends = self._ready_backends(network, ipv6=False)
             if network.view.ingress:
                 for ipv6, targets in ((False, backends), (True, self._ready_backends(network, ipv6=True))):
-                    for machine in stable if targets else ():
+                    if not targets:
+                        continue
+                    for machine in stable:
                         yield from self._check_ingress(machine, network, targets, ipv6=ipv6)
             elif backends:
                 for machine in stable:
@@ -220,7 +222,9 @@ class ConnectivityChecker(Checker):
 
     def _check_listening(self, client: str, service: Service, backend: str | None) -> Iterator[CheckFailure]:
         """Check that `backend` is listening on its ports."""
-        for machine in self.sim.machines.values() if backend else ():
+        if not backend:
+            return
+        for machine in self.sim.machines.values():
             for container in machine.dockerd.all_containers:
                 task = self.checker.state.tasks.get(task_id_of(container))
                 if task is None or backend not in [address for _, address in addresses_of(container)]:

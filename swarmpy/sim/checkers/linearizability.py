@@ -39,7 +39,12 @@ class Op:
 
     def __str__(self) -> str:
         what = f"cas {self.expected}->{self.value}" if self.kind == "cas" else f"{self.kind} {self.value}"
-        outcome = "?" if self.ok is None else ("ok" if self.ok and self.matched else "no")
+        if self.ok is None:
+            outcome = "?"
+        elif self.ok and self.matched:
+            outcome = "ok"
+        else:
+            outcome = "no"
         return (
             f"client {self.client} {what} on {self.key} "
             f"[{self.started_at:.4f}, {self.ended_at:.4f}] {outcome} @{self.index}"
@@ -125,7 +130,8 @@ def _explain_mismatch(writes: Sequence[Op], old_value: Any, value: Any) -> str |
     [op] = writes
     if op.kind == "cas" and op.matched != (old_value == op.expected):
         return f"{op} returned the wrong result"
-    return None if value == (op.value if op.matched else old_value) else f"{op} does not explain the result"
+    expected = op.value if op.matched else old_value
+    return None if value == expected else f"{op} does not explain the result"
 
 
 def is_linearizable(ops: Sequence[Op], initial: Any = None) -> bool:

@@ -157,9 +157,8 @@ class NetworkChecker(Checker):
         )
         if container.networks and not flushed and container.sandbox not in machine.kernel.netfilter.sandboxes:
             yield "wired-first", f"task {task.name} receives traffic before its sandbox is programmed"
-        self.late_listeners += container.listens_at > container.start_time and bool(
-            readiness.awaited_ports(task.endpoint)
-        )
+        if container.listens_at > container.start_time and readiness.awaited_ports(task.endpoint):
+            self.late_listeners += 1
         for port in self.refused_ports(task, container):
             yield "listens-first", f"task {task.name} receives traffic before it listens on port {port}"
 

@@ -53,7 +53,9 @@ class ReplicaChecker:
         self._writing = {key: task for key, task in self._writing.items() if not task.done()}
         for machine in self._sim.machines.values():
             for container in machine.dockerd.containers.values():
-                for name in container.written_volumes if container.state == "running" else ():
+                if container.state != "running":
+                    continue
+                for name in container.written_volumes:
                     if (container.id, name) not in self._writing:
                         write = self._write(machine, container, name)
                         self._writing[container.id, name] = asyncio.create_task(write)

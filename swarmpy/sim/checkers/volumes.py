@@ -28,8 +28,9 @@ class VolumeChecker:
     def _writers(self) -> Iterator[tuple[SimMachine, Container, str]]:
         for machine in self._sim.machines.values():
             for container in machine.dockerd.containers.values():
-                for name in container.written_volumes if container.state == "running" else ():
-                    yield machine, container, name
+                if container.state == "running":
+                    for name in container.written_volumes:
+                        yield machine, container, name
 
     def on_container_start(self, machine: SimMachine, container: Container) -> None:
         """Check that the container has all rows, and is the only writer."""

@@ -221,7 +221,9 @@ class Drbd:
             if len(sources) == 2:
                 return self._refuse(one, other)
             source = sources[0] if sources else None
-        target = None if source is None else other if source is one else one
+        target = None
+        if source is not None:
+            target = other if source is one else one
         if target is not None and target.primary and target.disk in _USABLE and target.peer is None:
             return self._refuse(one, other)
         for resource, peer in ((one, other), (other, one)):

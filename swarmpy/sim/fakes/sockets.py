@@ -33,7 +33,8 @@ class SimSockets:
     ) -> Mapping[int, frozenset[int]]:
         """Return which of the given ports have a listener, by PID."""
         daemon = self.daemon
-        self.poll_count += any(ports_by_pid.values())
+        if any(ports_by_pid.values()):
+            self.poll_count += 1
         await asyncio.sleep(self._rng.uniform(*POLL_LATENCY))
         return {
             container.pid: frozenset(

@@ -72,7 +72,8 @@ def _rules_flushed(sim: Simulation, rng: random.Random) -> Undo | None:
     sandboxes = sorted(rules.sandboxes)
     if rng.random() < 0.5 or not sandboxes:
         rules.flush_mesh()
-    for path in sandboxes if rng.random() < 0.5 else sandboxes[:1]:
+    flushed = sandboxes if rng.random() < 0.5 else sandboxes[:1]
+    for path in flushed:
         rules.flush(path)
     _mark_disturbed(sim, machine)
     machine.kernel.flushed_at = sim.loop.now

@@ -89,7 +89,9 @@ def _snapshot_is_news() -> list[Patch]:
 
     def by_identity(kind: Any, old: Any, new: Any) -> Iterator[events.Event]:
         yield from original(kind, old, new)
-        for item in new.table(kind) if "update" in kind.events else ():
+        if "update" not in kind.events:
+            return
+        for item in new.table(kind):
             before = old.table(kind).get(item.id)
             if before is not None and before is not item and before.version == item.version:
                 yield events._event(kind, "update", item, item.updated_at, {})

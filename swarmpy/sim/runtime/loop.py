@@ -83,8 +83,10 @@ class SimTask(asyncio.Task[T]):
         loop.task_count += 1
         self.number = loop.task_count
         owner = context if context is not None else copy_context()
-        if _CURRENT not in owner and isinstance(creator := asyncio.current_task(loop), SimTask):
-            owner.run(_CURRENT.set, creator.process)  # an empty context must not escape a kill
+        if _CURRENT not in owner:
+            creator = asyncio.current_task(loop)
+            if isinstance(creator, SimTask):
+                owner.run(_CURRENT.set, creator.process)  # an empty context must not escape a kill
         self.process = owner.get(_CURRENT)
         super().__init__(coro, loop=loop, context=owner, name=name or f"task-{self.number}")
         if self.process is not None and not self.process.alive:

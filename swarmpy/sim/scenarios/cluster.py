@@ -129,7 +129,7 @@ class ClusterScenario:
         self.features = {name: FEATURES[name](self.operator) for name in chosen}
         self.checkers += self.features.values()
         # The features take the place of one client, so that a run with them is not much slower.
-        self.workload = Workload(self, clients - bool(chosen), networks=True)
+        self.workload = Workload(self, clients - 1 if chosen else clients, networks=True)
         self.workload.extensions += [feature.extend_spec for feature in self.features.values()]
         names = list(faults) if faults is not None else choose_faults(rng, sorted(REGISTRY))
         self.nemesis = Nemesis(sim, names, interval=(0.3, 2.5), operator=self.operator)

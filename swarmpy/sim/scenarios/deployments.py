@@ -67,9 +67,8 @@ class DeploymentScenario(LeaderFaultScenario):
             self.sim.report_violation("good-task-kept", "no task of a good version answers")
         for machine in self.sim.machines.values():
             config = machine.kernel.proxy.config
-            servers = (
-                server for backend in (config.backends if config else ()) for server in backend.servers
-            )
+            backends = config.backends if config else ()
+            servers = (server for backend in backends for server in backend.servers)
             for one in (containers[server.task_id] for server in servers if server.task_id in containers):
                 if not passes(one.status_at(now)):
                     self.sim.report_violation("answers-first", f"{one.name} gets requests, but cannot serve")
@@ -109,8 +108,8 @@ class DeploymentScenario(LeaderFaultScenario):
             yield "the service has not been created"
         elif not compute_progress(self._state, service).converged:
             yield f"the service has not converged: {service.update}"
-        elif not _is_good(image := service.view.task_template.container.image):
-            yield f"the service still has the image {image}"
+        elif not _is_good(service.view.task_template.container.image):
+            yield f"the service still has the image {service.view.task_template.container.image}"
 
     async def main(self) -> None:
         """Form the cluster, create the service and run the rounds."""

@@ -88,7 +88,9 @@ class GitScenario(LeaderFaultScenario):
         """Return the commit that the stack should run."""
         last = status.last_build(self._state, stack)
         release = history.last_deployment(self._state, stack)
-        return last.commit if last and last.state == "succeeded" else release.commit if release else ""
+        if last and last.state == "succeeded":
+            return last.commit
+        return release.commit if release else ""
 
     async def main(self) -> None:
         """Form the cluster, follow the repository and run the rounds."""

@@ -96,7 +96,7 @@ class ReplicationScenario(OperatedScenario):
         mounts = [{"Source": volume, "Target": f"/{volume}"} for volume in self.volumes[name]]
         template = {
             "ContainerSpec": {"Image": f"{name}:{self._rng.randint(1, 2)}", "Mounts": mounts},
-            "Placement": {"Constraints": ["node.role==worker"] * self._restores},
+            "Placement": {"Constraints": ["node.role==worker"] if self._restores else []},
         }
         spec = json.dumps(
             {"Name": name, "Labels": {LABEL: sizes} if name == "db" else {}, "TaskTemplate": template}
@@ -153,7 +153,8 @@ class ReplicationScenario(OperatedScenario):
 
     async def _lose_managers(self) -> None:
         self.sim.trace.emit("operator", "all managers wiped")
-        for machine in (managers := self.sim.with_role("manager")):
+        managers = self.sim.with_role("manager")
+        for machine in managers:
             machine.kill(power=True)
             machine.storage = SimStorage(f"{self.sim.seed} disk {machine.name} {self.sim.loop.now}")
         for machine in managers:
@@ -178,7 +179,8 @@ class ReplicationScenario(OperatedScenario):
                 copies = replica_notes.describe_copies(state, volume)
                 yield f"{volume!r} at step {volume.step!r}: {copies} {volume.error}"
         for name in self.volumes:
-            tasks = state.tasks_of(service.id) if (service := state.service_named(name)) else []
+            service = state.service_named(name)
+            tasks = state.tasks_of(service.id) if service else []
             live = [task.status for task in tasks if task.desired <= TaskState.RUNNING]
             if [status.state for status in live] != [TaskState.RUNNING]:
                 yield f"{name} has the tasks {[(status.state.api_name, status.err) for status in live]}"

@@ -121,10 +121,11 @@ class Workload:
         op.ended_at = sim.loop.now if op.ok else op.ended_at
         if op.key:
             self.history.append(op)
+            outcome = "?"
+            if op.ok is not None:
+                outcome = "ok" if op.ok else "no"
             sim.trace.emit(
-                f"client{op.client}",
-                f"{op.kind} {op.key[:6]} on {machine.name}: "
-                f"{'?' if op.ok is None else 'ok' if op.ok else 'no'} @{op.index}",
+                f"client{op.client}", f"{op.kind} {op.key[:6]} on {machine.name}: {outcome} @{op.index}"
             )
 
     async def _run_operation(self, control: ControlPlane, op: Op, mark: str, rng: random.Random) -> None:

@@ -86,8 +86,9 @@ class DatabaseOperator:
         application = self._rng.choice(("db", "shards"))
         spec = self._spec(f"{application}-{self._rng.randrange(3)}", APPLICATIONS[application][1])
         await control.submit(CreateService(id=self._new_id(), spec=spec))
-        for old in services_of(state, application) if self._rng.random() < 0.7 else ():
-            await control.submit(RemoveService(service=old.id))
+        if self._rng.random() < 0.7:
+            for old in services_of(state, application):
+                await control.submit(RemoveService(service=old.id))
 
     async def remove_service(self, control: ControlPlane, state: ClusterState) -> None:
         """Remove an application's service. Its data stays for the next deployment."""
@@ -96,7 +97,8 @@ class DatabaseOperator:
 
     async def set_availability(self, control: ControlPlane, state: ClusterState, *, to: str = "") -> None:
         """Drain, pause or activate a node, or set all nodes `to` an availability."""
-        for node in state.nodes if to else [self._rng.choice(list(state.nodes))]:
+        nodes = state.nodes if to else [self._rng.choice(list(state.nodes))]
+        for node in nodes:
             chosen = (
                 self._rng.choice(("drain", "drain", "pause")) if node.view.availability == "active" else ""
             )

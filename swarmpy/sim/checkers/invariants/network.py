@@ -59,12 +59,12 @@ def addresses_in_subnet(state: ClusterState) -> Iterator[str]:
 
 def subnets_disjoint(state: ClusterState) -> Iterator[str]:
     """Check that no two subnets overlap."""
-    ranges = sorted(
-        (net.version, int(net.network_address), int(net.broadcast_address), subnet.subnet)
-        for network in state.networks
-        for subnet in network.subnets
-        for net in [addressing.parse(subnet.subnet)]
-    )
+    ranges = []
+    for network in state.networks:
+        for subnet in network.subnets:
+            net = addressing.parse(subnet.subnet)
+            ranges.append((net.version, int(net.network_address), int(net.broadcast_address), subnet.subnet))
+    ranges.sort()
     for before, after in pairwise(ranges):
         if before[0] == after[0] and after[1] <= before[2]:
             yield f"{before[3]} and {after[3]} overlap"

@@ -120,7 +120,10 @@ class SimAcme:
     async def set_record(self, provider: DnsProvider, host: str, value: str, *, present: bool) -> None:
         """Change `records`."""
         await asyncio.sleep(LATENCY)
-        (self.records.add if present else self.records.discard)((host, value))
+        if present:
+            self.records.add((host, value))
+        else:
+            self.records.discard((host, value))
         await self._reply("set_record")
 
     def _responds(self, account: AcmeAccount, host: str) -> bool:

@@ -159,7 +159,12 @@ class SimProxy:
             raise ConnectionRefusedError
         began = int(asyncio.get_running_loop().time() * 1e9)
         backend, task_id, is_canary = await self._hold(host, path, preview=preview)
-        status = self.statuses.get(task_id, 200) if task_id else 503 if backend else 404
+        if task_id:
+            status = self.statuses.get(task_id, 200)
+        elif backend:
+            status = 503
+        else:
+            status = 404
         service = backend.service if backend else ""
         reason = "" if task_id else _why_unserved(backend)
         entry = AccessEntry(began, "192.0.2.1", "GET", host, path, status, 0, 0, service, task_id, reason)

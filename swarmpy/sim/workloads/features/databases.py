@@ -88,7 +88,8 @@ class Databases(Feature):
     def blocked_services(self, state: ClusterState) -> Iterator[str]:
         """A database waits for a paused node. It follows one that joins again only if it has data."""
         for node in _homes(state):
-            if node.view.availability == "pause" if node else not self._volumes.acknowledged:
+            is_blocked = node.view.availability == "pause" if node else not self._volumes.acknowledged
+            if is_blocked:
                 yield SERVICE
 
     def check_transition(self, transition: Transition) -> Iterator[CheckFailure]:

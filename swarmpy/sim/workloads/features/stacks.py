@@ -45,7 +45,10 @@ class Stacks(Feature):
         web = state.service_named(WEB)
         if web is not None and web.active_canary is not None:
             return [self._deploy_stack, self._abort_canary, self._watch_canary, self._watch_canary]
-        return [*[self._deploy_stack] * 3, *[self._roll_back_stack] * (self._version > 1)]
+        operations: list[Operation] = [self._deploy_stack] * 3
+        if self._version > 1:
+            operations.append(self._roll_back_stack)
+        return operations
 
     def _spec(self, name: str, replicas: int, image: str) -> tuple[str, str]:
         spec = json.loads(service_spec(name, replicas=replicas, image=f"{image}:{self._version}", mark=""))
@@ -82,7 +85,8 @@ class Stacks(Feature):
         self._acknowledged.append(release.id)
 
     async def _abort_canary(self, control: ControlPlane, state: ClusterState) -> None:
-        if (web := state.service_named(WEB)) is not None and (running := web.active_canary) is not None:
+        web = state.service_named(WEB)
+        if web is not None and (running := web.active_canary) is not None:
             await control.submit(ControlUpdate(services=(web.id,), action="abort"))
             self._aborted.add(running.spec_version)
 
@@ -93,7 +97,8 @@ class Stacks(Feature):
         """Check the releases and the canary."""
         old = transition.old
         new = transition.new
-        if len(running := history.running(new)) > 1:
+        running = history.running(new)
+        if len(running) > 1:
             yield "one-release", f"releases {[item.number for item in running]} run at once"
         for before in old.releases:
             after = new.releases.get(before.id)
@@ -121,9 +126,12 @@ class Stacks(Feature):
 
 
 def _check_canary(old: ClusterState, new: ClusterState) -> Iterator[CheckFailure]:
-    if (web := new.service_named(WEB)) is None or (after := web.canary) is None:
+    web = new.service_named(WEB)
+    if web is None or web.canary is None:
         return
-    before = previous.canary if (previous := old.services.get(web.id)) else None
+    after = web.canary
+    previous = old.services.get(web.id)
+    before = previous.canary if previous else None
     if before is not None and before.spec_version == after.spec_version:
         if after.decisions[: len(before.decisions)] != before.decisions:
             yield "decision-kept", f"{before.decisions} became {after.decisions}"
