@@ -130,7 +130,11 @@ class Decompressor:
             raise ValueError(f"its {self._format.name} data is truncated")
 
     def _decompress(self, kind: Format, data: bytes) -> Iterator[bytes]:
-        while self._member is not None or (data := data.lstrip(b"\0")):  # bsdtar pads its output with zeros
+        while True:
+            if self._member is None:
+                data = data.lstrip(b"\0")  # bsdtar pads its output with zeros
+                if not data:
+                    return
             member = self._member = self._member or kind.new_member(kind.load())
             try:
                 output = member.decompress(data, CHUNK_BYTES)

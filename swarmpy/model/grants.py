@@ -68,7 +68,8 @@ def _port_range(text: str) -> tuple[int, int, str]:
 
 def _ports(text: str) -> str:
     low, high, protocol = _port_range(text)
-    return f"{low}{f'-{high}' * (high > low)}{f'/{protocol}' * (protocol != 'tcp')}"
+    ports = f"{low}-{high}" if high > low else str(low)
+    return ports if protocol == "tcp" else f"{ports}/{protocol}"
 
 
 def _ports_cover(granted: str, needed: str) -> bool:
@@ -183,7 +184,9 @@ def parse(text: str) -> Grant:
     """Parse and normalize a grant. Raises ValueError."""
     name, equals, value = text.partition("=")
     if (kind := KINDS.get(name)) is None:
-        hint = "; exec is given to a user, with 'swarmpy user update --grant-add exec'" * (name == "exec")
+        hint = ""
+        if name == "exec":
+            hint = "; exec is given to a user, with 'swarmpy user update --grant-add exec'"
         raise ValueError(f"unknown grant {text[:60]!a}: use one of {', '.join(KINDS)}{hint}")
     try:
         if kind.normalize is None:

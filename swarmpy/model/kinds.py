@@ -110,6 +110,12 @@ def _by_node(item: Task | StandaloneContainer | Volume) -> tuple[str, ...]:
     return (item.node_id,) if item.node_id else ()
 
 
+def _by_canary_state(item: Service) -> tuple[str, ...]:
+    if not item.canary:
+        return ()
+    return ("",) if item.canary.active else (item.canary.state,)
+
+
 _ALL_EVENTS = ("create", "update", "remove")
 
 NODE: Kind[Node] = Kind("node", Node, lambda item: item.hostname, events=_ALL_EVENTS)
@@ -121,7 +127,7 @@ SERVICE: Kind[Service] = Kind(
         NAME_INDEX: _by_name,
         "network": lambda item: tuple(vip.network_id for vip in item.vips),
         "held": lambda item: ("",) if item.held else (),
-        "canary": lambda item: ("" if item.canary.active else item.canary.state,) if item.canary else (),
+        "canary": _by_canary_state,
         "judged": lambda item: ("",) if (item.update or item.traffic_check) and item.view.routes else (),
         "scheduled": lambda item: () if item.runs is None else ("",),
     },

@@ -63,12 +63,14 @@ def best(offered: list[str], node_architecture: str) -> str | None:
     do not report one, so they get the oldest.
     """
     native = architecture(node_architecture)
-    newest = match[1] if (match := re.match(r"arm(v\d)", node_architecture)) else "v8"
+    match = re.match(r"arm(v\d)", node_architecture)
+    newest = match[1] if match else "v8"
 
     def rank(platform: str) -> tuple[bool, bool, float]:
         _, machine, variant = split(platform)
         variant = variant or _DEFAULT_VARIANTS.get(machine, "")
-        level = int(digits[0]) if (digits := re.search(r"\d{1,3}", variant)) else 0
+        digits = re.search(r"\d{1,3}", variant)
+        level = int(digits[0]) if digits else 0
         too_new = machine == "arm" and variant > newest
         return machine != native, too_new, -level if machine == "arm" else level
 

@@ -82,10 +82,12 @@ def parts(state: ClusterState, image: Image) -> list[Image]:
 
 def combine(pushed: Mapping[str, Image], previous: Image | None) -> Image:
     """Return the image that consists of `pushed`, by platform, and of the other platforms of `previous`."""
-    ids = {variant.platform: variant.id for variant in (variants(previous) if previous else ())}
+    earlier = variants(previous) if previous else ()
+    ids = {variant.platform: variant.id for variant in earlier}
     ids |= {platform: image.id for platform, image in pushed.items()}
     listed = tuple(Variant(*item) for item in sorted(ids.items()))
-    if variants(first := next(iter(pushed.values()))) == listed:
+    first = next(iter(pushed.values()))
+    if variants(first) == listed:
         return first
     system, architecture, _ = platforms.split(listed[0].platform)
     image_id = hashlib.sha256(format_variants(listed).encode()).hexdigest()
@@ -97,14 +99,16 @@ def push_warnings(state: ClusterState, name: str, image: Image, pushed: Collecti
     now = [variant.platform for variant in variants(image)]
     if image.variants and (kept := [platform for platform in now if platform not in pushed]):
         yield f"{name} keeps its earlier image for {', '.join(kept)}: push that too if it has changed"
-    before = previous.variants if (previous := find(state, name)) else ()
+    previous = find(state, name)
+    before = previous.variants if previous else ()
     if dropped := [variant.platform for variant in before if variant.platform not in now]:
         yield f"{name} no longer has an image for {', '.join(dropped)}"
-    if others := sorted(
+    others = sorted(
         f"{node.hostname} ({node.description.architecture})"
         for node in state.nodes
         if platforms.best(now, node.description.architecture) is None
-    ):
+    )
+    if others:
         built = ", ".join(dict.fromkeys(platforms.split(platform)[1] for platform in now))
         yield f"{name} is built for {built} and cannot run on {', '.join(others)}"
 

@@ -32,7 +32,9 @@ class Status:
     @property
     def severity(self) -> Severity | None:
         """The severity of its problem, or None if it has none."""
-        return "critical" if self.tone == "bad" else "warning" if self.tone == "warn" else None
+        if self.tone == "bad":
+            return "critical"
+        return "warning" if self.tone == "warn" else None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -53,7 +53,8 @@ def parse(name: str, text: str) -> Any:
 def check(labels: Mapping[str, str], mode: str) -> None:
     """Validate the labels of a service whose mode is `mode`, such as "replicated". Raises LabelError."""
     for name, (_, modes) in LABELS.items():
-        if (text := labels.get(label := PREFIX + name)) is None:
+        label = PREFIX + name
+        if (text := labels.get(label)) is None:
             continue
         try:
             parse(name, text)

@@ -31,13 +31,14 @@ def service_with_defaults(spec: Json, shared: Collection[str] = ()) -> Json:
     restart.setdefault("MaxAttempts", 0)
     task.setdefault("Placement", {})
     is_job = not spec.get("Mode", {}).keys().isdisjoint(("ReplicatedJob", "GlobalJob"))
-    for key in () if is_job else ("UpdateConfig", "RollbackConfig"):  # rejected if sent back for a job
-        config = spec.setdefault(key, {"Parallelism": 1})
-        config.setdefault("Parallelism", 0)
-        config.setdefault("FailureAction", update_action if key == "UpdateConfig" else "pause")
-        config["Monitor"] = config.get("Monitor") or 5 * SECOND
-        config.setdefault("MaxFailureRatio", 0)
-        config["Order"] = config.get("Order") or order
+    if not is_job:
+        for key in ("UpdateConfig", "RollbackConfig"):  # rejected if sent back for a job
+            config = spec.setdefault(key, {"Parallelism": 1})
+            config.setdefault("Parallelism", 0)
+            config.setdefault("FailureAction", update_action if key == "UpdateConfig" else "pause")
+            config["Monitor"] = config.get("Monitor") or 5 * SECOND
+            config.setdefault("MaxFailureRatio", 0)
+            config["Order"] = config.get("Order") or order
     spec.setdefault("EndpointSpec", {}).setdefault("Mode", "vip")
     return spec
 

@@ -119,7 +119,9 @@ def parse_host_address(text: str) -> str:
     from swarmpy.model.network.addressing import is_interface
 
     bracketed = text.startswith("[") and text.endswith("]") and ":" in text
-    return text if is_interface(text) else parse_ip_address(text[1:-1] if bracketed else text)
+    if is_interface(text):
+        return text
+    return parse_ip_address(text[1:-1] if bracketed else text)
 
 
 def short_image(reference: str) -> str:

@@ -51,7 +51,8 @@ def _record_pusher(state: ClusterState, name: str, changes: list[Change], user: 
 def _check_images(state: ClusterState, service: Service) -> None:
     old = state.services.get(service.id)
     stack = stack_of(service)
-    before = {spec.task_template.container.image for spec in (specs_of(old) if old else ())}
+    old_specs = specs_of(old) if old else ()
+    before = {spec.task_template.container.image for spec in old_specs}
     for container in (spec.task_template.container for spec in specs_of(service)):
         image = state.images.get(pushed_id(container))
         name = repository_of(container.image)

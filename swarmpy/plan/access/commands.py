@@ -74,7 +74,8 @@ def _own_file(state: ClusterState, user: User, command: c.UpdateFile | c.ReviseF
     kind = REGISTRY[command.kind]
     if (item := state.table(kind).get(command.id)) is None:
         return
-    _check_own(user, command.kind, latest := state.named(kind, item.name))
+    latest = state.named(kind, item.name)
+    _check_own(user, command.kind, latest)
     if latest and command.kind == "secret" and isinstance(command, c.ReviseFile):
         others = (spec for one in Owner(state, stack_of(latest)).other_services for spec in specs_of(one))
         if latest.data != command.data and any(
@@ -209,7 +210,8 @@ def _with_stack_label(state: ClusterState, user: User, command: c.AnyCommand) ->
     if not isinstance(command, c.CreateService | c.CreateNetwork | c.CreateFile):
         return command
     raw = parse_spec(command.spec)
-    if not isinstance(raw, dict) or not isinstance(labels := raw.get("Labels", {}), dict):
+    labels = raw.get("Labels", {}) if isinstance(raw, dict) else None
+    if not isinstance(labels, dict):
         raise InvalidArgument("the spec and its labels must be JSON objects")
     found = next((one for one in owners(state, user) if one.owns_name(str(raw.get("Name", "")))), None)
     if found is None or NAMESPACE_LABEL in labels:
@@ -231,7 +233,8 @@ def _without_net_raw(
     if new is None or (isinstance(command, c.UpdateService) and command.rollback == "previous"):
         return None
     old = state.services.get(new.id)
-    known = [specs.without_restarts(spec.task_template) for spec in (specs_of(old) if old else ())]
+    old_specs = specs_of(old) if old else ()
+    known = [specs.without_restarts(spec.task_template) for spec in old_specs]
     if all(specs.without_restarts(spec.task_template) in known for spec in specs_of(new)):
         return None
     dropped = service_view(command.spec).task_template.container.capability_drop

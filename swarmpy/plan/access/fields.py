@@ -112,7 +112,8 @@ def _walk(subject: Subject, struct: base.Spec, path: str) -> Iterator[Need]:
         for found in rules.get(name, privileged)(subject, struct):
             need = found if isinstance(found, Need) else Need("", found)
             yield need._replace(field=f"{path}{encoded}{need.field}")
-        for item in value if isinstance(value, tuple) else (value,):
+        items = value if isinstance(value, tuple) else (value,)
+        for item in items:
             if isinstance(item, base.Spec):
                 yield from _walk(subject, item, f"{path}{encoded}.")
 
@@ -154,12 +155,14 @@ def _start_order(subject: Subject, labels: Mapping[str, str]) -> Iterator[Need]:
 def _awaited(owner: Owner, label: str, names: Iterable[str]) -> Iterator[Need]:
     for name in names:
         found = owner.state.service_named(name)
-        if stack_of(found) != owner.stack if found else not name.startswith(f"{owner.stack.lower()}_"):
+        is_own = stack_of(found) == owner.stack if found else name.startswith(f"{owner.stack.lower()}_")
+        if not is_own:
             yield Need("", Grant("label", label), name)
 
 
 def _autoscale(subject: Subject, _labels: Mapping[str, str]) -> Iterable[Grant]:
-    return _count(policy.max) if (policy := policy_of(subject.spec)) else ()
+    policy = policy_of(subject.spec)
+    return _count(policy.max) if policy else ()
 
 
 def _devices(_subject: Subject, labels: Mapping[str, str]) -> Iterator[Grant]:
@@ -167,7 +170,7 @@ def _devices(_subject: Subject, labels: Mapping[str, str]) -> Iterator[Grant]:
 
 
 def _privileged_mode(_subject: Subject, labels: Mapping[str, str]) -> Iterable[Grant]:
-    return [Grant("privileged")] * devices.request_of(labels).needs_privilege
+    return [Grant("privileged")] if devices.request_of(labels).needs_privilege else []
 
 
 def _replicated_volumes(subject: Subject, labels: Mapping[str, str]) -> Iterable[Grant]:
@@ -213,7 +216,8 @@ def _labels(subject: Subject, struct: Any) -> Iterator[Need]:
         elif prefix := next((one for one in PROXY_LABELS if key.lower().startswith(one)), ""):
             found = [Need("", Grant("label", f"{prefix}*"), value)]
         for one in found:
-            yield (one if isinstance(one, Need) else Need("", one))._replace(field=f"[{key}]")
+            need = one if isinstance(one, Need) else Need("", one)
+            yield need._replace(field=f"[{key}]")
 
 
 # ---- the container
@@ -280,17 +284,18 @@ def _volume(owner: Owner, name: str, mount: container.Mount) -> Iterator[Grant |
                 "would give it another stack's data: let the volume's `name` begin with "
                 f"{owner.stack}_ in this stack, or declare it `external` to share it"
             )
-        yield Need("", Grant("volume", name.partition("*")[0] + "*" * ("*" in name)), objection=objection)
+        prefix, wildcard, _ = name.partition("*")
+        yield Need("", Grant("volume", prefix + wildcard), objection=objection)
 
 
 def _propagation(_subject: Subject, options: container.BindOptions) -> Iterable[Grant]:
-    return [Grant("privileged")] * options.propagation.endswith("shared")
+    return [Grant("privileged")] if options.propagation.endswith("shared") else []
 
 
 def _tmpfs_options(_subject: Subject, options: container.TmpfsOptions) -> Iterable[Grant]:
-    return [Grant("privileged")] * (
-        not all(_TMPFS_OPTION.fullmatch("=".join(one)) for one in options.options)
-    )
+    if all(_TMPFS_OPTION.fullmatch("=".join(one)) for one in options.options):
+        return []
+    return [Grant("privileged")]
 
 
 def _capabilities(_subject: Subject, spec: container.ContainerSpec) -> Iterator[Grant]:
@@ -305,15 +310,17 @@ def _sysctls(_subject: Subject, spec: container.ContainerSpec) -> Iterator[Need]
 
 
 def _ulimit(_subject: Subject, limit: container.Ulimit) -> Iterable[Need]:
-    return [Need("", Grant("ulimit", limit.name), repr(limit))] * (limit.name not in SAFE_ULIMITS)
+    if limit.name in SAFE_ULIMITS:
+        return []
+    return [Need("", Grant("ulimit", limit.name), repr(limit))]
 
 
 def _oom_score(_subject: Subject, spec: container.ContainerSpec) -> Iterable[Grant]:
-    return [Grant("privileged")] * (spec.oom_score_adj < 0)
+    return [Grant("privileged")] if spec.oom_score_adj < 0 else []
 
 
 def _profile(_subject: Subject, profile: container.SecurityProfile) -> Iterable[Grant]:
-    return [Grant("privileged")] * (profile.mode != "default")
+    return [Grant("privileged")] if profile.mode != "default" else []
 
 
 def _files(kind: str) -> Rule:
@@ -339,7 +346,7 @@ def _log_driver(_subject: Subject, template: task.TaskTemplate) -> Iterator[Need
 
 
 def _runtime(_subject: Subject, template: task.TaskTemplate) -> Iterable[Grant]:
-    return [Grant("privileged")] * (template.runtime != "container")
+    return [Grant("privileged")] if template.runtime != "container" else []
 
 
 def _networks(subject: Subject, struct: service.ServiceSpec | task.TaskTemplate) -> Iterator[Grant]:
@@ -368,11 +375,13 @@ def _endpoint_options(subject: Subject, attachment: task.NetworkAttachment) -> I
 def _constraints(subject: Subject, placement: task.Placement) -> Iterable[Grant]:
     nodes = subject.owner.state.nodes.rows.values()
     roles = {node.role for node in nodes if node_matches(placement.constraints, node)}
-    return [Grant("managers")] * (roles == {Role.MANAGER} and any(node.role is Role.WORKER for node in nodes))
+    if roles == {Role.MANAGER} and any(node.role is Role.WORKER for node in nodes):
+        return [Grant("managers")]
+    return []
 
 
 def _count(number: int) -> list[Grant]:
-    return [Grant("replicas", str(number))] * (number > DEFAULT_REPLICAS)
+    return [Grant("replicas", str(number))] if number > DEFAULT_REPLICAS else []
 
 
 def _objection_to_port(spec: service.ServiceSpec, target: int, protocol: str) -> str:
@@ -395,7 +404,9 @@ def _objection_to_port(spec: service.ServiceSpec, target: int, protocol: str) ->
 def _ports(subject: Subject, endpoint: service.EndpointSpec) -> Iterator[Need]:
     for port in endpoint.ports:
         protocol = port.protocol.lower() or "tcp"
-        value = f"{port.published_port}{f'/{protocol}' * (protocol != 'tcp')}"
+        value = str(port.published_port)
+        if protocol != "tcp":
+            value += f"/{protocol}"
         objection = _objection_to_port(subject.spec, port.target_port, protocol)
         if port.publish_mode.lower() == "host":
             yield Need("", Grant("host-port", value), port.host_ip, objection=objection)

@@ -80,7 +80,9 @@ def _names_of_others(owner: Owner, network_ids: set[str]) -> Iterator[str]:
             if attachment.target in network_ids:
                 yield from (*attachment.aliases, *_hostnames(state, spec))
     for network in filter(None, map(state.networks.get, network_ids)):
-        for endpoint in () if network.view.node_local else build_table(state, network).endpoints:
+        if network.view.node_local:
+            continue
+        for endpoint in build_table(state, network).endpoints:
             if endpoint.service_id not in own and (
                 not endpoint.service_id or endpoint.service_id in state.services
             ):
@@ -96,7 +98,9 @@ def _hostnames(state: ClusterState, spec: ServiceSpec) -> Iterator[str]:
     count = max((spec.mode.replicated and spec.mode.replicated.replicas) or 0, MIN_SLOTS)
     slots = [str(slot) for slot in range(1, count + 1)] if "Slot" in template else ["1"]
     nodes = list(state.nodes)
-    for node in nodes if "Node" in template else nodes[:1]:
+    if "Node" not in template:
+        nodes = nodes[:1]
+    for node in nodes:
         about = NodeContext(node.id, node.hostname, node.description.os, node.description.architecture)
         for slot in (*slots, node.id):
             task_name = f"{spec.name}.{slot}.{_UNKNOWN_ID}"

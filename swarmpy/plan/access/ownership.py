@@ -47,8 +47,11 @@ def name_pattern(template: str, service: str) -> str | None:
 
 def granted_to(state: ClusterState, stack: str) -> list[Grant]:
     """Return a stack's grants. One that only a later version knows allows nothing."""
+    stored = state.grants.get(stack)
+    if stored is None:
+        return []
     found = []
-    for text in stored.grants if (stored := state.grants.get(stack)) else ():
+    for text in stored.grants:
         with suppress(ValueError):
             found.append(grants.parse(text))
     return found

@@ -102,7 +102,8 @@ def object_needs(state: ClusterState, user: User, kind: str, spec: NetworkSpec |
     check_stack(user, stack, f"{kind} {spec.name}")
     owner = Owner(state, stack)
     found = fields.needs(owner, spec)
-    is_own = (existing := state.named(REGISTRY[kind], spec.name)) is not None and stack_of(existing) == stack
+    existing = state.named(REGISTRY[kind], spec.name)
+    is_own = existing is not None and stack_of(existing) == stack
     if not (is_own or owner.owns_name(spec.name) or owner.has_grant(Grant(kind, spec.name))):
         found.insert(0, Need(f"a name outside the stack's own ({stack}_NAME)", Grant(kind, spec.name)))
     return found
@@ -191,7 +192,7 @@ def _essence(state: ClusterState, spec: ServiceSpec) -> tuple[Any, ...]:
     """Return what decides what a service runs, where, and who reaches it. Templates can read its labels."""
     template = without_restarts(spec.task_template)
     networks = tuple(  # releases keep networks by name
-        replace(one, target=found.name if (found := state.networks.get(one.target)) else one.target)
+        replace(one, target=state.networks[one.target].name) if one.target in state.networks else one
         for one in template.networks
     )
     dropped = tuple(name for name in template.container.capability_drop if name != NET_RAW)
@@ -224,7 +225,8 @@ def check_task_access(state: ClusterState, user: User, task: Task) -> None:
     """Refuse exec in a task that has more than its stack's grants. Raises PermissionDenied."""
     if (service := state.services.get(task.source_id)) is None:
         raise PermissionDenied("the task's service has been removed")
-    check_stack(user, stack := stack_of(service), f"service {service.name}")
+    stack = stack_of(service)
+    check_stack(user, stack, f"service {service.name}")
     if powerful := _powers(Owner(state, stack), service, [task]):
         raise refusal(stack, powerful, ". The task has that from an admin, so a deployer cannot enter it")
 

@@ -221,10 +221,12 @@ class View:
         tables: dict[str, Any] = {}
         for name, kind in REGISTRY.items():
             select = SELECTORS.get(name)
+            if select is None:
+                tables[kind.table] = Table({})
+                continue
+            visible = select(seen) if seen.stacks else state.table(kind).rows.values()
             rows = {}
-            for item in (
-                () if select is None else select(seen) if seen.stacks else state.table(kind).rows.values()
-            ):
+            for item in visible:
                 rows[item.id] = item if self._user.role == "deployer" else self._redact(earlier, name, item)
             tables[kind.table] = Table(rows)
         cluster = state.cluster and Cluster(**{key: getattr(state.cluster, key) for key in CLUSTER_FIELDS})

@@ -190,15 +190,20 @@ def _claim_addresses(state: ClusterState, task: Task) -> tuple[tuple[Attachment,
 def _is_valid(network: Network, attachment: Attachment) -> bool:
     """Return whether the network's allocator could have made the attachment."""
     versions = {pools.ip_version(cidr) for cidr in attachment.addresses}
-    return len(versions) == len(attachment.addresses) > 0 and all(
-        (address := pools.canonical(cidr.partition("/")[0]))
-        and any(
-            cidr == f"{address}/{addressing.parse(subnet.subnet).prefixlen}"
-            and addressing.in_subnet(address, subnet.subnet)
-            and pools.is_allocatable(subnet, address)
-            for subnet in network.subnets
-        )
-        for cidr in attachment.addresses
+    if not versions or len(versions) != len(attachment.addresses):
+        return False
+    return all(_is_allocatable(network, cidr) for cidr in attachment.addresses)
+
+
+def _is_allocatable(network: Network, cidr: str) -> bool:
+    address = pools.canonical(cidr.partition("/")[0])
+    if not address:
+        return False
+    return any(
+        cidr == f"{address}/{addressing.parse(subnet.subnet).prefixlen}"
+        and addressing.in_subnet(address, subnet.subnet)
+        and pools.is_allocatable(subnet, address)
+        for subnet in network.subnets
     )
 
 

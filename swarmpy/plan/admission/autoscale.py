@@ -128,7 +128,8 @@ def settle_count(
     """
     asked = sent.mode.replicated.replicas if sent.mode.replicated else None
     keeps = old is not None and (asked is None or policy_of(old.view) is not None)
-    settled = adopt_spec(new, (old if old and keeps else new).view.replicas)
+    source = old if old and keeps else new
+    settled = adopt_spec(new, source.view.replicas)
     count = settled.view.replicas
     unchanged = old.view.replicas if old else 1
     if stale or asked in (None, count, unchanged):

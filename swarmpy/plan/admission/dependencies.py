@@ -52,7 +52,8 @@ def _path_back(state: ClusterState, start: str, first: list[str]) -> list[str]:
         if path[-1] == start:
             return path
         other = state.service_named(path[-1])
-        following = [name for name in (conditions_of(other) if other else ()) if name not in seen]
+        awaited = conditions_of(other) if other else ()
+        following = [name for name in awaited if name not in seen]
         seen.update(following)
         paths += ([*path, name] for name in following)
     return []

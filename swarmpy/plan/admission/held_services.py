@@ -23,7 +23,8 @@ def plan(now: int, state: ClusterState) -> Plan:
     changes: list[Change] = []
     deadlines: list[int] = []
     for service in state.held_services():
-        deadlines += (ahead := first_start.deadlines(now, state, service)).values()
+        ahead = first_start.deadlines(now, state, service)
+        deadlines += ahead.values()
         if ahead or any(conditions.unmet(state, service)):
             continue
         try:
@@ -55,7 +56,8 @@ def hold_notes(now: int, state: ClusterState, service: Service) -> Iterator[str]
 def _waits(now: int, state: ClusterState, service: Service) -> list[Wait]:
     ahead = first_start.deadlines(now, state, service)
     found = [Wait("waiting", f"waiting for {name} to start") for name in ahead]
-    if found := conditions.waits(now, state, service) + found:
+    found = conditions.waits(now, state, service) + found
+    if found:
         return found
     try:
         without_hold(now, state, service)

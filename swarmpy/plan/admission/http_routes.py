@@ -52,8 +52,10 @@ def check_service(state: ClusterState, spec: ServiceSpec) -> None:
 
 def check_own_ports(state: ClusterState, spec: ServiceSpec) -> None:
     """Refuse a routed service that also publishes a port of the proxy, as it did before it had routes."""
+    if not spec.routes:
+        return
     numbers = _numbers(cluster_settings(state))
-    for port in spec.ports if spec.routes else ():
+    for port in spec.ports:
         if port.published_port in numbers and (port.protocol or "tcp") == "tcp":
             is_target = any(route.port in (0, port.target_port) for route in spec.routes)
             advice = f", and make sure that the route has port={port.target_port}" if is_target else ""
@@ -161,7 +163,8 @@ def _check_default_port(state: ClusterState, spec: ServiceSpec) -> None:
 def warnings(state: ClusterState, old: Service | None, new: Service) -> Iterator[str]:
     """Warn about what keeps a service's routes from answering every request."""
     yield from _address_warning(state, old, new)
-    if (names := new_options(new.view.labels[LABEL])) and (older := _older_proxies(state)):
+    names = new_options(new.view.labels[LABEL])
+    if names and (older := _older_proxies(state)):
         yield f"these nodes cannot apply {' and '.join(names)} to routes until they are upgraded: {older}"
     if old is None or not old.view.routes:
         level = features.ROUTES.level

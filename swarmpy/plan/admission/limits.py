@@ -70,7 +70,9 @@ def limit_warnings(state: ClusterState, _old: Service | None, new: Service) -> I
     """Warn about the problems that `check` lets pass, and those of only some nodes or slots."""
     spec = new.view
     for mount in spec.task_template.container.mounts:
-        for problem in _creation_problems(mount) if mount.source else ():
+        if not mount.source:
+            continue
+        for problem in _creation_problems(mount):
             yield f"service {new.name}: volume {mount.source} cannot be created on any node: {problem}"
     if problems := _on_all_nodes(state, spec):
         yield from (f"service {new.name}: its tasks cannot start: {problem}" for problem in problems)
@@ -84,8 +86,10 @@ def limit_warnings(state: ClusterState, _old: Service | None, new: Service) -> I
 def _on_all_nodes(state: ClusterState, spec: ServiceSpec) -> list[str]:
     """Return the problems of the spec as written, and those on the first node unless some node has none."""
     task = spec.task_template
+    if not template.has_templates(task.container):
+        return list(_problems(task))
     first = list[str]()
-    for context in _contexts(state, spec, 1) if template.has_templates(task.container) else ():
+    for context in _contexts(state, spec, 1):
         if not (problems := _expanded_problems(task, context)):
             return list(_problems(task))
         first = first or problems

@@ -95,7 +95,9 @@ def _check_outside_subnets(state: ClusterState, address: str, data_address: str 
     """Reject a node address inside a network's subnet. Network admission checks the converse."""
     for flag, value in (("--advertise-addr", address), ("--data-path-addr", data_address)):
         own_address = pools.canonical(value)
-        for network in state.networks if own_address else ():
+        if not own_address:
+            continue
+        for network in state.networks:
             subnet = next(
                 (
                     subnet.subnet

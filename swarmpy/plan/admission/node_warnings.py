@@ -41,7 +41,9 @@ def _nowhere_to_go(state: ClusterState, _old: Node, new: Node) -> Iterator[str]:
     for task in displaced_tasks(state, new):
         if isinstance(task.slot_key, int):
             by_service.setdefault(task.service_id, []).append(task)
-    nodes = [new if node.id == new.id else node for node in state.nodes] if by_service else []
+    if not by_service:
+        return
+    nodes = [new if node.id == new.id else node for node in state.nodes]
     for tasks in sorted(by_service.values(), key=lambda items: items[0].service_name):
         service = state.services[tasks[0].service_id]
         if tasks[0].view.restart_policy.condition == "none":

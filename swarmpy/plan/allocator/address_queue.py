@@ -35,14 +35,16 @@ class AddressQueue:
 
     def add(self, task: Task) -> None:
         """Enqueue a task."""
-        queue = self._queues.setdefault(key := _group_key(task), {})
+        key = _group_key(task)
+        queue = self._queues.setdefault(key, {})
         if queue and fifo_key(task) < fifo_key(next(reversed(queue.values()))):
             self._unsorted.add(key)
         queue[task.id] = task
 
     def remove(self, task: Task) -> bool:
         """Dequeue a task, which must be passed as it was added. Return False if it was not queued."""
-        queue = self._queues.get(key := _group_key(task))
+        key = _group_key(task)
+        queue = self._queues.get(key)
         if queue is None or queue.pop(task.id, None) is None:
             return False
         if not queue:

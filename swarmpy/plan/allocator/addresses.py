@@ -177,10 +177,12 @@ def order_cursors_first(changes: Iterable[Change]) -> tuple[Change, ...]:
             cursors[item.id] = change
     for change in others:
         item = _put_item(change) if cursors else None
-        attachments_or_vips = (
-            item.networks if isinstance(item, Task) else item.vips if isinstance(item, Service) else ()
-        )
-        ordered += [cursors.pop(vip.network_id) for vip in attachments_or_vips if vip.network_id in cursors]
+        network_ids = []
+        if isinstance(item, Task):
+            network_ids = [attachment.network_id for attachment in item.networks]
+        elif isinstance(item, Service):
+            network_ids = [vip.network_id for vip in item.vips]
+        ordered += [cursors.pop(key) for key in network_ids if key in cursors]
         ordered.append(change)
     return (*ordered, *cursors.values())
 
@@ -284,7 +286,10 @@ def allocate_tasks(now: int, state: ClusterState, address_queue: AddressQueue, l
     changes: list[Change] = []
     errors: dict[tuple[str, str], str] = {}
     """Allocation errors by (template, endpoint), so that identical tasks skip the attempt."""
-    heads = [(fifo_key(task := next(queue)), task, queue) for queue in address_queue.queues()]
+    heads = []
+    for queue in address_queue.queues():
+        task = next(queue)
+        heads.append((fifo_key(task), task, queue))
     heapify(heads)
     while heads and len(changes) < limit:
         _, task, queue = heappop(heads)

@@ -47,8 +47,13 @@ def autoscale_events(old: ClusterState, new: ClusterState) -> Iterator[tuple[Ser
 
 def _describe(target: Target) -> str:
     amount = f"{format_cpus(target.base)} CPU" if target.resource == "cpu" else format_bytes(target.base)
-    kind = "reservation" if target.reservation else "limit" if target.limit else ""
-    return f"{target.resource} at {target.percent}% of " + (f"the {kind} ({amount})" if kind else "one core")
+    if target.reservation:
+        base = f"the reservation ({amount})"
+    elif target.limit:
+        base = f"the limit ({amount})"
+    else:
+        base = "one core"
+    return f"{target.resource} at {target.percent}% of {base}"
 
 
 def _time(instant: int) -> str:

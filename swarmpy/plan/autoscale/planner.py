@@ -120,7 +120,8 @@ def _missing_metrics(state: ClusterState, tasks: list[Task], usage: Usage) -> st
     """Return why the samples cannot be used, or "". A task that a healthy node left out has just ended."""
     unsampled = [task for task in tasks if task.id not in usage.samples]
     failed = {task.node_id for task in unsampled} & usage.missing.keys()
-    if names := sorted(node.hostname for key in failed if (node := state.nodes.get(key))):
+    names = sorted(node.hostname for key in failed if (node := state.nodes.get(key)))
+    if names:
         return f"metrics are missing from node {', '.join(names)}; `swarmpy stats` shows why"
     return "no task is running" if len(unsampled) == len(tasks) else ""
 

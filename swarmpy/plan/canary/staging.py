@@ -28,7 +28,8 @@ def carry_on(now: int, stable: Service, canary: Canary, new: Service) -> Service
     if not status.wants_canary(new.view):
         return promoted(now, new, canary, f"the label {label.LABEL} was removed")
     canary = replace(canary, spec=new.spec, auth=new.auth, base_version=0)
-    if label.parse(steps := new.view.labels[label.LABEL]) != label.parse(canary.steps):
+    steps = new.view.labels[label.LABEL]
+    if label.parse(steps) != label.parse(canary.steps):
         canary = start_over(now, replace(canary, steps=steps), f"the steps were changed to {steps}")
     return _beside(stable, canary, new)
 

@@ -34,7 +34,8 @@ def plan(now: int, state: ClusterState, service: Service, slots: Mapping[SlotKey
     """Advance a job that has `runs`. The other planners create the tasks of the run in progress."""
     updated = service
     wall = runs.wall_time(now, service)
-    if (active := runs.find(service, runs.RUNNING)) and (ended := _ended(now, state, service, active, slots)):
+    active = runs.find(service, runs.RUNNING)
+    if active and (ended := _ended(now, state, service, active, slots)):
         updated = runs.record(updated, ended)
     if updated.is_between_runs and (queued := runs.find(updated, runs.QUEUED)):
         updated = runs.start(now, state, updated, queued)

@@ -102,7 +102,9 @@ def awaits_promotion(now: int, state: ClusterState, service: Service) -> bool:
     for current in queue:
         if needs_promotion(now, current):
             return True
-        others = (state.service_named(name) for name, _ in (unmet(state, current) if current.held else ()))
+        if not current.held:
+            continue
+        others = (state.service_named(name) for name, _ in unmet(state, current))
         queue += [other for other in others if other is not None and other not in queue]
     return False
 

@@ -32,7 +32,8 @@ def deadlines(now: int, state: ClusterState, service: Service) -> dict[str, int]
     for name in dependencies.predecessors(service.view.labels):
         other = state.service_named(name)
         until = since + STALLED_WAIT if other is None else _deadline(now, state, service, other, since)
-        if now < (until := min(until, since + MAX_WAIT)):
+        until = min(until, since + MAX_WAIT)
+        if now < until:
             found[name] = until
     return found
 

@@ -85,7 +85,9 @@ def unserved_slots(state: ClusterState, names: Iterable[str]) -> list[Departure]
     """
     found = []
     for service in filter(None, map(state.service_named, names)):
-        for slot in service_slots(state, service) if not service.view.is_job else ():
+        if service.view.is_job:
+            continue
+        for slot in service_slots(state, service):
             last = slot.newest
             is_served = any(task.status.state is TaskState.RUNNING for task in slot.live)
             if not is_served and isinstance(slot.slot_key, int) and (slot.live or is_failure(last)):
@@ -122,11 +124,12 @@ def _why_it_stays(now: int, state: ClusterState, slot: Slot, task: Task) -> str:
 
 
 def _volume_departures(state: ClusterState, node: Node) -> Iterator[Departure]:
-    for item in state.replicated_volumes if not is_usable(node) else ():
-        if item.is_active and item.node_id == node.id and is_reachable(node):
-            detail = replica_notes.describe_copies(state, item)
-            error = f"the node has its only current copy, and {item.error}" if item.error else ""
-            yield Departure(f"volume {item.name}", False, "", detail, error=error)
+    if not is_usable(node):
+        for item in state.replicated_volumes:
+            if item.is_active and item.node_id == node.id and is_reachable(node):
+                detail = replica_notes.describe_copies(state, item)
+                error = f"the node has its only current copy, and {item.error}" if item.error else ""
+                yield Departure(f"volume {item.name}", False, "", detail, error=error)
     for volume in filter(is_moving, state.volumes_on(node.id)):
         assert volume.move is not None
         is_stuck = volume.move.phase == "failed" and len(volume.move.failed_on) >= MAX_MOVE_RETRIES
@@ -138,7 +141,12 @@ def _departure(state: ClusterState, slot: Slot | None, task: Task, replacement: 
     left = not holds_resources(task.status.state)
     name = f"{task.service_name}.{task.slot}" if isinstance(task.slot_key, int) else task.service_name
     departure = partial(Departure, name, left, service=task.service_name)
-    detail = "stopped" if left else "stopping" if task.desired > TaskState.RUNNING else "running"
+    if left:
+        detail = "stopped"
+    elif task.desired > TaskState.RUNNING:
+        detail = "stopping"
+    else:
+        detail = "running"
     if slot is None or replacement is None:
         waiting = (
             "running while its volume is copied" if moving_volume(state, task) else "waiting for its turn"

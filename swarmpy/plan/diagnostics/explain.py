@@ -241,7 +241,9 @@ def explain_task(now: int, state: ClusterState, task: Task) -> Explanation:
         summary = f"its service was removed; {summary}"
     if remedy and not volume_remedy:
         summary += f"; to schedule it: {remedy}"
-    logged = failing.log_task if failing else log_task(task if is_failure(task) else None)
+    logged = log_task(task if is_failure(task) else None)
+    if failing:
+        logged = failing.log_task
     return Explanation(
         "task",
         task.id,

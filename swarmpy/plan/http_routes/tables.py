@@ -73,8 +73,10 @@ def task_ports(service: Service, task: Task) -> tuple[tuple[int, int], ...]:
         own = {route.address: route.port for route in service_view(canary.spec).routes}
     elif outdated and service.previous_spec_version != service.spec_version and is_dirty(service, task, None):
         own = {route.address: route.port for route in service_view(service.previous_spec).routes}
-    elif len(created_with := endpoint_view(task.endpoint).route_ports) == 1 and is_dirty(service, task, None):
-        own = {route.address: created_with[0] for route in service.view.routes}  # its spec was rolled back
+    else:
+        created_with = endpoint_view(task.endpoint).route_ports
+        if len(created_with) == 1 and is_dirty(service, task, None):  # its spec was rolled back
+            own = {route.address: created_with[0] for route in service.view.routes}
     ports = {
         route.port: own.get(route.address, route.port) or (exposed[0] if len(exposed) == 1 else 0)
         for route in service.view.routes

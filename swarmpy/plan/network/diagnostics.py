@@ -104,7 +104,8 @@ class DiagnosticInput:
 
     def vtep(self, node_id: str) -> str:
         """Return a node's VTEP address, or "" if the node is gone."""
-        return node.vtep if (node := self.after.nodes.get(node_id)) else ""
+        node = self.after.nodes.get(node_id)
+        return node.vtep if node else ""
 
 
 def nodes_to_query(state: ClusterState, networks: Collection[str], *, all_nodes: bool) -> tuple[str, ...]:
@@ -208,7 +209,9 @@ def _check_unprobed(data: DiagnosticInput) -> Iterable[Finding]:
     names = _DisplayNames(data.after)
     for network_id in data.network_ids:
         members = {key for key, report in data.reports.items() if network_id in report.digests}
-        for table in data.leader_tables[network_id] if len(members) > 1 else ():
+        if len(members) <= 1:
+            continue
+        for table in data.leader_tables[network_id]:
             for node_id in members - _probe_targets(table).keys():
                 missing = "address" if table.ingress else "serving task"
                 yield Finding(

@@ -101,8 +101,8 @@ def affected_networks(old: ClusterState, new: ClusterState) -> set[str]:
     for key in changed_ids(old.services, new.services):
         before = old.services.get(key)
         after = new.services.get(key)
-        for service in (before, after) if before is not after else ():
-            if service is not None:
+        for service in (before, after):
+            if service is not None and before is not after:
                 network_ids.update(vip.network_id for vip in service.vips)
                 ingress_affected = ingress_affected or _uses_ingress(service)
         # An older task may still be on a network that its service no longer uses.
@@ -286,14 +286,13 @@ def _split_tasks(state: ClusterState, tasks: list[Task]) -> tuple[frozenset[str]
 
     A canary stands in for a stable version that has no ready task, unless its share is 0.
     """
-    shares = {
-        task.id: canary.percent
-        for task in tasks
-        if task.is_canary
-        and (service := state.services.get(task.service_id))
-        and (canary := service.active_canary)
-        and canary.includes(task)
-    }
+    shares = {}
+    for task in tasks:
+        if not task.is_canary or task.service_id not in state.services:
+            continue
+        canary = state.services[task.service_id].active_canary
+        if canary and canary.includes(task):
+            shares[task.id] = canary.percent
     if not shares:
         return serving_tasks(state, tasks), frozenset()
     ready = serving_tasks(state, [task for task in tasks if shares.get(task.id) != 0])

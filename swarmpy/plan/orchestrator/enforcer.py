@@ -26,8 +26,10 @@ _UNLIMITED = 1 << 62
 def enforce_constraints(_now: int, state: ClusterState, service: Service, slot: Slot) -> Plan:
     """Evict the slot's tasks whose node no longer satisfies the service's constraints."""
     expressions = service.view.task_template.placement.constraints
+    if not expressions:
+        return EMPTY_PLAN
     changes: list[Change] = []
-    for task in slot.live if expressions else ():
+    for task in slot.live:
         node = state.nodes.get(task.node_id)
         if node is None or not _is_evictable(task) or not _is_enforceable(node):
             continue

@@ -46,7 +46,8 @@ def has_regressed(service: Service, tasks: Sequence[Task]) -> bool:
     """Return whether the current version has only answered with errors where an earlier one passed."""
     current = [task for task in tasks if task.spec_version == service.spec_version]
     answered = {route for task in current for route, _ in task.status.answers}
-    return any((task := last_to_pass(route, tasks)) and task not in current for route in answered)
+    last_passes = (last_to_pass(route, tasks) for route in answered)
+    return any(task and task not in current for task in last_passes)
 
 
 def _recency(task: Task) -> tuple[bool, int, str]:

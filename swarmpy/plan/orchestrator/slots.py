@@ -188,7 +188,9 @@ def new_task(
 
 def _slot_number(job: str, slot_key: SlotKey) -> int:
     """Invert `Task.slot_key`."""
-    return slot_key - bool(job) if isinstance(slot_key, int) else 0
+    if not isinstance(slot_key, int):
+        return 0
+    return slot_key - 1 if job else slot_key
 
 
 def new_tasks(

@@ -31,14 +31,17 @@ def unplaced_slots(service: Service | None, slot_index: SlotIndex) -> list[Slot]
     if service is None or not slot_index.changing or not is_updating(service):
         return []
     slots = (slot_index.slots[slot_key] for slot_key in sorted(slot_index.changing))
-    return [
-        slot
-        for slot in slots
-        if len(live := slot.live) > 1
-        and live[-1].status.state < TaskState.ASSIGNED
-        and live[-1].desired == TaskState.RUNNING
-        and live[-1].spec_version == service.spec_version
-    ]
+    unplaced = []
+    for slot in slots:
+        live = slot.live
+        if (
+            len(live) > 1
+            and live[-1].status.state < TaskState.ASSIGNED
+            and live[-1].desired == TaskState.RUNNING
+            and live[-1].spec_version == service.spec_version
+        ):
+            unplaced.append(slot)
+    return unplaced
 
 
 def fall_back(now: int, state: ClusterState, service: Service, slot_index: SlotIndex) -> Plan:

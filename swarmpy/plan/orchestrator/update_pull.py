@@ -152,7 +152,8 @@ def _hand_over(now: int, state: ClusterState, service: Service, slot: Slot) -> l
 
 
 def _fits(state: ClusterState, task: Task, node_id: str, instead_of: Slot | None = None) -> bool:
-    nodes = [node] if (node := state.nodes.get(node_id)) is not None else []
+    node = state.nodes.get(node_id)
+    nodes = [node] if node is not None else []
     gone = {item.id for item in instead_of.tasks} if instead_of else set()
     return bool(capacity.estimate(state, task, 1, nodes, lambda other: other.id in gone).count)
 

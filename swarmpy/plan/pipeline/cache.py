@@ -198,7 +198,9 @@ class PlannerCache:
 
     def _sync_moves(self, old: ClusterState, state: ClusterState) -> None:
         """Mark dirty the services on a node where a volume's move has ended, because a drain waits for it."""
-        for volume in old.moving_volumes() if old.volumes is not state.volumes else ():
+        if old.volumes is state.volumes:
+            return
+        for volume in old.moving_volumes():
             if not is_moving(state.volumes.get(volume.id)):
                 for task in state.tasks_on(volume.node_id):
                     self._mark_dirty(task.service_id, self.services[task.service_id], (task.slot_key,))

@@ -72,7 +72,9 @@ def mixed_versions(facts: Facts) -> Iterator[Problem]:
 
 def replicas_on_one_node(facts: Facts) -> Iterator[Problem]:
     """Yield the services whose replicas would all fail together, unless a shared volume requires that."""
-    for service in facts.state.services if len(facts.state.nodes) > 1 else ():
+    if len(facts.state.nodes) <= 1:
+        return
+    for service in facts.state.services:
         tasks = (facts.state.task_map_of(service.id) or {}).values()
         running = [task for task in tasks if task.desired == task.status.state == TaskState.RUNNING]
         if service.view.is_job or len({task.node_id for task in running}) != 1:

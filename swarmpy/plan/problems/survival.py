@@ -62,7 +62,10 @@ def each_node(facts: Facts) -> Steps:
     simulation = _Simulation(facts)
     grouped: dict[tuple[str, str, str], list[tuple[Node, _Damage]]] = {}
     for node in facts.state.nodes:
-        for damage in (yield from simulation.lose([node])) if is_reachable(node) else ():
+        if not is_reachable(node):
+            continue
+        damages = yield from simulation.lose([node])
+        for damage in damages:
             key = (damage.service.id if damage.service else "", damage.label, damage.cause)
             grouped.setdefault(key, []).append((node, damage))
     problems = []

@@ -157,15 +157,17 @@ class _Mover:
         """Return whether a move that was planned earlier has yet to take a task off this one's target."""
         if not (self._required.cpus or self._required.memory or self._required.generic):
             return False
-        return any(
-            other.source == move.target
-            and (status.started_at, other.order) < (self._status.started_at, move.order)
-            and (task := self._state.tasks.get(other.task)) is not None
-            and holds_resources(task.status.state)
-            for service in filter(is_running, self._state.services)
-            if (status := service.rebalance) is not None
-            for other in status.moves
-        )
+        for service in filter(is_running, self._state.services):
+            status = service.rebalance
+            if status is None:
+                continue
+            for other in status.moves:
+                is_earlier = (status.started_at, other.order) < (self._status.started_at, move.order)
+                if is_earlier and other.source == move.target:
+                    task = self._state.tasks.get(other.task)
+                    if task is not None and holds_resources(task.status.state):
+                        return True
+        return False
 
     def _rejection(self, move: RebalanceMove) -> str:
         info = build_node_info(self._state.nodes[move.target], 0, self._state.tasks_on(move.target))

@@ -159,11 +159,14 @@ def _unobstructed_tasks(state: ClusterState, plan: ServicePlan) -> list[Task]:
         or obstacles.busy(state, service)
         or ("it is already being rebalanced" if is_running(service) else "")
     )
+    if plan.skipped:
+        return []
     movable = []
-    for slot in () if plan.skipped else service_slots(state, service):
+    for slot in service_slots(state, service):
         if not (live := slot.live):
             continue
-        if reason := "it is being replaced" if len(live) > 1 else obstacles.immovable(state, live[0]):
+        reason = "it is being replaced" if len(live) > 1 else obstacles.immovable(state, live[0])
+        if reason:
             plan.staying[live[0].slot] = reason
         else:
             movable.append(live[0])

@@ -45,9 +45,12 @@ def track(state: ClusterState, service: Service) -> list[MoveProgress]:
 def move_states(state: ClusterState, service: Service) -> list[tuple[RebalanceMove, str]]:
     """Return the moves of the service's last rebalance, each waiting, starting, moved or abandoned."""
     if is_running(service):
-        return [
-            (item.move, "moved" if item.done else "starting" if item.new else "waiting")
-            for item in track(state, service)
-        ]
+        states = []
+        for item in track(state, service):
+            if item.done:
+                states.append((item.move, "moved"))
+            else:
+                states.append((item.move, "starting" if item.new else "waiting"))
+        return states
     planned = service.rebalance.moves if service.rebalance else ()
     return [(move, "moved" if move.done else "abandoned") for move in planned]

@@ -62,7 +62,8 @@ class TaskGroup:
         for task_id in task_ids:
             task = self.tasks.pop(task_id, None)
             if task is not None and self._by_reason is not None:
-                bucket = self._by_reason[reason := pending_reason(task)]
+                reason = pending_reason(task)
+                bucket = self._by_reason[reason]
                 del bucket[task_id]
                 if not bucket:
                     del self._by_reason[reason]
@@ -97,9 +98,8 @@ class TaskGroup:
         stale: list[Task] = []
         for current, tasks in self._by_reason.items():
             if current != reason:
-                (unexplained if current is None else stale).extend(
-                    [one for key, one in tasks.items() if key not in exclude]
-                )
+                found = unexplained if current is None else stale
+                found.extend([one for key, one in tasks.items() if key not in exclude])
         return unexplained, stale
 
 

@@ -78,9 +78,8 @@ def plan_steps(now: int, state: ClusterState, node_set: NodeSet, limit: int) -> 
     groups = pending.group_queues
     preassigned = pending.preassigned_queues
     for fit_key in node_set.refresh_results(changed):
-        (groups.untried if node_set.fits(fit_key) else groups.unexplained).add_all(
-            pending.by_fit_key[fit_key]
-        )
+        destination = groups.untried if node_set.fits(fit_key) else groups.unexplained
+        destination.add_all(pending.by_fit_key[fit_key])
     preassigned.untried.add_all(pending.preassigned_on(node_set.infos[rank].node.id for rank in changed))
     pending.with_volumes.retry("node", (node_set.infos[rank].node.id for rank in changed))
     yield from scheduler.process(pending.with_volumes.untried, scheduler.follow_volumes)

@@ -55,7 +55,9 @@ class VolumeQueue:
 
     def retry(self, kind: str, keys: Iterable[str]) -> None:
         """Queue the tasks that depend on any of `keys`."""
-        for key in keys if self._dependents else ():
+        if not self._dependents:
+            return
+        for key in keys:
             self.untried.add_all(self._dependents.get((kind, key), frozenset()))
             self.untried.add_all(self._dependents.get((kind, ANY), frozenset()))
 
@@ -67,7 +69,8 @@ class VolumeQueue:
         """Queue the tasks that are affected by changes to services, volumes, snapshots and the cluster."""
         if not self.tasks:
             return
-        self.retry("service", services := changed_ids(old.services, new.services))
+        services = changed_ids(old.services, new.services)
+        self.retry("service", services)
         changed = (state.services.get(key) for key in services for state in (old, new))
         if any(item is not None and item.view.task_template.container.mounts for item in changed):
             self.retry_all()  # it may share their volumes

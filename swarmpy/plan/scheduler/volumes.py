@@ -179,11 +179,14 @@ class VolumePlacement:
             return wait
         if pinned and home and home.rivals and home.rivals[0].name in _unique_volumes(state, service, task):
             return waits.for_choice(state, home.rivals)
-        for name, other in places.items() if pinned else ():
-            if other != node_id and not is_reachable(state.nodes.get(other)):
-                return waits.for_lost_node(state, [name], other)
-            if other != node_id:
-                return waits.for_reunion(state, waits.located(state, names, node_id), node_id, name, other)
+        if pinned:
+            for name, other in places.items():
+                if other != node_id and not is_reachable(state.nodes.get(other)):
+                    return waits.for_lost_node(state, [name], other)
+                if other != node_id:
+                    return waits.for_reunion(
+                        state, waits.located(state, names, node_id), node_id, name, other
+                    )
         return self._at_home(task, required, node_id, names, pinned=pinned)
 
     def _awaits_reboot(self, task: Task) -> bool:
@@ -225,7 +228,8 @@ class VolumePlacement:
                 return wait
         elif is_shutting_down(info.node):  # it is down as soon as its tasks have stopped
             return Wait(f"{where}, which is shutting down") if pinned else None
-        elif is_moving(volume := state.volume_on(names[0], node_id)):
+        elif is_moving(state.volume_on(names[0], node_id)):
+            volume = state.volume_on(names[0], node_id)
             failed = volume is not None and volume.move is not None and volume.move.error
             return Wait(f"{where}, which is being moved", "see 'swarmpy volume ls'" if failed else "")
         elif passes_static_filters(required, info):
@@ -249,7 +253,8 @@ class VolumePlacement:
         user = user_of(task)
         occupants = self._occupants_of(info.node.id)
         may_overlap = shared.may_overlap(self._state, self._state.services.get(task.service_id), task)
-        for old in () if may_overlap else occupants.stopping.get(user, ()):
+        predecessors = () if may_overlap else occupants.stopping.get(user, ())
+        for old in predecessors:
             # Promotion keeps a READY task from starting, but only until its own service's tasks have stopped.
             if task.desired > TaskState.READY or old.service_id != task.service_id:
                 return Wait(f"{where}, where the previous task is still stopping")
@@ -325,7 +330,9 @@ class VolumePlacement:
                 )
                 own = {item.node_id for item in copies if task.node_id and user_of(task) in item.users}
                 unusable |= dict.fromkeys(state.nodes.rows.keys() - defined - own, wait)
-            for item in copies if is_local(requested) and not requested.image_path else ():
+            if not is_local(requested) or requested.image_path:
+                continue
+            for item in copies:
                 if writer := _single_writer_of(state, service, task, item):
                     unusable[item.node_id] = Wait(
                         f"{waits.located(state, [name], item.node_id)}, which belongs to {writer.name}",

@@ -61,7 +61,9 @@ class Proportion(NamedTuple):
         """Return the share towards `end` at which the log-likelihood falls below `least`."""
         inside = self.observed
         outside = end
-        for _ in range(40 if inside != end else 0):
+        if inside == end:
+            return end
+        for _ in range(40):
             middle = (inside + outside) / 2
             if not 0 < middle < 1:
                 break

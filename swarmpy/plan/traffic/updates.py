@@ -246,7 +246,9 @@ def _is_disturbed(now: int, state: ClusterState, service: Service) -> bool:
     """
     stack = history.stack_of(service)
     needed = dependencies.from_labels(service.view.labels)
-    for other in state.services if stack or needed else ():
+    if not stack and not needed:
+        return False
+    for other in state.services:
         is_related = other.name.lower() in needed or (stack and history.stack_of(other) == stack)
         if not is_related or other.id == service.id or other.runs is not None:
             continue

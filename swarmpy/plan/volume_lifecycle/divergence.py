@@ -45,7 +45,9 @@ def _nodes_by_service(state: ClusterState, name: str) -> dict[str, set[str]]:
     """Return the IDs of the nodes that have each service's data, by service ID."""
     nodes: dict[str, set[str]] = {}
     copies = state.volumes_named(name)
-    for volume in copies if len(copies) > 1 else ():
+    if len(copies) <= 1:
+        return {}
+    for volume in copies:
         for user in _writers(state, volume):
             service = state.service_named(user.service)
             if service is None or not user.slot or _wants_separate_copies(state, service, name):

@@ -48,11 +48,14 @@ def plan(_now: int, state: ClusterState) -> Plan:
 def outdated(state: ClusterState) -> list[Service]:
     """Return the services whose shared volumes must change, each with the new ones."""
     changed: dict[str, Service] = {}
-    while step := [
-        replace(service, shared_volumes=volumes)
-        for service in possible_sharers(state.services)
-        if (volumes := shared_volumes(state, service)) != service.shared_volumes
-    ]:  # one service's sharing can lead to another's
+    while True:  # one service's sharing can lead to another's
+        step = [
+            replace(service, shared_volumes=volumes)
+            for service in possible_sharers(state.services)
+            if (volumes := shared_volumes(state, service)) != service.shared_volumes
+        ]
+        if not step:
+            break
         changed |= {service.id: service for service in step}
         state = state.with_changes([Put(service) for service in step])
     return list(changed.values())
@@ -181,13 +184,14 @@ def _is_split(state: ClusterState, service: Service, name: str) -> bool:
     """
     copies = current_copies(state, name)
     nodes = {item.node_id for item in copies}
-    for slot in range(1, min(service.view.replicas, MAX_SLOTS) + 1) if len(nodes) <= 1 else ():
-        task = _sample(state, service, slot)
-        user = user_of(task)
-        others = task_volumes(state, task, "", service).keys() - {name}
-        nodes.update(
-            item.node_id for item in state.volumes_of(user) if item.name in others and user in item.users
-        )
+    if len(nodes) <= 1:
+        for slot in range(1, min(service.view.replicas, MAX_SLOTS) + 1):
+            task = _sample(state, service, slot)
+            user = user_of(task)
+            others = task_volumes(state, task, "", service).keys() - {name}
+            nodes.update(
+                item.node_id for item in state.volumes_of(user) if item.name in others and user in item.users
+            )
     is_foreign = any(
         all(user.service != service.name for user in item.users)
         and any(state.service_named(user.service) for user in item.users)

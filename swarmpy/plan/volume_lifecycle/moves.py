@@ -43,8 +43,12 @@ def _companions(state: ClusterState, name: str, node_id: str) -> Iterator[str]:
             if volume is not None and is_local(volume) and is_local(requested):
                 yield other
     volume = state.volume_on(name, node_id)
-    for user in volume.users if volume is not None else ():
-        for item in state.volumes_of(user) if state.service_named(user.service) is None else ():
+    if volume is None:
+        return
+    for user in volume.users:
+        if state.service_named(user.service) is not None:
+            continue
+        for item in state.volumes_of(user):
             if item.node_id == node_id and user in item.users and "device" not in item.options:
                 yield item.name
 

@@ -149,7 +149,8 @@ class _Recorder:
     def _claim(self, task: Task, volume: Volume, *, old_copy: bool) -> Volume:
         user = user_of(task)
         claimed = self._claimed.setdefault(user, [])
-        for key in [*(item.id for item in self._state.volumes_of(user)), *claimed] if user.slot else ():
+        held = [*(item.id for item in self._state.volumes_of(user)), *claimed] if user.slot else ()
+        for key in held:
             other = self.changed.get(key) or self._state.volumes[key]
             if (
                 other.node_id != task.node_id

@@ -145,7 +145,9 @@ def _gather_sharers(state: ClusterState) -> Iterator[Change]:
     """
     for name in shared_by(state.services):
         node_id = shared.node_of(state, name)
-        for task in shared.placed_tasks(state, name) if node_id else ():
+        if not node_id:
+            continue
+        for task in shared.placed_tasks(state, name):
             if task.node_id == node_id or is_evicted(task):
                 continue
             if shared.writes_to(state, task, name) or _can_join(state, task, name, node_id):

@@ -139,7 +139,8 @@ def request(
         restore = replace(restore, labels={} if name != entry.name else entry.labels)
         return _checked(state, RestoreVolumes(node_id=node_id, restores={name: restore}, target=node_id))
     restores = {name: restore}
-    for other in () if is_up else volumes_moving_with(state, name, node_id):
+    companions = () if is_up else volumes_moving_with(state, name, node_id)
+    for other in companions:
         companion = state.volume_on(other, node_id)
         if companion is None or other == name or (companion.left_by and not companion.users):
             continue  # an earlier request may have restored only that one

@@ -159,9 +159,14 @@ def _sharers(key: _Key) -> Mapping[str, list[Sharer]]:
     found: dict[str, list[Sharer]] = {}
     for service in key.services:
         spec = service.view
-        for mount in () if spec.mode.api_name.startswith("global") else spec.task_template.container.mounts:
+        if spec.mode.api_name.startswith("global"):
+            continue
+        for mount in spec.task_template.container.mounts:
             is_named = mount.type in ("", "volume") and mount.source and "{{" not in mount.source
-            if is_named and is_local(volume := requested_volume(mount)):
+            if not is_named:
+                continue
+            volume = requested_volume(mount)
+            if is_local(volume):
                 found.setdefault(volume.name, []).append((service, volume))
     return found
 

@@ -99,8 +99,10 @@ def _take_image_volumes(
 
 def home_node_id(state: ClusterState, service: Service, task: Task) -> str:
     """Return the ID of the node that a replicated task's volumes tie it to, or ""."""
-    tied = volume_mounts(task.template) and affinity_of(state, service) != NONE
-    return home.node_id if tied and (home := find_home(state, task)) is not None else ""
+    if not volume_mounts(task.template) or affinity_of(state, service) == NONE:
+        return ""
+    home = find_home(state, task)
+    return "" if home is None else home.node_id
 
 
 def is_pinned(state: ClusterState, service: Service | None, task: Task) -> bool:

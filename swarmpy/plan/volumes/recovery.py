@@ -45,7 +45,8 @@ def sources(state: ClusterState, lost: Volume) -> list[Source]:
 def advice(state: ClusterState, lost: Volume) -> str:
     """Recommend the node's return or else the newest source, or return "" if there is none."""
     first = "start the node to keep all data; if it is gone, run" if lost.node_id in state.nodes else "run"
-    return f"{first} {text}" if (text := describe_sources(state, lost)) else ""
+    text = describe_sources(state, lost)
+    return f"{first} {text}" if text else ""
 
 
 def describe_sources(state: ClusterState, lost: Volume) -> str:

@@ -59,7 +59,10 @@ def is_dormant(state: ClusterState, name: str, node_id: str) -> bool:
     if (volume := active(state, name)) is not None:
         return node_id != volume.node_id and state.volume_on(name, node_id) is None
     is_left = any(copy.node_id == node_id for _, copy in retired_copies(state, name))
-    return is_left and not ((record := state.volume_on(name, node_id)) and (record.users or record.unclaimed))
+    if not is_left:
+        return False
+    record = state.volume_on(name, node_id)
+    return record is None or not (record.users or record.unclaimed)
 
 
 def recorded_node(state: ClusterState, volume: ReplicatedVolume) -> str:

@@ -25,7 +25,9 @@ def latest_stored(state: ClusterState) -> Snapshot | None:
 def volume_entries(state: ClusterState) -> dict[Key, VolumeSnapshot]:
     """Return what the latest stored snapshot says of each volume."""
     snapshot = latest_stored(state)
-    return {(entry.name, entry.node_id): entry for entry in (snapshot.volumes if snapshot else ())}
+    if snapshot is None:
+        return {}
+    return {(entry.name, entry.node_id): entry for entry in snapshot.volumes}
 
 
 def last_good(

@@ -150,7 +150,8 @@ def _written(state: ClusterState, service: Service, task: Task) -> Iterator[tupl
     """Yield the task's mounts of volumes that its slot has written to, each with a node that has it."""
     user = user_of(task)
     nodes = {item.node_id for item in state.volumes_of(user) if user in item.users}
-    for node_id in [task.node_id] if task.node_id else [*sorted(nodes), ""]:
+    candidates = [task.node_id] if task.node_id else [*sorted(nodes), ""]
+    for node_id in candidates:
         for mount in task_mounts(state, task, node_id, service):
             copies = (item for item in state.volumes_named(mount.source) if node_id in ("", item.node_id))
             has_data = any(not item.missing and (user in item.users or not is_local(item)) for item in copies)

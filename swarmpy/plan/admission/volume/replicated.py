@@ -77,15 +77,17 @@ def _has_served(state: ClusterState, name: str) -> bool:
 
 
 def _has_copies(state: ClusterState, name: str) -> bool:
-    return (volume := state.replicated_named(name)) is not None and bool(volume.copies)
+    volume = state.replicated_named(name)
+    return volume is not None and bool(volume.copies)
 
 
 def replication_warnings(state: ClusterState, old: Service | None, new: Service) -> Iterator[str]:
     """Warn where the label stops tasks, or does less than it seems to."""
     sizes = declared_sizes(new.view.labels)
-    for name in sorted(declared_sizes(old.view.labels).keys() - sizes.keys()) if old else ():
-        if replicas.active(state, name):
-            yield f"volume {name} stays replicated until you run 'swarmpy volume replicate --off {name}'"
+    if old:
+        for name in sorted(declared_sizes(old.view.labels).keys() - sizes.keys()):
+            if replicas.active(state, name):
+                yield f"volume {name} stays replicated until you run 'swarmpy volume replicate --off {name}'"
     for name, size in sizes.items():
         if state.replicated_named(name) is None:
             yield from conversions.stop_warnings(state, name)

@@ -99,7 +99,8 @@ def _obstacles(state: ClusterState, new: Service) -> Iterator[str]:
     if new.view.mode.api_name != "replicated":
         return
     for name in names:
-        if len(copies := current_copies(state, name)) > 1:
+        copies = current_copies(state, name)
+        if len(copies) > 1:
             nodes = listed(node_name(state, item.node_id) for item in copies)
             yield (
                 f"volume {name} has diverged copies on nodes {nodes}, and each replica keeps its own until "

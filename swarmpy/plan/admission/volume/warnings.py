@@ -136,9 +136,8 @@ def _shared_in_update(state: ClusterState, old: Service | None, new: Service) ->
     same_node = mode_of(new).per_node or affinity.affinity_of(state, new) != NONE
     if not _overlaps(new) or unchanged:
         return
-    if exclusive := affinity.exclusive_volumes(
-        state, new, _sample(state, new, "any" if mode_of(new).per_node else 1)
-    ):
+    sample = _sample(state, new, "any" if mode_of(new).per_node else 1)
+    if exclusive := affinity.exclusive_volumes(state, new, sample):
         yield (
             f"the old task stops before the new one starts, despite start-first, because only one may write "
             f"to volume {listed(exclusive)}: if the application can share its files, set --volume-affinity "
@@ -178,8 +177,10 @@ def _anonymous(state: ClusterState, old: Service | None, new: Service) -> Iterat
 
 
 def _twins(state: ClusterState, old: Service | None, new: Service) -> Iterator[str]:
+    if old is not None:
+        return
     task = _sample(state, new, 1)
-    for name in sorted(affinity.exclusive_volumes(state, new, task)) if old is None else ():
+    for name in sorted(affinity.exclusive_volumes(state, new, task)):
         for other, _ in affinity.sharers(state.services).get(name, ()):
             placed = {item.node_id for item in state.tasks_of(other.id) if item.desired <= TaskState.RUNNING}
             meets = mode_of(other).replicas(other) and any(allows(state, task, key) for key in placed or [""])
@@ -211,12 +212,13 @@ def _conflicts(state: ClusterState, old: Service | None, new: Service) -> Iterat
             f"{listed(node_name(state, key) for key in node_ids)}, and stays as it is there, while "
             "other nodes use the new definition: use a new volume name, or remove it with 'swarmpy volume rm'"
         )
-    for volume in _requested(old) if not on_nodes else ():
-        if volume.name in wanted and (difference := _difference(wanted[volume.name], volume)):
-            yield (
-                f"volume {volume.name} had {difference} before, and nodes that already have it keep that "
-                "definition: use a new volume name"
-            )
+    if not on_nodes:
+        for volume in _requested(old):
+            if volume.name in wanted and (difference := _difference(wanted[volume.name], volume)):
+                yield (
+                    f"volume {volume.name} had {difference} before, and nodes that already have it keep that "
+                    "definition: use a new volume name"
+                )
     yield from _conflicts_with_services(state, new)
 
 
@@ -254,7 +256,8 @@ def _conflicts_on_nodes(
     slots = range(1, min(mode_of(new).replicas(new) or 1, MAX_SLOTS if templated else 1) + 1)
     found: dict[tuple[str, str], set[str]] = {}
     for node_id, volumes in existing.items():
-        for slot in (node_id,) if mode_of(new).per_node else slots:
+        slot_keys = (node_id,) if mode_of(new).per_node else slots
+        for slot in slot_keys:
             for name, wanted in task_volumes(state, _sample(state, new, slot), node_id, new).items():
                 if name in volumes and (difference := _difference(wanted, volumes[name])):
                     found.setdefault((name, difference), set()).add(node_id)

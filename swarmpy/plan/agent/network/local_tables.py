@@ -51,8 +51,8 @@ def desired_link(table: NetworkTable, node_id: str, local: str, veths: Iterable[
         gateways = ()
         mac = ""
     else:
-        lengths = {":" in cidr: cidr.partition("/")[2] for cidr in table.subnets}
-        gateways = tuple(f"{address}/{lengths[':' in address]}" for address in node.addresses)
+        lengths = {pools.ip_version(cidr): cidr.partition("/")[2] for cidr in table.subnets}
+        gateways = tuple(f"{address}/{lengths[pools.ip_version(address)]}" for address in node.addresses)
         mac = node.mac
     return Link(
         network_id=table.id,

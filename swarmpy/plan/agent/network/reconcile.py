@@ -166,13 +166,15 @@ def plan(state: NetworkState) -> tuple[Action, ...]:
 def ready_sandboxes(state: NetworkState) -> frozenset[str]:
     """Return the paths of the sandboxes that are programmed sufficiently for their containers."""
     desired = SandboxTables(state.tables)
-    return frozenset(
-        path
-        for task_id, path in state.sandboxes.items()
-        if (table := desired.table(task_id)) is not None
-        and (current := state.programmed.get(path)) is not None
-        and (current == table or desired.suffices(current, table))
-    )
+    ready = set()
+    for task_id, path in state.sandboxes.items():
+        table = desired.table(task_id)
+        current = state.programmed.get(path)
+        if table is None or current is None:
+            continue
+        if current == table or desired.suffices(current, table):
+            ready.add(path)
+    return frozenset(ready)
 
 
 # ---------------------------------------------------------------- diffing
@@ -213,7 +215,8 @@ def _balancer_actions(state: NetworkState) -> tuple[list[Action], list[Action]]:
         if table is None or table == previous:
             continue
         suffices = previous is not None and desired.suffices(previous, table)
-        (later if suffices else urgent).append(ProgramBalancer(path, table, previous))
+        queue = later if suffices else urgent
+        queue.append(ProgramBalancer(path, table, previous))
     return urgent, [] if state.defer_additions else later
 
 

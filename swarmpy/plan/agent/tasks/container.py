@@ -74,7 +74,8 @@ def template_context(task: AssignedTask, node: NodeContext) -> TemplateContext:
 
 def engine_image(spec: ContainerSpec, architecture: str) -> str:
     """Return the name of the container's image in a node's Engine. Raises ValueError."""
-    return engine_tag(image_id) if (image_id := pushed_id_on(spec, architecture)) else spec.image
+    image_id = pushed_id_on(spec, architecture)
+    return engine_tag(image_id) if image_id else spec.image
 
 
 def image_copy_key(service_id: str, template: str) -> str:
@@ -82,7 +83,8 @@ def image_copy_key(service_id: str, template: str) -> str:
     a copy. A name without a digest may mean another image after any change.
     """
     image = template_view(template).container.image
-    return f"{service_id}/{hashlib.sha256((image if pinned_id(image) else template).encode()).hexdigest()}"
+    identity = image if pinned_id(image) else template
+    return f"{service_id}/{hashlib.sha256(identity.encode()).hexdigest()}"
 
 
 def create_body(

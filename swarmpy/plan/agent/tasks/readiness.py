@@ -80,7 +80,9 @@ def parse_wait(text: str) -> float | None:
 def wait_timeout(labels: Mapping[str, str], *, routed: bool = False) -> float:
     """Return the service's readiness timeout in seconds, or the default if absent or invalid."""
     seconds = parse_wait(labels.get(LABEL, ""))
-    return (ROUTE_WAIT if routed else DEFAULT_WAIT) if seconds is None else seconds
+    if seconds is not None:
+        return seconds
+    return ROUTE_WAIT if routed else DEFAULT_WAIT
 
 
 def awaited_ports(endpoint: str) -> frozenset[int]:
@@ -139,7 +141,10 @@ def route_error(assigned: AssignedTask, one: StartedContainer) -> str:
         if error := route.port_error(one.exposed_ports):
             return error
     closed, remaining = missing_ports(assigned, one.health, one.sockets, one.exposed_ports)
-    if remaining or not (closed := closed & _route_ports(assigned, one.exposed_ports)):
+    if remaining:
+        return ""
+    closed = closed & _route_ports(assigned, one.exposed_ports)
+    if not closed:
         return ""
     return (
         f"{_timeout_message(assigned, closed, routed=True)}: the task must listen on its route's port, on "

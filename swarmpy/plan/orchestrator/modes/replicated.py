@@ -53,18 +53,21 @@ def scale(
         count = min(excess, limit)
         by_number = _requires_its_data(state, service)  # or a slot that waits for its data would go first
         choose = _idle_slots_first if service.view.routes else slots_to_remove
-        for slot_key in sorted(slot_index.filled)[-count:] if by_number else choose(slot_index, count):
+        surplus = sorted(slot_index.filled)[-count:] if by_number else choose(slot_index, count)
+        for slot_key in surplus:
             changes += _remove_slot(now, slot_index.slots[slot_key], reason)
     else:
         slot_index.drop_locations()
     if excess < 0:
         reason = f"service {service.name} needs {target} replicas"
         changes += _add_slots(now, state, service, slot_index, min(-excess, limit), reason)
-    for slot_key in sorted(slot_index.vacant) if slot_index.vacant else ():
+    for slot_key in sorted(slot_index.vacant):
         if isinstance(slot_key, int) and slot_key > max(target, max_slot):
             reason = f"slot {slot_key} of service {service.name} is no longer used"
             changes += _remove_slot(now, slot_index.slots[slot_key], reason)
-    return Plan(tuple(changes), now if abs(excess) > limit else None) if changes else EMPTY_PLAN
+    if not changes:
+        return EMPTY_PLAN
+    return Plan(tuple(changes), now if abs(excess) > limit else None)
 
 
 def _requires_its_data(state: ClusterState, service: Service) -> bool:
