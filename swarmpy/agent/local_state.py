@@ -22,7 +22,10 @@ from swarmpy.ports import ObservedContainer
 
 @dataclass(kw_only=True)
 class LocalState:
-    """Each field has one writer: `Worker` for tasks, `AttachmentManager` for standalone containers."""
+    """What the agent's components share about this node's tasks and containers.
+
+    Each field has one writer: `Worker` for tasks, `AttachmentManager` for standalone containers.
+    """
 
     tasks: dict[str, LocalTask] = field(default_factory=dict)
     """Tasks by ID. Updated in place, never replaced."""

@@ -27,7 +27,9 @@ Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 SERVED = "API request served"
 """The phrase of the default line."""
 UNAUDITED = ()
-"""For POST routes that only read, or that concern one Engine's containers, like requests tunnelled to it."""
+"""The audit setting for POST routes that only read, or that concern one Engine's containers, like requests
+tunnelled to it.
+"""
 
 _PEER_CREDENTIALS = struct.Struct("iII")
 _NO_LOGIN = 2**32 - 1

@@ -23,7 +23,10 @@ class Listener(Protocol):
     """A way to the API other than the node's socket."""
 
     def follow(self) -> None:
-        """Called whenever the node may have become a manager, or ceased to be one."""
+        """Start or stop listening.
+
+        Called whenever the node may have become a manager, or ceased to be one.
+        """
 
     async def stop(self) -> None:
         """Stop listening and close all connections."""

@@ -41,7 +41,10 @@ async def status(
 
 
 async def _failing_proxies(control: ControlPlane, nodes: list[Node]) -> dict[str, str]:
-    """Acknowledgements cover neither certificates nor a proxy that does not start, so the nodes are asked."""
+    """Return the problem that each node reports of its proxy.
+
+    Acknowledgements cover neither certificates nor a proxy that does not start, so the nodes are asked.
+    """
 
     async def ask(node: Node) -> str:
         return (await call_node(control.open_stream, node, PROXY_STATUS, Empty())).problem

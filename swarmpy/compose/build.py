@@ -82,7 +82,10 @@ def _location(text: str, context: Context) -> str:
 
 
 def _args(node: Node, path: str, context: Context) -> Section:
-    """An argument without a value takes it from the environment, or else keeps the Dockerfile's default."""
+    """Read `build.args`.
+
+    An argument without a value takes it from the environment, or else keeps the Dockerfile's default.
+    """
     args: Section = pairs(None)(node, path, context)
     for key in [key for key, value in args.items() if value is None and context.interpolate]:
         args[key] = context.variables.get(key)
@@ -146,13 +149,13 @@ def set_default_context(service: Section, context: Context) -> None:
 
 
 def image_name(name: str, service: Section, namespace: str) -> str:
-    """The service's `image`, or else STACK-SERVICE as in Docker Compose, made a valid repository name."""
+    """Return the service's `image`, or else STACK-SERVICE as in Compose, made a valid repository name."""
     words = re.findall(r"[a-z0-9]+(?:[._][a-z0-9]+)*", f"{namespace}-{name}".lower())
     return str(service.get("image") or "-".join(words))
 
 
 def convert(name: str, service: Section, scope: Scope) -> Build:
-    """The build of a service that has one. Raises ComposeError if it cannot be run."""
+    """Return the build of a service that has one. Raises ComposeError if it cannot be run."""
     build: Section = service["build"]
     image = image_name(name, service, scope.namespace)
     if "@" in image:
@@ -232,7 +235,7 @@ def _source(reference: Section, scope: Scope) -> tuple[str, str]:
 
 
 def builds(model: Section, namespace: str) -> list[Build]:
-    """The builds of a stack in the order of its services, one for each image. Raises ComposeError."""
+    """Return the builds of a stack in the order of its services, one for each image. Raises ComposeError."""
     scope = Scope(model, namespace)
     found = dict[str, Build]()
     for name, service in model["services"].items():

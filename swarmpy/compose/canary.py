@@ -13,7 +13,10 @@ KEY = "x-canary"
 OFF = "none"
 _ADVICE = "a step such as 10% or 5%:2m, without a space after the colon"
 MISPLACED = readers.refused(KEY, "move it up to the service, beside `image`")
-"""For the sections where users may expect the key. Skipping it there would roll a version out at once."""
+"""Refuses the key in the sections where users may expect the key.
+
+Skipping it there would roll a version out at once.
+"""
 
 
 def _step(node: Node, path: str, context: Context) -> str:
@@ -23,7 +26,7 @@ def _step(node: Node, path: str, context: Context) -> str:
 
 
 def steps(node: Node, path: str, context: Context) -> str:
-    """The steps, as one string or a list. The result is a string, so that a later file replaces them."""
+    """Read the steps, as one string or a list. The result is a string, so that a later file replaces them."""
     if isinstance(node.value, dict):
         raise readers.wrong_type(node, path, _ADVICE)
     text = ",".join(readers.sequence(_step, single=True)(node, path, context))

@@ -132,7 +132,10 @@ class Context:
         self.uses.append(VariableUse(name, where, path, is_set=value is not None, has_effect=bool(value)))
 
     def lookup(self, name: str, where: str, *, has_default: bool = False) -> str | None:
-        """The value of a variable, or None. PROJECT_NAME is the project's name, unless the user sets it."""
+        """Return the value of a variable, or None.
+
+        PROJECT_NAME is the project's name, unless the user sets it.
+        """
         value = self.variables.get(name)
         project = self.project_name.value
         if name != PROJECT_NAME or not project or value == project:
@@ -177,5 +180,5 @@ class Context:
 
 
 def display_name(path: str) -> str:
-    """A file's name in messages: relative to the working directory if it is below it."""
+    """Return a file's name in messages: relative to the working directory if it is below it."""
     return "<stdin>" if path == "-" else path.removeprefix(os.getcwd().rstrip("/") + "/")

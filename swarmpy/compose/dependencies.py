@@ -67,7 +67,7 @@ def _is_listed(entry: Section) -> bool:
 
 
 def _conditional(service: Section) -> dict[str, Section]:
-    """The entries of `depends_on` that some file has in the mapping form."""
+    """Return the entries of `depends_on` that some file has in the mapping form."""
     entries = service.get("depends_on")
     items = entries.items() if isinstance(entries, dict) else ()
     return {target: entry for target, entry in items if not _is_listed(entry)}

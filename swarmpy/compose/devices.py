@@ -34,7 +34,7 @@ def _checked(parse: Callable[..., T], node: Node, path: str, *texts: str) -> T:
 
 
 def device(node: Node, path: str, context: Context) -> Any:
-    """An entry of `devices`, in its short or long form."""
+    """Read an entry of `devices`, in its short or long form."""
     if isinstance(node.value, dict):
         entry = _long_device(node, path, context)
         parts = [entry.get(key, "") for key in devices.Device._fields]
@@ -48,7 +48,7 @@ def device(node: Node, path: str, context: Context) -> Any:
 
 
 def cgroup_rule(node: Node, path: str, context: Context) -> str:
-    """An entry of `device_cgroup_rules`."""
+    """Read an entry of `device_cgroup_rules`."""
     text = string(node, path, context)
     return text if is_unresolved(text, node, context) else _checked(devices.parse_rule, node, path, text)
 
@@ -77,12 +77,15 @@ def _cdi_reservation(node: Node, path: str, context: Context) -> Section | None:
 
 
 def reservations(node: Node, path: str, context: Context) -> list[Section] | None:
-    """`deploy.resources.reservations.devices`, without the entries of drivers other than CDI."""
+    """Read `deploy.resources.reservations.devices`, without the entries of drivers other than CDI."""
     return [entry for entry in sequence(_cdi_reservation)(node, path, context) if entry] or None
 
 
 def container_labels(service: Section) -> dict[str, str]:
-    """The labels that the service's keys stand for. Also validates those that are written as labels."""
+    """Return the labels that the service's keys stand for.
+
+    Also validates those that are written as labels.
+    """
     deploy = service.get("deploy", Section())
     section = deploy.get("labels", Section())
     try:

@@ -48,7 +48,7 @@ class Node:
 
 
 def _typed(text: str) -> Any:
-    """The value of an unquoted scalar."""
+    """Return the value of an unquoted scalar."""
     if text in _WORDS:
         return _WORDS[text]
     if text[0] not in "+-.0123456789" or len(text) > 400:
@@ -73,7 +73,7 @@ class _Builder:
         self.anchors: dict[str, tuple[Node, int, int]] = {}
 
     def node(self, event: Any, depth: int) -> Node:
-        """The node that starts with `event`."""
+        """Return the node that starts with `event`."""
         where = f"{self.name}:{event.start_mark.line + 1}"
         if depth > MAX_DEPTH:
             raise ComposeError(where, _TOO_DEEP)

@@ -62,7 +62,7 @@ def _end(pattern: re.Pattern[str], text: str, position: int) -> int:
 
 
 def _value(text: str, position: int, where: str, context: Context) -> tuple[str, int]:
-    """The value that starts at `position`, and the position after it."""
+    """Return the value that starts at `position`, and the position after it."""
     if not text.startswith(("'", '"'), position):
         end = _end(_REST, text, position)
         return interpolate(text[position:end].partition(" #")[0].rstrip(), where, context), end

@@ -77,7 +77,7 @@ def privilege(text: str) -> tuple[str, Any]:
 
 
 def checked(check: Callable[[str], object], advice: str) -> Reader:
-    """A string for which `check` neither raises ValueError nor returns a false value."""
+    """Return a reader for a string for which `check` neither raises ValueError nor returns a false value."""
 
     def parse(text: str) -> str:
         if not check(text):
@@ -88,13 +88,13 @@ def checked(check: Callable[[str], object], advice: str) -> Reader:
 
 
 def each(item: Reader) -> Reader:
-    """One value or a list, without the entries that `item` rejects."""
+    """Return a reader for one value or a list, without the entries that `item` rejects."""
     read = sequence(lenient(item), single=True)
     return lenient(lambda *args: [entry for entry in read(*args) if entry is not None])
 
 
 def _tmpfs_entry(node: Node, path: str, context: Context) -> str:
-    """An entry of `tmpfs`, without the options that no node could mount it with."""
+    """Read an entry of `tmpfs`, without the options that no node could mount it with."""
     text: str = checked(tmpfs_mount, "write an absolute path, with options after a colon")(
         node, path, context
     )
@@ -147,7 +147,7 @@ class _Conflict(Exception):
 
 
 def dig(spec: Json, path: str) -> Any:
-    """The value at a dotted path, or None."""
+    """Return the value at a dotted path, or None."""
     value: Any = spec
     for key in path.split("."):
         value = (value or {}).get(key)
@@ -155,7 +155,7 @@ def dig(spec: Json, path: str) -> Any:
 
 
 def _with(section: Json | None, path: str, value: Any) -> Json:
-    """A copy of `section` with `value` at a dotted path."""
+    """Return a copy of `section` with `value` at a dotted path."""
     key, _, rest = path.partition(".")
     section = section or {}
     return section | {key: _with(section.get(key), rest, value) if rest else value}

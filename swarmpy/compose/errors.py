@@ -27,6 +27,6 @@ def quote(text: str) -> str:
 
 
 def suggest(word: str, valid: Iterable[str], fallback: str) -> str:
-    """Advice that names the valid word nearest to `word`, or `fallback` if none is near."""
+    """Return advice that names the valid word nearest to `word`, or `fallback` if none is near."""
     nearest = difflib.get_close_matches(word[:80].lower(), list(valid), n=1)
     return f"did you mean {quote(nearest[0])}?" if nearest else fallback

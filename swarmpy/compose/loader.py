@@ -97,7 +97,7 @@ def load(  # noqa: PLR0913  all but the files are independent keywords
 
 
 def _project_name(files: Sequence[_File], context: Context) -> str:
-    """The name that Compose gives a project without `-p`."""
+    """Return the name that Compose gives a project without `-p`."""
     if name := context.variables.get(PROJECT_NAME):
         return name
     roots = (root.value for _, root in reversed(files) if isinstance(root.value, dict))
@@ -109,7 +109,7 @@ def _project_name(files: Sequence[_File], context: Context) -> str:
 def _select_services(
     model: Section, active: set[str], environ: Mapping[str, str], context: Context
 ) -> Section:
-    """The services of the `active` profiles, with their env files and dependencies resolved."""
+    """Return the services of the `active` profiles, with their env files and dependencies resolved."""
     services = Section(model.at("services"))
     for name, definition in model.get("services", {}).items():
         service = definition.clone()
@@ -155,7 +155,7 @@ def _default_file(context: Context) -> str:
 def _project_context(
     parent: Context, directory: str, env_files: Sequence[str], where: str
 ) -> tuple[Context, dict[str, str]]:
-    """The context of a project or included project, and the values of its env files.
+    """Return the context of a project or included project, and the values of its env files.
 
     The parent's variables win over those.
     """
@@ -244,7 +244,7 @@ def _include(model: Section, entry: Section, parent: Context, chain: tuple[str, 
 
 
 def _weight(value: Any) -> tuple[int, int]:
-    """The number of values and of characters in a normalised value."""
+    """Return the number of values and of characters in a normalised value."""
     if not isinstance(value, dict | list):
         return 1, len(value) if isinstance(value, str) else 0
     children = [*value, *value.values()] if isinstance(value, dict) else value
@@ -260,7 +260,7 @@ class _Extender:
         self.root = context
 
     def resolve(self, path: str, name: str, context: Context, chain: tuple[str, ...]) -> Section:
-        """The service `name` of the file `path`, merged onto the services that it extends."""
+        """Return the service `name` of the file `path`, merged onto the services that it extends."""
         found = self.files[path][name]
         service: Section = (
             found if isinstance(found, Section) else schema.service(found, f"services.{name}", context)
@@ -296,7 +296,7 @@ class _Extender:
 
 
 def _read_layer(entry: Section, file: EnvFile, earlier: Section, context: Context) -> Mapping[str, str]:
-    """The variables of one `env_file` entry, with those of the overlay."""
+    """Return the variables of one `env_file` entry, with those of the overlay."""
     written = file.service.get("environment", {})
     exists = os.path.exists(file.path)
     overlay = context.overlay
@@ -320,7 +320,10 @@ def _read_layer(entry: Section, file: EnvFile, earlier: Section, context: Contex
 def _read_entry(
     entry: Section, earlier: Section, written: Mapping[str, str | None], context: Context
 ) -> Mapping[str, str]:
-    """The variables in the file of an `env_file` entry. It can refer to the `written` and `earlier` ones."""
+    """Return the variables in the file of an `env_file` entry.
+
+    It can refer to the `written` and `earlier` ones.
+    """
     text = context.read(entry["path"], entry.where)
     syntax = entry.get("format") or "compose"
     project = entry.get("context", context)

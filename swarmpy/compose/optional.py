@@ -50,7 +50,7 @@ def convert(project: Project, scope: Scope, specs: dict[str, Json], warnings: li
 
 
 def _only_port(service: Section) -> int:
-    """The one TCP port in `ports` and `expose`, or 0."""
+    """Return the one TCP port in `ports` and `expose`, or 0."""
     targets = {
         port["target"] for port in service.get("ports", ()) if port.get("protocol") in (None, "", "tcp")
     }
@@ -75,8 +75,9 @@ def _claims(services: dict[str, Section]) -> Iterator[tuple[str, str, str, str]]
 def _aliases(
     project: Project, scope: Scope, specs: dict[str, Json], warnings: list[str]
 ) -> dict[str, list[Json]]:
-    """The further names of each service. Those of other profiles count too, so that selecting a profile
-    restarts nothing.
+    """Return the further names of each service.
+
+    Those of other profiles count too, so that selecting a profile restarts nothing.
     """
     services = project.model["services"] | dict(zip(project.inactive_names, project.inactive, strict=True))
     owners: dict[str, set[str]] = defaultdict(set)
@@ -110,7 +111,7 @@ def _aliases(
 
 
 def _networks(service: Section, scope: Scope) -> set[str]:
-    """The names in the cluster of the service's networks that have service discovery."""
+    """Return the names in the cluster of the service's networks that have service discovery."""
     defined = scope.model.get("networks", {})
     names = {scope.name(key, defined.get(key, Section())) for key in service_networks(service)}
     return names - {*PREDEFINED_NETWORKS}

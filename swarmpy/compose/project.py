@@ -52,7 +52,7 @@ class Project:
         return str(self.model.get("name", ""))
 
     def dump(self) -> str:
-        """YAML that loads to the same specs. Secrets appear as their source, never as their value."""
+        """Return YAML that loads to the same specs. Secrets appear as their source, never as their value."""
         document = {key: self._plain(self.model[key]) for key in ("name", *KINDS) if self.model.get(key)}
         return yaml.dump(document, Dumper=Dumper, sort_keys=False, allow_unicode=True, width=2**30)
 

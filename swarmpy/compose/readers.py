@@ -40,11 +40,11 @@ class Section(dict[str, Any]):
         self.tags: dict[str, str] = {}
 
     def at(self, key: str) -> str:
-        """The location of `key`, or of the mapping if the key has none."""
+        """Return the location of `key`, or of the mapping if the key has none."""
         return self.locations.get(key, self.where)
 
     def clone(self) -> Section:
-        """A shallow copy."""
+        """Return a shallow copy."""
         result = Section(self.where, **self)
         result.locations, result.tags = dict(self.locations), dict(self.tags)
         return result
@@ -58,21 +58,21 @@ class Section(dict[str, Any]):
 
 
 def wrong_type(node: Node, path: str, expected: str) -> ComposeError:
-    """The error for a node of the wrong type."""
+    """Return the error for a node of the wrong type."""
     kinds: dict[type, str] = {dict: "a mapping", list: "a list", type(None): "empty"}
     found = kinds.get(type(node.value), "a single value")
     return ComposeError(node.where, f"{path or 'the file'} is {found}; it must be {expected}")
 
 
 def string(node: Node, path: str, context: Context) -> str:
-    """Any scalar as text. Unquoted numbers and booleans keep their spelling."""
+    """Read any scalar as text. Unquoted numbers and booleans keep their spelling."""
     if node.value is None or isinstance(node.value, list | dict):
         raise wrong_type(node, path, "a string")
     return interpolate(node.source, node.where, context, path) if context.interpolate else node.source
 
 
 def parsed(parse: Callable[[str], Any], advice: str) -> Reader:
-    """A scalar that `parse` converts, or rejects with ValueError."""
+    """Return a reader for a scalar that `parse` converts, or rejects with ValueError."""
 
     def read(node: Node, path: str, context: Context) -> Any:
         text = string(node, path, context)
@@ -95,7 +95,7 @@ def is_unresolved(text: str, node: Node, context: Context) -> bool:
 
 
 def integer(low: int = 0, high: int = 2**63 - 1) -> Reader:
-    """A whole number from `low` to `high`."""
+    """Return a reader for a whole number from `low` to `high`."""
 
     def parse(text: str) -> int:
         if not re.fullmatch(r"[-+]?[0-9]{1,20}", text) or not low <= int(text) <= high:
@@ -107,7 +107,7 @@ def integer(low: int = 0, high: int = 2**63 - 1) -> Reader:
 
 
 def choice(*words: str, fold: bool = False) -> Reader:
-    """One of `words`, or empty for the default. With `fold`, in any letter case."""
+    """Return a reader for one of `words`, or empty for the default. With `fold`, in any letter case."""
     valid = {word: word for word in ("", *words)}
     return parsed(lambda text: valid[text.lower() if fold else text], f"use one of: {', '.join(words)}")
 
@@ -146,7 +146,7 @@ def _float_text(number: float) -> str:
 
 
 def _entry_text(node: Node, path: str, context: Context) -> str:
-    """A value of `environment` or `labels`. Docker reformats unquoted numbers and dates there."""
+    """Read a value of `environment` or `labels`. Docker reformats unquoted numbers and dates there."""
     text = string(node, path, context)
     if isinstance(node.value, bool):
         return text.lower()
@@ -164,7 +164,10 @@ def _entry_text(node: Node, path: str, context: Context) -> str:
 
 
 def pairs(missing: str | None = "") -> Reader:
-    """A mapping of strings, or a list of `KEY=VALUE`. A key without a value gets `missing`."""
+    """Return a reader for a mapping of strings, or a list of `KEY=VALUE`.
+
+    A key without a value gets `missing`.
+    """
 
     def read(node: Node, path: str, context: Context) -> Section:
         result = Section(node.where)
@@ -189,7 +192,7 @@ def pairs(missing: str | None = "") -> Reader:
 
 
 def sequence(item: Reader, *, single: bool = False) -> Reader:
-    """A list. With `single`, a scalar stands for a list of one."""
+    """Return a reader for a list. With `single`, a scalar stands for a list of one."""
 
     def read(node: Node, path: str, context: Context) -> list[Any]:
         if isinstance(node.value, list):
@@ -209,7 +212,7 @@ def _entries(node: Node, path: str) -> dict[str, Node]:
 
 
 def named(item: Reader) -> Reader:
-    """A mapping from names that the user chooses to values of one type."""
+    """Return a reader for a mapping from names that the user chooses to values of one type."""
 
     def read(node: Node, path: str, context: Context) -> Section:
         result = Section(node.where)
@@ -257,7 +260,10 @@ def _check_spelling(key: str, node: Node, path: str, fields: Mapping[str, Reader
 
 
 def record(fields: Mapping[str, Reader], *required: str) -> Reader:
-    """A mapping with fixed keys. Empty values and unknown `x-` keys are skipped; others are errors."""
+    """Return a reader for a mapping with fixed keys.
+
+    Empty values and unknown `x-` keys are skipped; others are errors.
+    """
 
     def read(node: Node, path: str, context: Context) -> Section:
         result = Section(node.where)
@@ -291,13 +297,14 @@ def short_or_long(short: Reader, long: Reader) -> Reader:
 
 
 def shorthand(key: str, long: Reader) -> Reader:
-    """A mapping, or just the value of its `key`."""
+    """Return a reader for a mapping, or just the value of its `key`."""
     return short_or_long(lambda node, path, context: long(Node({key: node}, node.where), path, context), long)
 
 
 def ignored(keys: str, reason: str, met: str = "") -> dict[str, Reader]:
-    """Fields for the space-separated `keys`, which have no effect and produce a warning. An empty value asks
-    for nothing, and those in `met` ask for what happens anyway.
+    """Return fields for the space-separated `keys`, which have no effect and produce a warning.
+
+    An empty value asks for nothing, and those in `met` ask for what happens anyway.
     """
 
     def read(node: Node, path: str, context: Context) -> None:
@@ -312,7 +319,7 @@ def ignored(keys: str, reason: str, met: str = "") -> dict[str, Reader]:
 
 
 def unused(keys: str) -> dict[str, Reader]:
-    """Fields for the space-separated `keys`, which ask nothing of a deployment."""
+    """Return fields for the space-separated `keys`, which ask nothing of a deployment."""
     return dict.fromkeys(keys.split(), lambda *_: None)
 
 
@@ -331,7 +338,7 @@ def lenient(reader: Reader) -> Reader:
 
 
 def refused(keys: str, reason: str) -> dict[str, Reader]:
-    """Fields for the space-separated `keys`, which are errors."""
+    """Return fields for the space-separated `keys`, which are errors."""
 
     def read(node: Node, path: str, _context: Context) -> None:
         raise ComposeError(node.where, f"{path} is not supported: {reason}")

@@ -12,7 +12,10 @@ from swarmpy.model.labels import replication
 KEY = "x-replicated"
 _REFUSAL = readers.refused(KEY, "move it to the volume's entry under the top-level `volumes`")[KEY]
 MISPLACED = {KEY: readers.Protective(_REFUSAL)}
-"""For the sections where users may expect the key. Skipping it there would leave the data on one node."""
+"""Refuses the key in the sections where users may expect the key.
+
+Skipping it there would leave the data on one node.
+"""
 
 
 def _size(text: str) -> str:

@@ -24,7 +24,10 @@ _options = readers.record(
 
 
 def route(node: Node, path: str, context: Context) -> Any:
-    """One route, as a string or a mapping of options. It is checked unless variables are left unresolved."""
+    """Read one route, as a string or a mapping of options.
+
+    It is checked unless variables are left unresolved.
+    """
     value = readers.short_or_long(readers.string, _options)(node, path, context)
     for key in routes.REPEATABLE:
         if isinstance(node.value, dict) and key in node.value and value.get(key, []) == []:

@@ -154,7 +154,7 @@ def _mount(node: Node, path: str, context: Context) -> Any:
 
 
 def _mounts(node: Node, path: str, context: Context) -> list[Any]:
-    """As in Compose, the last mount on a target replaces the others."""
+    """Read a service's `volumes`. As in Compose, the last mount on a target replaces the others."""
     by_target = {
         posixpath.normpath(mount["target"]) if isinstance(mount, Section) else mount: mount
         for mount in sequence(_mount)(node, path, context)
@@ -264,7 +264,10 @@ def _short_dependencies(node: Node, path: str, context: Context) -> Section:
 
 
 def _external_links(node: Node, path: str, context: Context) -> None:
-    """As in Compose, a container on a shared network is found by its own name."""
+    """Warn that the aliases in `external_links` are ignored.
+
+    As in Compose, a container on a shared network is found by its own name.
+    """
     for name, _, alias in (link.partition(":") for link in each(string)(node, path, context) or ()):
         if alias not in ("", name):
             advice = f"use the name {quote(name)}, or give that service `aliases`"

@@ -17,12 +17,12 @@ DEFAULT_NETWORK_KEY = "x-swarmpy-default-network"
 
 
 def omit_empty(**fields: Any) -> dict[str, Any]:
-    """A JSON object without zero values, like Go's `omitempty` on plain fields."""
+    """Return a JSON object without zero values, like Go's `omitempty` on plain fields."""
     return {key: value for key, value in fields.items() if value}
 
 
 def omit_none(**fields: Any) -> dict[str, Any]:
-    """A JSON object without None, like Go's `omitempty` on pointers."""
+    """Return a JSON object without None, like Go's `omitempty` on pointers."""
     return {key: value for key, value in fields.items() if value is not None}
 
 
@@ -39,7 +39,7 @@ class Scope:
     namespace: str
 
     def definition(self, kind: str, key: str, where: str) -> Section:
-        """The top-level definition that the reference at `where` names."""
+        """Return the top-level definition that the reference at `where` names."""
         defined: dict[str, Section] = self.model.get(kind, {})
         if key in defined:
             return defined[key]
@@ -49,7 +49,7 @@ class Scope:
         raise ComposeError(where, f"undefined {kind[:-1]} {quote(key)}; {advice}")
 
     def name(self, key: str, definition: Section) -> str:
-        """The object's name in the cluster."""
+        """Return the object's name in the cluster."""
         external = definition.get("external")
         name = definition.get("name")
         legacy = external.get("name") if isinstance(external, Section) else None
@@ -58,9 +58,9 @@ class Scope:
         return name or legacy or (key if is_external(definition) else f"{self.namespace}_{key}")
 
     def service_name(self, key: str) -> str:
-        """The name in the cluster of the service `key`."""
+        """Return the name in the cluster of the service `key`."""
         return self.model["services"][key].get(NAME_KEY) or f"{self.namespace}_{key}"
 
     def labels(self, section: dict[str, Any]) -> dict[str, str]:
-        """The section's `labels` and the stack's label."""
+        """Return the section's `labels` and the stack's label."""
         return {**section.get("labels", {}), NAMESPACE_LABEL: self.namespace}

@@ -22,7 +22,7 @@ _BIND_RECURSION = {
 
 
 def service_spec(name: str, service: Section, scope: Scope) -> Json:
-    """The spec of a service. Networks, secrets and configs are referred to by name."""
+    """Return the spec of a service. Networks, secrets and configs are referred to by name."""
     deploy = service.get("deploy", Section(service.where))
     _check_labels(service, deploy)
     placement = deploy.get("placement", {})
@@ -59,7 +59,7 @@ def service_spec(name: str, service: Section, scope: Scope) -> Json:
 
 
 def service_networks(service: Section) -> Section:
-    """The networks that a service joins, by their key in the file."""
+    """Return the networks that a service joins, by their key in the file."""
     if not service.get("networks") and service.get(DEFAULT_NETWORK_KEY) is False:
         return Section(service.where)
     return service.get("networks") or Section(service.where, default=Section(service.where))
@@ -202,7 +202,7 @@ def _mount(mount: Section, scope: Scope) -> Json:
 
 
 def _references(service: Section, kind: str, name_field: str, scope: Scope) -> list[Json]:
-    """The service's references to secrets or configs, sorted by name."""
+    """Return the service's references to secrets or configs, sorted by name."""
     by_target: dict[str, Json] = {}
     for reference in service.get(kind, ()):
         source = reference["source"]
@@ -249,7 +249,7 @@ def _ports(service: Section) -> list[Json]:
 
 
 def _resources(service: Section, resources: Json) -> Json:
-    """`deploy.resources`, completed by the service-level keys that mean the same."""
+    """Return `deploy.resources`, completed by the service-level keys that mean the same."""
 
     def amount(section: str, key: str, shortcut: str = "") -> int:
         values = {resources.get(section, {}).get(key), service.get(shortcut)} - {None, ""}
@@ -297,8 +297,10 @@ def _restart_policy(restart: str, policy: Section | None) -> Json | None:
 
 
 def _implied_update(service: Section, deploy: Section) -> Section | None:
-    """A single task with `restart: "no"` may be meant to exit, which would otherwise pause its update. One
-    that serves a route is not.
+    """Return the update settings that the service's `restart` implies, or None.
+
+    A single task with `restart: "no"` may be meant to exit, which would otherwise pause its update. One that
+    serves a route is not.
     """
     if routes.label(service) or ROUTES_LABEL in (deploy.get("labels") or ()):
         return None

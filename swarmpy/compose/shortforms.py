@@ -26,7 +26,7 @@ class ShortMount(Section):
 
 
 def port(node: Node, path: str, context: Context) -> list[Any]:
-    """`[[ADDRESS:]PUBLISHED:]TARGET[/PROTOCOL]` as one long-form entry per port."""
+    """Read `[[ADDRESS:]PUBLISHED:]TARGET[/PROTOCOL]` as one long-form entry per port."""
     text = string(node, path, context)
     if is_unresolved(text, node, context):
         return [text]
@@ -41,7 +41,7 @@ def port(node: Node, path: str, context: Context) -> list[Any]:
 
 
 def port_range(text: str) -> range:
-    """The long form's `published`: a port, a range, or empty."""
+    """Read the long form's `published`: a port, a range, or empty."""
     match = re.fullmatch(r"([0-9]{1,5})(?:-([0-9]{1,5}))?", text or "0")
     ports = range(int(match[1]), int(match[2] or match[1]) + 1) if match else range(0)
     if not 0 < len(ports) <= MAX_PORTS or ports[-1] > 65535:
@@ -50,7 +50,7 @@ def port_range(text: str) -> range:
 
 
 def volume(node: Node, path: str, context: Context) -> Section | str:
-    """`[SOURCE:]TARGET[:OPTIONS]` as a long-form mount."""
+    """Read `[SOURCE:]TARGET[:OPTIONS]` as a long-form mount."""
     text = string(node, path, context)
     if is_unresolved(text, node, context):
         return text
@@ -97,7 +97,7 @@ def split_words(text: str) -> list[str]:
 
 
 def command(node: Node, path: str, context: Context) -> list[str] | str:
-    """A list of arguments, or a string that is split into one."""
+    """Read a list of arguments, or a string that is split into one."""
     if isinstance(node.value, list):
         return list(_strings(node, path, context))
     text = string(node, path, context)
@@ -113,7 +113,7 @@ def command(node: Node, path: str, context: Context) -> list[str] | str:
 
 
 def _compose_difference(text: str) -> str:
-    """How Compose's reading of a command line differs from Docker's, or an empty string."""
+    """Return how Compose's reading of a command line differs from Docker's, or an empty string."""
     unquoted = _WORD_PART.sub(lambda part: part[1] or "_", text)
     if re.search(r"(?:^|[ \t\r\n])#", unquoted):
         return "ends its line at `#`, as in `docker stack deploy`; Compose keeps the rest"
@@ -123,14 +123,14 @@ def _compose_difference(text: str) -> str:
 
 
 def health_test(node: Node, path: str, context: Context) -> list[str]:
-    """A health check's command. A string is run by the shell."""
+    """Read a health check's command. A string is run by the shell."""
     if isinstance(node.value, list):
         return list(_strings(node, path, context))
     return ["CMD-SHELL", string(node, path, context)]
 
 
 def extra_hosts(node: Node, path: str, context: Context) -> list[str]:
-    """A list of `HOST:ADDRESS` or `HOST=ADDRESS`, or a mapping, as a list of `HOST:ADDRESS`."""
+    """Read a list of `HOST:ADDRESS` or `HOST=ADDRESS`, or a mapping, as a list of `HOST:ADDRESS`."""
     if isinstance(node.value, dict):
         hosts = readers.named(readers.sequence(string, single=True))(node, path, context)
         entries = sorted(f"{host}:{address}" for host, addresses in hosts.items() for address in addresses)
@@ -149,7 +149,7 @@ def extra_hosts(node: Node, path: str, context: Context) -> list[str]:
 
 
 def file_mode(node: Node, path: str, context: Context) -> int | str:
-    """Permission bits. Text is octal; a YAML number is octal only with a leading `0` or `0o`."""
+    """Read permission bits. Text is octal; a YAML number is octal only with a leading `0` or `0o`."""
     text = string(node, path, context)
     if is_unresolved(text, node, context):
         return text

@@ -150,7 +150,7 @@ def _network(network: Section) -> dict[str, Any]:
 
 
 def _payload(kind: str, key: str, definition: Section, project: Project) -> dict[str, Any]:
-    """The `Data` and `Templating` of a secret or config."""
+    """Return the `Data` and `Templating` of a secret or config."""
     what = f"{kind} {quote(key)}"
     limit = MAX_BYTES[kind]
     valid = ("file", "environment", "content") if kind == "config" else ("file", "environment")

@@ -54,7 +54,7 @@ def _was_ignored(applied: Applied, old: Json) -> bool:
 
 
 def _pruned(value: Any) -> Any:
-    """`value` without the empty fields that clients add or omit."""
+    """Return `value` without the empty fields that clients add or omit."""
     if isinstance(value, dict):
         return {key: kept for key, item in value.items() if (kept := _pruned(item))} or None
     return [_pruned(item) for item in value] or None if isinstance(value, list) else value

@@ -37,7 +37,10 @@ def _len(value: Any) -> int:
 
 
 def _index(value: Any, *keys: Any) -> Any:
-    """A missing map key gives "", the zero value of the string maps that templates see."""
+    """Implement Go's `index`.
+
+    A missing map key gives "", the zero value of the string maps that templates see.
+    """
     for key in keys:
         if value is None or isinstance(value, dict):
             if value is not None and not isinstance(key, str):
@@ -85,12 +88,12 @@ def _ordering(name: str) -> Callable[[Any, Any], bool]:
 
 
 def _last(first: Any, *more: Any) -> Any:
-    """`and` and `or`: the evaluator stops at the argument that decides the result."""
+    """Implement `and` and `or`: the evaluator stops at the argument that decides the result."""
     return more[-1] if more else first
 
 
 def _print(*values: Any) -> Iterator[str]:
-    """Operands are separated by a space if neither is a string."""
+    """Implement Go's `print`. Operands are separated by a space if neither is a string."""
     for position, value in enumerate(values):
         if position and not isinstance(value, str) and not isinstance(values[position - 1], str):
             yield " "
@@ -104,7 +107,7 @@ def _println(*values: Any) -> Iterator[str]:
 
 
 def _escaper(escape: Callable[[str], str]) -> Callable[..., Iterator[str]]:
-    """A function that prints its arguments and applies `escape` to each character."""
+    """Return a function that prints its arguments and applies `escape` to each character."""
 
     def function(*values: Any) -> Iterator[str]:
         for text in _print(*values):

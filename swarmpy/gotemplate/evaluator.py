@@ -67,7 +67,7 @@ class Budget:
 
 
 def reject_missing(value: Any, name: str) -> Any:
-    """The default MissingField, like Go's `missingkey=error`."""
+    """Raise TemplateError for a missing field, like Go's `missingkey=error`. This is the default."""
     if isinstance(value, dict):
         raise TemplateError(
             f"can't evaluate field {name}: the fields are {', '.join(sorted(value)) or 'none'}"
@@ -140,7 +140,7 @@ class _Evaluator:
         self.output.append(text)
 
     def _choose(self, node: Conditional, dot: Any) -> tuple[list[Node], Any]:
-        """The branch to run and its dot."""
+        """Return the branch to run and its dot."""
         for keyword, condition, body in node.clauses:
             if value := self._pipeline(condition, dot):
                 return body, value if keyword == "with" else dot

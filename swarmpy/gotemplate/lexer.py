@@ -84,7 +84,7 @@ def _skip_space(text: str, offset: int) -> int:
 
 
 def unquote(literal: str) -> str:
-    """The value of a Go string or character literal. Raises TemplateError."""
+    """Return the value of a Go string or character literal. Raises TemplateError."""
     quote = literal[0]
     body = literal[1:-1]
     if quote == "`" or "\\" not in body:

@@ -61,7 +61,7 @@ def _size(text: str, take: Callable[[], Any]) -> int:
 
 
 def _format(value: Any, verb: str, flags: str, width: int, precision: int | None) -> Iterator[str]:
-    """The verb applies to each element of a map or list."""
+    """Format a value for one verb. The verb applies to each element of a map or list."""
     if isinstance(value, dict):
         yield "map["
         for position, key in enumerate(sorted(data_fields(value))):

@@ -13,7 +13,7 @@ from swarmpy.gotemplate.values import go_text
 
 
 def _join(separator: Any, *parts: Any) -> Iterator[str]:
-    """`join SEPARATOR STRING...`. In --format, `join` takes a list and then the separator."""
+    """Implement `join SEPARATOR STRING...`. In --format, `join` takes a list and then the separator."""
     if not all(isinstance(value, str) for value in (separator, *parts)):
         raise TemplateError("join takes strings only")
     for position, part in enumerate(parts):
@@ -21,7 +21,10 @@ def _join(separator: Any, *parts: Any) -> Iterator[str]:
 
 
 def _printf(layout: Any, *values: Any) -> Iterator[str]:
-    """Unlike Go's, a plain `%q` does not escape: stored specs must expand as they do on swarmpy 0.1.0."""
+    """Implement `printf` for specs.
+
+    Unlike Go's, a plain `%q` does not escape: stored specs must expand as they do on swarmpy 0.1.0.
+    """
     return printf(layout, values, plain_q=lambda value: f'"{go_text(value)}"')
 
 

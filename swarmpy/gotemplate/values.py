@@ -7,7 +7,7 @@ from typing import Any
 
 
 def to_bytes(text: str) -> bytes:
-    """The bytes of a string. Bytes that are not valid UTF-8 are held as surrogate escapes."""
+    """Return the bytes of a string. Bytes that are not valid UTF-8 are held as surrogate escapes."""
     return text.encode(errors="surrogateescape")
 
 
@@ -22,7 +22,7 @@ def valid_utf8(text: str) -> str:
 
 
 def type_name(value: Any) -> str:
-    """The value's type, for error messages and comparisons."""
+    """Return the value's type, for error messages and comparisons."""
     if value is None:
         return "nil"
     for python_type, name in ((bool, "bool"), (int | float, "number"), (str, "string"), (dict, "map")):
@@ -32,12 +32,12 @@ def type_name(value: Any) -> str:
 
 
 def data_fields(value: dict[str, Any]) -> dict[str, Any]:
-    """The entries of a dict without its methods, such as `.Label "a"`."""
+    """Return the entries of a dict without its methods, such as `.Label "a"`."""
     return {key: item for key, item in value.items() if not callable(item)}
 
 
 def go_text(value: Any) -> str:
-    """A value as Go's templates print it."""
+    """Return a value as Go's templates print it."""
     if value is None:
         return "<no value>"
     if isinstance(value, bool):

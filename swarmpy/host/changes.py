@@ -26,7 +26,7 @@ class Write:
     text: str
     before: str | None
     mode: int = 0o644
-    """For a new file."""
+    """The mode that the file gets if it is new."""
 
     def __str__(self) -> str:
         return f"{'create' if self.before is None else 'update'} {self.path}"

@@ -290,7 +290,10 @@ def _restic(seen: Observed) -> Iterator[Finding]:
 
 
 def _builder(seen: Observed) -> Iterator[Finding]:
-    """Not a warning: many clusters build nothing, and some distributions have no buildx."""
+    """Report which builder a manager uses.
+
+    The classic builder is no warning: many clusters build nothing, and some distributions have no buildx.
+    """
     if seen.buildx is not None and seen.node.get("manager"):
         classic = "the classic builder; install docker-buildx for BuildKit, as in Docker Compose"
         yield Finding(

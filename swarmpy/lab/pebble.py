@@ -13,7 +13,7 @@ from swarmpy.lab.layout import REGISTRY, Lab
 from swarmpy.pki import server_certs
 
 LIFETIME = 90 * 24 * 3600
-"""Of the certificates that it issues, in seconds."""
+"""The lifetime of the certificates that Pebble issues, in seconds."""
 
 
 @dataclass(frozen=True, slots=True)

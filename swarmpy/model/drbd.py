@@ -9,7 +9,9 @@ import msgspec
 PORTS = range(11000, 15000)
 """The TCP ports of replicated volumes, one for each."""
 SAFE_FILE_SYSTEMS = ("ext4", "xfs")
-"""Those on which a copy keeps its confirmed writes in a power cut, and its reserved space on a full disk.
+"""The file systems on which a copy keeps its confirmed writes in a power cut, and its reserved space on a
+full disk.
+
 tests/features/replication/test_power_cut.py tests each.
 """
 PACKAGES = {"drbdsetup": "drbd-utils", "drbdmeta": "drbd-utils", "mkfs.ext4": "e2fsprogs", "rsync": "rsync"}
@@ -32,7 +34,7 @@ class DiskState(enum.StrEnum):
     """Usable, and attached again without having met the peer since."""
     UP_TO_DATE = "UpToDate"
     UNKNOWN = "DUnknown"
-    """Only of a peer that is not connected."""
+    """The disk state of a peer that is not connected."""
 
 
 class Connection(enum.StrEnum):

@@ -87,7 +87,10 @@ def _address(text: str) -> str:
 
 
 def _address_covers(granted: str, needed: str) -> bool:
-    """As in a route, a wildcard stands for one label, and a path for everything below it."""
+    """Return whether a granted HOST[/PATH] includes the needed one.
+
+    As in a route, a wildcard stands for one label, and a path for everything below it.
+    """
     (host, _, path), (wanted, _, below) = granted.partition("/"), needed.partition("/")
     same_host = host in (wanted, f"*.{wanted.partition('.')[2]}")
     return same_host and (not path or f"{below}/".startswith(f"{path}/"))

@@ -55,7 +55,7 @@ class AssignedTask(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     job: bool = False
     node_networks: tuple[NodeNetwork, ...] = ()
     exclusive_volumes: tuple[str, ...] = ()
-    """Its single-writer volumes. It does not start while a container that is being stopped writes to one."""
+    """The single-writer volumes. The task does not start while a stopping container writes to one."""
     marks: tuple[MarkParams, ...] = ()
     """What to store beside the volumes that it writes to, when it starts."""
     expected_volumes: tuple[str, ...] = ()

@@ -76,7 +76,7 @@ class ResticSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     host: str
     tags: tuple[str, ...] = ()
     directory: str = ""
-    """Of its repository, or "" for the main one."""
+    """The directory of the snapshot's repository, or "" for the main one."""
 
     def values(self, key: str) -> list[str]:
         """Return the values of its tags of the form KEY=VALUE."""
@@ -102,7 +102,7 @@ class SavedVolume(msgspec.Struct, frozen=True, kw_only=True):
     users: tuple[VolumeUser, ...] = ()
     mark: Mark | None = None
     directory: str = ""
-    """Of the repository that has `restic_id`, within the main one; "" for the main one itself."""
+    """The directory of the repository that has `restic_id`, within the main one; "" for the main one."""
 
 
 class SavedCluster(msgspec.Struct, frozen=True, kw_only=True):

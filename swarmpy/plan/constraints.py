@@ -43,7 +43,7 @@ class Constraint:
 
     @property
     def is_node_set(self) -> bool:
-        """Whether it lists several nodes, as `node.id==A|B`. Swarm has no such form."""
+        """Whether the constraint lists several nodes, as `node.id==A|B`. Swarm has no such form."""
         return self.key.lower() == "node.id" and "|" in self.value
 
     def matches(self, node: Node) -> bool:

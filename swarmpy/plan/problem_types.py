@@ -69,7 +69,7 @@ class Problem:
 
     @property
     def key(self) -> str:
-        """Identifies it among all problems."""
+        """The key that identifies this problem among all others."""
         return f"{self.kind}/{self.subject}"
 
 
@@ -84,7 +84,7 @@ class Facts:
     reachable: frozenset[str]
     """The IDs of the managers that the leader is in contact with."""
     statuses: Mapping[str, Status]
-    """Of each service, by ID. They are costly, so callers that ask repeatedly keep them."""
+    """The status of each service, by ID. They are costly, so callers that ask repeatedly keep them."""
 
 
 Source = Callable[[Facts], Iterable[Problem]]

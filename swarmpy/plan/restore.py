@@ -139,7 +139,10 @@ def _abandoned_snapshots(state: ClusterState) -> list[Change]:
 
 
 def _unconfirmed_copies(volume: ReplicatedVolume) -> ReplicatedVolume:
-    """A copy that the backup lists as current may have become stale since."""
+    """Return a restored volume's record, marked as not serving until its nodes confirm it.
+
+    A copy that the backup lists as current may have become stale since.
+    """
     phase = "replicated" if volume.is_active else volume.phase
     return replace(volume, phase=phase, step="", unconfirmed=True, serving=False, grant="", forced=False)
 

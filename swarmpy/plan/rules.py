@@ -48,11 +48,13 @@ class Rules:
 
     commands: tuple[Declaration[Any], ...] = ()
     amendments: tuple[Amendment, ...] = ()
-    """These see every admitted command, also the steps of a stack, and may refuse it with a ClusterError."""
+    """Checks that see every admitted command, also the steps of a stack, and may refuse it with a
+    ClusterError.
+    """
     notes: tuple[Notes, ...] = ()
     """What `explain` adds about a service."""
     explainers: tuple[Callable[[int, ClusterState, str, Rules], Explanation | None], ...] = ()
-    """These explain a reference that names no service, task or node, or return None."""
+    """Functions that explain a reference that names no service, task or node, or return None."""
     gauges: tuple[Callable[[int, ClusterState], Iterable[Gauge]], ...] = ()
     """The metrics that the leader adds, given the wall time (ns)."""
     recorders: tuple[Recorder, ...] = ()

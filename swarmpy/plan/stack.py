@@ -12,7 +12,7 @@ from swarmpy.plan.access.admission import admit_step
 __all__ = ["NAMESPACE_LABEL", "Bind", "Difference", "Stack", "StackError", "Step", "Survey", "plan"]
 
 _FEATURES = ("routes.feature:Routes", "wireguard.feature:WireGuard", "stacks.feature:Stacks")
-"""Those whose rules apply to the steps of a deployment."""
+"""The features whose rules apply to the steps of a deployment."""
 _rules = resolve_name("swarmpy.node.feature:rules_of")(
     [resolve_name(f"swarmpy.features.{name}") for name in _FEATURES]
 )

@@ -30,7 +30,7 @@ SPEC_LIMITS = (20_000, 1024 * 1024)
 HOSTNAME_LIMITS = (1_000, 4096)
 """Lower, because the leader expands the hostname of every task for DNS."""
 FILE_LIMITS = (200_000, 16 * 1024 * 1024)
-"""For one secret or config."""
+"""The evaluation limits for one secret or config."""
 
 _BASIC_TOKEN = re.compile(
     r"""\{\{|[()|]|join|index|printf|-?\d+|(?:\.[A-Za-z_]\w*+)++

@@ -78,9 +78,9 @@ class ObservedContainer:
     """Paths of the volumes that its image declares, and at which a volume was requested."""
     image_id: str = ""
     exposed_ports: tuple[int, ...] = ()
-    """Its exposed TCP ports, sorted."""
+    """The container's exposed TCP ports, sorted."""
     log_driver: LogDriver = field(default_factory=LogDriver)
-    """Its log settings, including the Engine's defaults."""
+    """The container's log settings, including the Engine's defaults."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -25,7 +25,7 @@ _children: WeakKeyDictionary[asyncio.Task[Any], WeakSet[asyncio.Task[Any]]] = We
 
 
 class TaskGroup(asyncio.TaskGroup):  # noqa: TID251  the one place that corrects it
-    """If its task is cancelled, it raises CancelledError, whatever else has failed."""
+    """A task group that raises CancelledError if its parent task is cancelled, whatever else has failed."""
 
     _parent_cancel_requested: bool
 

@@ -147,7 +147,7 @@ class Move:
     def _check_still_superseded(
         self, before: ClusterState, now: ClusterState, names: tuple[str, ...]
     ) -> None:
-        """The target's old copy may have come into use during the first pass."""
+        """Raise AlreadyExists if the target's old copy has come into use during the first pass."""
         if self.status.overwrite:
             return
         for name in names:

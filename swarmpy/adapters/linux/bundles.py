@@ -61,7 +61,10 @@ def _create(path: Path, entry: bundles.Entry) -> None:
 
 
 def _add_mount_point(root: Path, relative: str, *, is_directory: bool) -> None:
-    """The runtime cannot create one in a read-only mount. Only the runtime can resolve a link on the way."""
+    """Create a mount point below `root`, unless its path leads through a link.
+
+    The runtime cannot create one in a read-only mount. Only the runtime can resolve a link on the way.
+    """
     path = root
     for name in relative.split("/"):
         if path.is_symlink() or not path.is_dir():

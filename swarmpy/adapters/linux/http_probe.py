@@ -89,7 +89,10 @@ async def _connected(
 
 
 def _accepting_any_certificate() -> ssl.SSLContext:
-    """As the proxy does: a task's certificate is usually its own, and names no address."""
+    """Return a TLS context that, like the proxy, verifies nothing.
+
+    A task's certificate is usually self-signed, and names no address.
+    """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE

@@ -231,7 +231,10 @@ class Netlink:
         return errors
 
     def _send_batch(self, messages: Sequence[Message], operation: str) -> list[NetlinkError]:
-        """The kernel always reports errors and replies in order, so only the last message needs an ACK."""
+        """Send the messages together, and return the kernel's errors.
+
+        The kernel always reports errors and replies in order, so only the last message needs an ACK.
+        """
         first = self._sequence + 1
         last = messages[-1]
         self._send([*messages[:-1], last._replace(flags=last.flags | ACK)])

@@ -24,7 +24,7 @@ from swarmpy.plan.api_socket import CLUSTER, DAEMON, LISTENER_NAME, READ_ONLY
 logger = logging.getLogger(__name__)
 
 ROOT = Path("/run/swarmpy-tasks")
-"""Not below /run/swarmpy, which users mount into containers."""
+"""The directory of tasks' mounts. It is not below /run/swarmpy, which users mount into containers."""
 
 _NOSUID, _NODEV, _BIND, _PRIVATE, _SHARED = 0x2, 0x4, 0x1000, 0x40000, 0x100000
 _DETACH = 2

@@ -67,7 +67,10 @@ async def _create(
 
 
 def _is_on_disk(volume: Mapping[str, Any]) -> bool:
-    """An empty, immutable directory only waits for a file system to be mounted on it."""
+    """Return whether the volume's data is in the Engine's own directory.
+
+    An empty, immutable directory only waits for a file system to be mounted on it.
+    """
     if volume["Driver"] != "local" or "device" in (volume.get("Options") or {}):
         return False
     return not files.is_placeholder(Path(volume.get("Mountpoint", "")))

@@ -25,7 +25,10 @@ _CREATE = (
     "--pax-option=delete=atime,delete=ctime", ".",
 )  # fmt: skip
 _XATTR_NAMESPACES = ("user", "trusted", "security", "system", "btrfs")
-"""Those of Linux. Other attributes, such as com.apple.* from macOS, cannot be stored and are skipped."""
+"""The attribute namespaces of Linux.
+
+Other attributes, such as com.apple.* from macOS, cannot be stored and are skipped.
+"""
 _EXTRACT = (
     "--extract", *_COMMON, *(f"--xattrs-include={name}.*" for name in _XATTR_NAMESPACES),
     "--same-owner", "--same-permissions", "--block-number",

@@ -46,6 +46,9 @@ def _create_path(root: int, path: str, wanted: VolumeFolders) -> None:
 
 
 def _hand_over(directory: int, wanted: VolumeFolders) -> None:
-    """Any user may write, because an image often changes its user only after it has started."""
+    """Give a directory to the container's user.
+
+    Any user may write, because an image often changes its user only after it has started.
+    """
     os.fchown(directory, wanted.uid, wanted.gid)
     os.fchmod(directory, 0o777)

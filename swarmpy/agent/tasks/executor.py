@@ -142,7 +142,7 @@ class TaskExecutor:
                     await self._volumes.remove(name)
 
     async def _mark_volumes(self, marks: tuple[MarkParams, ...]) -> None:
-        """No task needs a mark, so it also starts if one cannot be written."""
+        """Write the volumes' marks. A failure is only logged, because a task can start without them."""
         for item in marks:
             try:
                 if self._volumes is not None:

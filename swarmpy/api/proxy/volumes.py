@@ -198,7 +198,10 @@ async def _find(volumes: Volumes, name: str = "") -> list[LocalVolume]:
 
 
 def _has_labels(volume: LocalVolume, labels: tuple[str, ...]) -> bool:
-    """Unlike in Swarm's filters, `KEY=` asks for an empty value."""
+    """Return whether the volume matches every label filter.
+
+    Unlike in Swarm's filters, `KEY=` asks for an empty value.
+    """
     pairs = (label.partition("=") for label in labels)
     return all(
         key in volume.labels and (not sign or volume.labels[key] == value) for key, sign, value in pairs

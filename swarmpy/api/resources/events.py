@@ -286,7 +286,10 @@ def _names(event: Event, key: str) -> tuple[str, str]:
 
 
 def _is_wanted(selector: filters.Filters, all_tasks: bool, stacks: tuple[str, ...], event: Event) -> bool:
-    """Task events other than failures are many and unknown to Docker's clients, so they must be asked for."""
+    """Return whether a subscriber with these filters gets the event.
+
+    Task events other than failures are many and unknown to Docker's clients, so they must be asked for.
+    """
     if stacks and event["Type"] != NODE.name and getattr(event, "stack", "") not in stacks:
         return False
     hidden = event["Type"] == TASK and event["Action"] != FAIL and not all_tasks

@@ -44,7 +44,7 @@ class RemoteTask:
 
     @property
     def target(self) -> ts.Target:
-        """The form in which streams name it."""
+        """The task and its container, as a stream's request names them."""
         return ts.Target(task=self.task.id, container=self.task.status.container_id, exec_id=self.exec_id)
 
     @asynccontextmanager

@@ -134,7 +134,11 @@ class VolumeOperations:
             await self._control.submit(ForgetVolume(name=name, node_id=node.id, holder=lease.holder))
 
     async def _delete(self, name: str, node: Node, *, may_remove: bool) -> None:
-        """A volume that was not listed was not checked. The Engine leaves out those of a failing plugin."""
+        """Remove the volume from the node if `may_remove`, or else raise Unavailable or NotFound.
+
+        A volume that was not listed was not checked, so it is not removed. The Engine's list leaves out the
+        volumes of a failing plugin.
+        """
         if may_remove:
             params = vs.RemoveParams(name=name)
             async with open_call(self._control.open_stream, node, vs.REMOVE, params) as stream:
@@ -264,7 +268,10 @@ def _check_not_needed(state: ClusterState, name: str, node: Node, forced: str) -
 
 
 def _check_no_data(state: ClusterState, volume: vs.LocalVolume, node: Node) -> None:
-    """Removing a local volume with a device, such as a bound directory or a share, deletes no data."""
+    """Raise FailedPrecondition if removing the volume could delete data.
+
+    Removing a local volume with a device, such as a bound directory or a share, deletes no data.
+    """
     if volume.empty or (volume.driver == "local" and not volume.on_disk):
         return
     record = state.volume_on(volume.name, node.id)

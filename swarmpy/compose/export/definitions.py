@@ -20,11 +20,11 @@ class Definitions:
         self._keys: dict[tuple[str, str, str], str] = {}
 
     def refer(self, kind: str, name: str) -> str:
-        """The key of a network, secret or config, which is external unless the stack creates it."""
+        """Return the key of a network, secret or config, which is external unless the stack creates it."""
         return self.define(kind, name, self._owned.get((kind, name)))
 
     def define(self, kind: str, name: str, definition: Json | None) -> str:
-        """The key of the object `name`. Without a `definition` it is external."""
+        """Return the key of the object `name`. Without a `definition` it is external."""
         identity = kind, name, repr(definition)
         if identity not in self._keys:
             section = self.sections[kind]

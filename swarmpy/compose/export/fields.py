@@ -20,11 +20,11 @@ class Fields:
         self._notes = [] if notes is None else notes
 
     def peek(self, key: str) -> Any:
-        """A field's value, which still counts as not taken."""
+        """Return a field's value, which still counts as not taken."""
         return self._rest.get(key)
 
     def take(self, key: str, default: Any = None) -> Any:
-        """A field's value, or None if it is absent or equals `default`."""
+        """Return a field's value, or None if it is absent or equals `default`."""
         value = self._rest.pop(key, None)
         return None if value == default else value
 
@@ -34,15 +34,15 @@ class Fields:
             del self._rest[key]
 
     def child(self, key: str) -> Fields:
-        """The object in a field."""
+        """Return the object in a field."""
         return self._adopt(self.take(key), key)
 
     def each(self, key: str) -> list[Fields]:
-        """The objects in a list."""
+        """Return the objects in a list."""
         return [self._adopt(item, f"{key}[{index}]") for index, item in enumerate(self.take(key) or ())]
 
     def pairs(self, key: str, *without: str) -> dict[str, str]:
-        """A mapping of strings, such as labels, sorted."""
+        """Return a mapping of strings, such as labels, sorted."""
         pairs = self.take(key) or {}
         if "<<" in pairs:
             self.note(key, "the key << is left out, because YAML reserves it")
@@ -53,7 +53,7 @@ class Fields:
         self._notes.append(f"{self._path}{key}: {text}")
 
     def report(self) -> list[str]:
-        """The notes, followed by one for each field that is set and was not taken."""
+        """Return the notes, followed by one for each field that is set and was not taken."""
         return [*self._notes, *self._untaken()]
 
     def _adopt(self, value: dict[str, Any] | None, key: str) -> Fields:

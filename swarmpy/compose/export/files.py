@@ -66,7 +66,7 @@ def _cluster_notes(source: Source) -> list[str]:
 
 
 def _group(services: list[Json], notes: list[str]) -> dict[str, list[Json]]:
-    """The services by stack. Those outside stacks form one more."""
+    """Return the services by stack. Those outside stacks form one more."""
     stacks: dict[str, list[Json]] = defaultdict(list)
     standalone = unique_key("standalone", {namespace_of(service["Spec"]) for service in services})
     for service in sorted(services, key=lambda service: service["Spec"]["Name"]):
@@ -87,7 +87,7 @@ def _group(services: list[Json], notes: list[str]) -> dict[str, list[Json]]:
 def _divide_objects(
     source: Source, stacks: dict[str, list[Json]]
 ) -> tuple[dict[str, dict[tuple[str, str], Json]], list[tuple[str, Json]]]:
-    """The definitions of each stack's own objects, and the objects that the setup script creates.
+    """Return the definitions of each stack's own objects, and the objects that the setup script creates.
 
     An object that several stacks use is created by the script, so that stacks can be deployed in any order.
     """
@@ -153,7 +153,7 @@ def _add_stack(
 
 
 def _state_notes(service: Json, source: Source) -> list[str]:
-    """Where what the service runs now differs from what its exported files describe."""
+    """Return a note for each difference between what the service runs now and its exported files."""
     notes = []
     if (state := dig(service, "UpdateStatus", "State")) and not state.endswith("completed"):
         notes.append(f"UpdateStatus: the update is {state}, so tasks may run another spec than the file's")

@@ -13,7 +13,7 @@ from swarmpy.model.labels import NAMESPACE_LABEL
 
 
 def mounts(container: Fields, definitions: Definitions) -> list[Json | str]:
-    """The service's `volumes`."""
+    """Return the service's `volumes`."""
     result = []
     originals = container.peek("Mounts") or []
     for index, mount in enumerate(container.each("Mounts")):
@@ -52,7 +52,7 @@ def _mount(mount: Fields, definitions: Definitions) -> Json:
 
 
 def _volume(options: Fields) -> Json | None:
-    """The volume's definition, or None if the mount says nothing about how to create it."""
+    """Return the volume's definition, or None if the mount says nothing about how to create it."""
     in_stack = dig(options.peek("Labels"), NAMESPACE_LABEL)
     driver = options.child("DriverConfig")
     definition = omit_empty(
@@ -72,7 +72,7 @@ def _shortened(mount: Json) -> Json | str:
 
 
 def file_references(container: Fields, kind: str, definitions: Definitions) -> list[Json | str]:
-    """The service's `secrets` or `configs`. `kind` is "Secret" or "Config"."""
+    """Return the service's `secrets` or `configs`. `kind` is "Secret" or "Config"."""
     result: list[Json | str] = []
     for reference in container.each(f"{kind}s"):
         reference.take(f"{kind}ID")

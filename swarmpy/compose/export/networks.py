@@ -12,17 +12,17 @@ _VNI_OPTION = "com.docker.network.driver.overlay.vxlanid_list"
 
 
 def options(network: Json) -> dict[str, str]:
-    """The driver options, without the VXLAN ID that the cluster allocated."""
+    """Return the driver options, without the VXLAN ID that the cluster allocated."""
     return {key: value for key, value in (network.get("Options") or {}).items() if key != _VNI_OPTION}
 
 
 def subnets(network: Json) -> list[str]:
-    """The subnets. The API does not tell those that a user chose from those that were allocated."""
+    """Return the subnets. The API does not tell those that a user chose from those that were allocated."""
     return [pool["Subnet"] for pool in dig(network, "IPAM", "Config") or () if pool.get("Subnet")]
 
 
 def definition(network: Json) -> Json | None:
-    """The network in a stack file, or None if that cannot express it."""
+    """Return the network in a stack file, or None if that cannot express it."""
     labels = {key: value for key, value in (network.get("Labels") or {}).items() if key != NAMESPACE_LABEL}
     if (
         network.get("Driver") != "overlay"
@@ -40,7 +40,7 @@ def definition(network: Json) -> Json | None:
 
 
 def flags(network: Json) -> list[str]:
-    """The flags of `network create`, except for labels."""
+    """Return the flags of `network create`, except for labels."""
     result = [f"--driver={network['Driver']}"]
     result += [f"--{key.lower()}" for key in ("Attachable", "Internal") if network.get(key)]
     if origin := dig(network, "ConfigFrom", "Network"):  # which has the addresses and options of each node

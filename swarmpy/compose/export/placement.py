@@ -69,7 +69,10 @@ def _local_volumes(spec: Json) -> list[str]:
 
 
 def _hosts_by_slot(service_id: str, source: Source) -> dict[int, str]:
-    """Where each slot last had a container. Slots that were scaled away count only if no other is left."""
+    """Return where each slot last had a container.
+
+    Slots that were scaled away count only if no other is left.
+    """
     hostnames = source.hostnames()
     tasks = [task for task in source.tasks if task.get("ServiceID") == service_id]
     wanted = {task.get("Slot", 0) for task in tasks if task.get("DesiredState") in ("ready", "running")}

@@ -38,7 +38,7 @@ done
 
 
 def setup_script(objects: Iterable[tuple[str, Json]], notes: list[str]) -> str:
-    """The script that creates `objects`: pairs of "network", "config" or "secret" and its spec."""
+    """Return the script that creates `objects`: pairs of "network", "config" or "secret" and its spec."""
     lines = []
     for kind, spec in objects:
         name = spec["Name"]
@@ -54,7 +54,7 @@ def setup_script(objects: Iterable[tuple[str, Json]], notes: list[str]) -> str:
 
 
 def nodes_script(nodes: Iterable[Json], added: Mapping[str, Mapping[str, str]], notes: list[str]) -> str:
-    """The script that labels nodes. `added` has more labels by hostname."""
+    """Return the script that labels nodes. `added` has more labels by hostname."""
     cases: dict[str, str] = {}
     # A machine that left and joined again is listed twice, and its old entry is down.
     for node in sorted(nodes, key=lambda node: dig(node, "Status", "State") != "ready"):

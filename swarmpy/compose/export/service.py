@@ -20,7 +20,7 @@ _NODE_ID = re.compile(r"\s*node\.id\s*([=!]=)\s*(\S+)\s*", re.IGNORECASE)
 
 
 def compose_service(key: str, spec: Json, definitions: Definitions, source: Source) -> tuple[Json, list[str]]:
-    """The service `key` of a stack file, and a note on each field that it does not reproduce."""
+    """Return the service `key` of a stack file, and a note on each field that it does not reproduce."""
     service = Fields(spec)
     task = service.child("TaskTemplate")
     task.take("ForceUpdate")
@@ -78,7 +78,10 @@ def _process(container: Fields) -> Json:
 
 
 def _pushed_image_note(image: str, platforms: str | None) -> str:
-    """How to copy a pushed image. The file keeps its ID and label, so that no other image is deployed."""
+    """Explain how to copy a pushed image.
+
+    The file keeps its ID and label, so that no other image is deployed.
+    """
     name, _, image_id = image.partition("@sha256:")
     if platforms:
         return (

@@ -31,7 +31,7 @@ _ZERO_IS_A_VALUE = "TaskHistoryRetentionLimit"
 
 
 def notes(cluster: Json) -> list[str]:
-    """A note for each setting that is not the default."""
+    """Return a note for each setting that is not the default."""
     result = []
     for path, (default, setter) in _SETTINGS.items():
         value = dig(cluster, *path)

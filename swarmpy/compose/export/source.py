@@ -28,34 +28,34 @@ class Source:
     tasks: list[Json] = field(default_factory=list)
 
     def hostnames(self) -> dict[str, str]:
-        """Hostnames by node ID."""
+        """Return the hostnames by node ID."""
         names = {node["ID"]: dig(node, "Description", "Hostname") for node in self.nodes}
         return {key: name for key, name in names.items() if name}
 
     def network_name(self, target: str) -> str:
-        """The name of the network that an attachment refers to by ID or name."""
+        """Return the name of the network that an attachment refers to by ID or name."""
         return next((str(item["Name"]) for item in self.networks if item["Id"] == target), target)
 
 
 def dig(value: Any, *keys: str) -> Any:
-    """The value at a path of keys, or None."""
+    """Return the value at a path of keys, or None."""
     for key in keys:
         value = (value or {}).get(key)
     return value
 
 
 def attachments(spec: Json) -> list[Json]:
-    """A service's networks. Clients before API 1.25 put them outside the task template."""
+    """Return a service's networks. Clients before API 1.25 put them outside the task template."""
     return dig(spec, "TaskTemplate", "Networks") or spec.get("Networks") or []
 
 
 def namespace_of(spec: Json) -> str:
-    """The stack that an object belongs to, or an empty string."""
+    """Return the stack that an object belongs to, or an empty string."""
     return dig(spec, "Labels", NAMESPACE_LABEL) or ""
 
 
 def unique_key(name: str, taken: Container[str]) -> str:
-    """A key for a Compose file that resembles `name` and is not `taken`."""
+    """Return a key for a Compose file that resembles `name` and is not `taken`."""
     key = base = re.sub(r"[^a-zA-Z0-9._-]+", "-", name).lstrip(".-") or "unnamed"
     number = 1
     while key in taken:
@@ -65,7 +65,7 @@ def unique_key(name: str, taken: Container[str]) -> str:
 
 
 def file_name(name: str) -> str:
-    """One path component for any name. The names that Docker allows stay as they are."""
+    """Return one path component for any name. The names that Docker allows stay as they are."""
     text = re.sub(r"^\.", "%2E", quote(name, safe="", errors="surrogatepass"))
     if 0 < len(text) <= _MAX_FILE_NAME:
         return text

@@ -25,7 +25,7 @@ _Dumper.add_representer(Octal, lambda out, mode: out.represent_scalar("tag:yaml.
 
 
 def dump(document: dict[str, Any]) -> str:
-    """YAML in which no value is subject to interpolation."""
+    """Return YAML in which no value is subject to interpolation."""
     return yaml.dump(_escaped(document), Dumper=_Dumper, sort_keys=False, allow_unicode=True, width=2**30)
 
 
@@ -38,12 +38,12 @@ def _escaped(value: Any) -> Any:
 
 
 def compact(**values: Any) -> dict[str, Any]:
-    """A mapping without None and empty collections. Zero and false stay."""
+    """Return a mapping without None and empty collections. Zero and false stay."""
     return {key: value for key, value in values.items() if value not in (None, "", [], {})}
 
 
 def duration(nanoseconds: int | None) -> str | None:
-    """Such as 1m30s or 500ms."""
+    """Format a duration, such as 1m30s or 500ms, or return None if it is unset."""
     if nanoseconds is None:
         return None
     text = ""
@@ -65,5 +65,5 @@ def size(count: int | None) -> str | None:
 
 
 def cpus(nano_cpus: int | None) -> str | None:
-    """Such as 0.5."""
+    """Format a CPU amount, such as 0.5, or return None if it is unset."""
     return f"{Decimal(nano_cpus).scaleb(-9).normalize():f}" if nano_cpus else None

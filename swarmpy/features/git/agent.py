@@ -40,7 +40,10 @@ class BuildStream:
         self._has_context = asyncio.Event()
 
     async def serve(self, exported: set[str] | None) -> None:
-        """Build. On a worker, `exported` has the blobs of all builds; the last to end removes them."""
+        """Run the build that the manager sends, and send it the image or the error.
+
+        On a worker, `exported` has the blobs of all builds, and the last build to end removes them.
+        """
         recipe = decoding.convert(await self._channel.recv(), Recipe)
         stored = self._store.digests()
         try:
@@ -94,7 +97,10 @@ class BuildStream:
         return engine_tag(base.image.id)
 
     async def _pull(self, base: Base) -> None:
-        """The Engine reports an outage as it does a refused login, so the registry is asked which it was."""
+        """Pull a base image. Raises Unavailable if its registry is down.
+
+        The Engine reports an outage as it does a refused login, so the registry is asked which it was.
+        """
         await self._say(f"Pulling {base.reference}\n")
         try:
             await self._builder.pull(base.reference, base.auth)
@@ -113,7 +119,10 @@ class BuildStream:
         self._has_context.set()
 
     async def _until_closed(self) -> None:
-        """After the context, the manager sends nothing until the build ends."""
+        """Wait until the manager closes the stream.
+
+        After the context, the manager sends nothing until the build ends.
+        """
         await self._has_context.wait()
         await self._channel.recv()
 

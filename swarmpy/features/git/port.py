@@ -94,7 +94,7 @@ class Project(msgspec.Struct, frozen=True, kw_only=True):
     author: str = ""
     subject: str = ""
     committed_at: int = 0
-    """In seconds, and only the committer's word."""
+    """The commit's time in seconds since the epoch, as the committer claims it."""
     request: dict[str, Any] = {}
     sections: list[Section] = []
     warnings: tuple[str, ...] = ()

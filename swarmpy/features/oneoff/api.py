@@ -58,7 +58,10 @@ class _Options(msgspec.Struct, rename="pascal", forbid_unknown_fields=True):
 
 
 class OneOffsApi:
-    """Each handler applies the check of exec to the task, which no route's `Target` could find yet."""
+    """Handlers for one-off tasks.
+
+    Each handler applies the check of exec to the task, which no route's `Target` could find yet.
+    """
 
     def __init__(self, context: ApiContext) -> None:
         self._context = context

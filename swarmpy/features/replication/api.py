@@ -29,7 +29,10 @@ _STEPS = {"stopping": "Stopping its tasks", "finishing": "Copying the rest"}
 
 
 class ReplicationApi:
-    """Each request streams the progress. What it has started does not depend on it."""
+    """Handlers that turn a volume's replication on and off.
+
+    Each request streams the progress, and the conversion goes on if the client disconnects.
+    """
 
     def __init__(self, context: ApiContext) -> None:
         self._context = context

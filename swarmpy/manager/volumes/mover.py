@@ -62,7 +62,10 @@ class VolumeMover:
         await self._leader.submit(ReportMove(move=status))
 
     async def _carry_out(self, move: Move, volumes: list[Volume]) -> None:
-        """Ends once the tasks run again, so that the next move of the service waits for that."""
+        """Run a volume move, and record a failure.
+
+        Returns only once the tasks run again, so that the service's next move waits for them.
+        """
         state = self._leader.state
         key = move.status.id
         source = volumes[0].node_id

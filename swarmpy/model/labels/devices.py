@@ -40,7 +40,7 @@ class Device(NamedTuple):
 
     @property
     def is_cdi(self) -> bool:
-        """Whether it is a Container Device Interface name."""
+        """Whether the source is a Container Device Interface name."""
         return not self.source.startswith("/")
 
     def __str__(self) -> str:
@@ -61,11 +61,11 @@ class Request(NamedTuple):
 
     @property
     def needs_privilege(self) -> bool:
-        """Whether it needs `--allow-privileged`. A cgroup rule does, because no path limits it."""
+        """Whether the request needs `--allow-privileged`. A cgroup rule does, because no path limits it."""
         return self.privileged or bool(self.rules)
 
     def labels(self) -> dict[str, str]:
-        """Return the container labels that express it."""
+        """Return the container labels that express the request."""
         values = {
             PRIVILEGED_LABEL: "true" if self.privileged else "",
             DEVICES_LABEL: ",".join(sorted(map(str, self.devices))),

@@ -9,7 +9,7 @@ LABEL = "io.swarmpy.reboot"
 LEASE_CONFIG = "swarmpy-maintenance"
 """The config that exists while `node reboot` or `node upgrade` runs."""
 LEASE_EXPIRY = "expires"
-"""That config's label with the cluster time (ns) from which its command counts as dead."""
+"""The lease config's label with the cluster time (ns) from which its command counts as dead."""
 _VALUE = re.compile(r"([0-9a-f]{1,64}),([0-9]{1,19})(?:,(active|pause))?")
 
 

@@ -73,7 +73,10 @@ class ServiceEntry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
     vips: tuple[str, ...] = ()
     """Virtual IPs; empty in dnsrr mode."""
     routes: str = ""
-    """Its routes that are in effect, in the syntax of their label as 0.3.0 reads it. Ingress network only."""
+    """The service's routes that are in effect, in the syntax of their label as 0.3.0 reads it.
+
+    Ingress network only.
+    """
     canary: CanaryShare | None = None
     full_routes: str = ""
     """The routes with all their options, if `routes` lacks any."""

@@ -37,7 +37,7 @@ class WireGuard(StrictStruct, frozen=True, kw_only=True):
     """A cluster's WireGuard settings. They are not in the spec, where Docker's clients would drop them."""
 
     subnet: str
-    """Its lower half holds the nodes' tunnel addresses, and its upper half their probe addresses."""
+    """The tunnels' subnet. Its lower half holds tunnel addresses, and its upper half probe addresses."""
     port: int = DEFAULT_PORT
     mtu: int = 0
     """The tunnel's MTU; 0 to follow the paths."""
@@ -86,7 +86,10 @@ class TunnelPeer(msgspec.Struct, frozen=True, kw_only=True):
     goes_first: bool = False
     """Whether it gets a head start with a new key, so that the two ends' handshakes do not cross."""
     plain_address: str = ""
-    """Its VXLAN address without the tunnel. Set only while a switch to the plain underlay is checked."""
+    """The peer's VXLAN address without the tunnel.
+
+    Set only while a switch to the plain underlay is checked.
+    """
 
 
 class TunnelConfig(msgspec.Struct, frozen=True, kw_only=True):

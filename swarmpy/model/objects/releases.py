@@ -83,6 +83,6 @@ class Release(Object, frozen=True, kw_only=True, tag="release"):
     already_failing: tuple[tuple[str, int], ...] = ()
     """The services that were failing when it began, each with its number of healthy slots."""
     overrides: tuple[Override, ...] = ()
-    """Those that a commit or a rollback has kept, so that `specs` include them."""
+    """The overrides that a commit or a rollback has kept, so that `specs` include them."""
     finished: tuple[str, ...] | None = None
     """The services, other than jobs, that had run to completion when the next release began, if known."""

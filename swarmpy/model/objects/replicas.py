@@ -46,7 +46,7 @@ class ReplicatedVolume(Object, frozen=True, kw_only=True, tag="replicated-volume
     declared: int = 0
     """The size that the services' labels last asked for."""
     labels: dict[str, str] = {}
-    """Those of the Engine's volume."""
+    """The labels of the Engine's volume."""
     phase: ReplicationPhase = "converting"
     step: ReplicationStep = ""
     """The progress of a conversion, a switchover or a failover."""
@@ -92,7 +92,7 @@ class ReplicatedVolume(Object, frozen=True, kw_only=True, tag="replicated-volume
 
     @property
     def is_live(self) -> bool:
-        """Whether it has the name. Only one replicated volume at a time does."""
+        """Whether the volume is neither retired nor removed. Only one live volume can have a given name."""
         return self.phase not in ("retired", "removed")
 
     @property

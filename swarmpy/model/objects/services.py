@@ -148,7 +148,7 @@ class Canary(StrictStruct, frozen=True, kw_only=True):
     """A service's running or last canary: an update that runs as extra tasks beside the stable ones."""
 
     spec_version: int
-    """That of its tasks, and of the service once it is promoted."""
+    """The spec version of the canary's tasks, and of the service once the canary is promoted."""
     steps: str
     """The value of the label that it follows."""
     state: Literal["running", "paused", "promoted", "aborted", "replaced"] = "running"
@@ -177,7 +177,7 @@ class Canary(StrictStruct, frozen=True, kw_only=True):
 
     @property
     def active(self) -> bool:
-        """Whether it has not ended."""
+        """Whether the canary has not ended yet."""
         return bool(self.spec)
 
     def includes(self, task: Task) -> bool:
@@ -190,7 +190,7 @@ class TrafficCheck(StrictStruct, frozen=True, kw_only=True):
 
     spec_version: int
     started_at: int
-    """That of the update."""
+    """When the update started."""
     state: Literal["judging", "passed", "worsened"] = "judging"
     """The update does not complete while it is `judging`. One that has `worsened` could no longer fail."""
     since: int = 0
@@ -293,7 +293,7 @@ class Service(Object, frozen=True, kw_only=True, tag="service"):
 
     @property
     def unjudged_version(self) -> int:
-        """Its version before the latest verdicts, which change nothing that clients send."""
+        """The service's version before the latest verdicts, which change nothing that clients send."""
         check = self.traffic_check
         is_last = check is not None and (check.since, check.spec_version) == (
             self.updated_at,

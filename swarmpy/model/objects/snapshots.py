@@ -45,7 +45,7 @@ class SnapshotSettings(StrictStruct, frozen=True, kw_only=True):
     freeze_timeout: int = 0
     """In ns; 0 for the default."""
     command_timeout: int = 0
-    """For a service's snapshot command, in ns; 0 for the default."""
+    """The timeout of a service's snapshot command, in ns; 0 for the default."""
     since: int = 0
     """When the schedule or the repository was last changed."""
     suspended: bool = False
@@ -98,7 +98,7 @@ class Snapshot(Object, frozen=True, kw_only=True, tag="snapshot"):
     added: int = 0
     """The number of volumes that it stored, their bytes, and the bytes that they added to the repository."""
     volumes: tuple[VolumeSnapshot, ...] = ()
-    """Only the latest snapshot with a manifest keeps these."""
+    """The volumes' entries. Only the latest snapshot with a manifest keeps them."""
     retention: Literal["", "pending", "done", "pruned", "failed"] = ""
     """The removal of expired snapshots, which follows each one that has a manifest."""
     retention_error: str = ""

@@ -21,7 +21,7 @@ PULLED_ON_LABEL = "io.swarmpy.pulled-on"
 ADOPTED_LABEL = "io.swarmpy.adopted"
 """Task label: the task was started after the backup that the cluster was restored from."""
 ADOPTED, KEPT, RELEASED = "current", "kept", "released"
-"""Its values: the task matches its service, is to be replaced but still serves, or may stop."""
+"""The label's values: the task matches its service, is to be replaced but still serves, or may stop."""
 
 
 class PortStatus(msgspec.Struct, frozen=True):
@@ -133,7 +133,7 @@ class Task(Object, frozen=True, kw_only=True, tag="task"):
 
     @property
     def is_canary(self) -> bool:
-        """Whether it is an extra task of a canary. These have slots that no replica can have."""
+        """Whether this is one of a canary's extra tasks, which have slots that no replica can have."""
         return self.slot > MAX_REPLICAS
 
     @property

@@ -54,7 +54,7 @@ class FileReference(Spec, frozen=True):
 
     @property
     def target(self) -> FileTarget:
-        """`file`, or the defaults."""
+        """The file's name, owner and mode in the container, or the defaults if the spec has none."""
         return self.file or FileTarget()
 
     @property

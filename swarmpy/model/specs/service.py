@@ -189,7 +189,10 @@ class ServiceSpec(Spec, frozen=True):
         return config.order if config is not None and config.order else self.default_order(shared)
 
     def default_order(self, shared: Collection[str] = ()) -> str:
-        """Swarm's stop-first, except where routes would go unanswered and two tasks can safely overlap."""
+        """Return the update order for a spec that sets none.
+
+        It is Swarm's stop-first, except where routes would go unanswered and two tasks can safely overlap.
+        """
         return "start-first" if self.routes and not self.may_be_exclusive(shared) else "stop-first"
 
     def may_be_exclusive(self, shared: Collection[str]) -> bool:

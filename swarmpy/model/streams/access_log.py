@@ -33,7 +33,7 @@ class AccessEntry:
     """Bytes sent to the client."""
     duration_ms: int
     service: str = ""
-    """Its name; "" if no route matched."""
+    """The service's name, or "" if no route matched."""
     task_id: str = ""
     """Empty if the proxy answered."""
     reason: str = ""
@@ -55,7 +55,10 @@ class Selector(msgspec.Struct, frozen=True):
 
 
 class AccessLogRequest(msgspec.Struct, frozen=True, kw_only=True):
-    """Without `selectors`, all requests are selected, including those that matched no route."""
+    """A request for a node's access log.
+
+    Without `selectors`, all requests are selected, including those that matched no route.
+    """
 
     selectors: tuple[Selector, ...] = ()
     since: int = 0

@@ -21,7 +21,7 @@ class Source(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def exists(self) -> bool:
-        """Whether the Engine could mount it."""
+        """Whether the Engine could mount the source."""
         return self.kind != "missing"
 
 

@@ -59,7 +59,10 @@ class NodeUsage(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class PruneParams(msgspec.Struct, frozen=True, kw_only=True):
-    """With `below`, the node stops once the Engine's disks are used less than that percentage."""
+    """A request to free disk space on a node.
+
+    With `below`, the node stops once the Engine's disks are used less than that percentage.
+    """
 
     dry_run: bool = False
     below: int = 0

@@ -89,7 +89,7 @@ class CopyReport(msgspec.Struct, frozen=True, kw_only=True):
     error: str = ""
     job_failed: bool = False
     remembered: Assignment | None = None
-    """Its last assignment, if the leader has sent none. That happens after a restore from a backup."""
+    """The copy's last assignment, if the leader has sent none. That happens after a restore from a backup."""
 
     @property
     def unusable(self) -> bool:

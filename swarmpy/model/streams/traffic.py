@@ -124,7 +124,7 @@ class TaskTraffic(msgspec.Struct, frozen=True):
     """Requests that have now been waiting for their response headers for about a second or more."""
     recent: Outcomes = Outcomes()
     latest: Outcomes = Outcomes()
-    """Those of the last minutes, and of the last seconds, in which it had any; see `TaskHistory`."""
+    """The outcomes of the last minutes, and the last seconds, with any requests; see `TaskHistory`."""
 
     def __add__(self, other: TaskTraffic) -> TaskTraffic:
         return TaskTraffic(

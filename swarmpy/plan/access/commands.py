@@ -126,7 +126,10 @@ def _own_image_name(state: ClusterState, user: User, command: Any) -> None:
 
 
 def _own_release(_state: ClusterState, user: User, command: c.StartRelease) -> None:
-    """Each step is a command of the same user, and is checked when it is applied."""
+    """Check that the user may deploy the release's stack.
+
+    Each step is a command of the same user, and is checked when it is applied.
+    """
     specs.check_stack(user, command.release.stack, f"stack {command.release.stack}")
 
 
@@ -283,7 +286,10 @@ def _credentials(spec: str, auth: str) -> tuple[str, str]:
 
 
 def _keeping_known_image(state: ClusterState, change: Change) -> Change:
-    """Another stack may run the same image, so a deployer's push never replaces its layers."""
+    """Return the change, with the stored layers if it writes an image that the cluster already has.
+
+    Another stack may run the same image, so a deployer's push never replaces its layers.
+    """
     if isinstance(change, Put) and isinstance(change.item, Image) and change.item.id in state.images:
         return Put(replace(change.item, layers=state.images[change.item.id].layers), change.cause)
     return change

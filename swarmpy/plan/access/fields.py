@@ -38,7 +38,7 @@ DEFAULT_CAPABILITIES = frozenset(
     {"AUDIT_WRITE", "CHOWN", "DAC_OVERRIDE", "FOWNER", "FSETID", "KILL", "MKNOD", "NET_BIND_SERVICE"}
     | {"SETFCAP", "SETGID", "SETPCAP", "SETUID", "SYS_CHROOT"}
 )
-"""Those that every container has, without NET_RAW."""
+"""The capabilities that every container has, without NET_RAW."""
 SAFE_SYSCTLS = frozenset(
     {"kernel.shm_rmid_forced", "net.core.somaxconn"}
     | {f"net.ipv4.{name}" for name in ("ip_local_port_range", "ip_local_reserved_ports", "ping_group_range")}
@@ -199,7 +199,7 @@ LABELS: dict[str, Rule] = {
 }
 """The rules of swarmpy's labels on services and containers. Any other needs the grant `label`."""
 VOLUME_LABELS = (ANONYMOUS_LABEL, DISPOSABLE_LABEL, snapshots.VOLUME_LABEL)
-"""Those that are free on a volume."""
+"""The labels that a deployer may set on a volume without a grant."""
 
 
 def _labels(subject: Subject, struct: Any) -> Iterator[Need]:
@@ -361,7 +361,10 @@ def _networks(subject: Subject, struct: service.ServiceSpec | task.TaskTemplate)
 
 
 def _endpoint_options(subject: Subject, attachment: task.NetworkAttachment) -> Iterator[Grant | Need]:
-    """The Engine reads some of these options itself, and gives all of them to the network's driver."""
+    """Yield the grants that a network attachment's driver options need.
+
+    The Engine reads some of these options itself, and gives all of them to the network's driver.
+    """
     state = subject.owner.state
     found = state.networks.get(attachment.target) or state.network_named(attachment.target)
     for key, value in attachment.driver_opts.items():

@@ -136,7 +136,10 @@ class Owner:
         return not is_own and any(name == other for other, _ in self._other_volumes)
 
     def _was_own(self, service: str, volume: str) -> bool:
-        """If both names share a longer prefix, they may be of a removed stack that had it as its name."""
+        """Return whether a service that used the volume, and may be gone, belonged to this stack.
+
+        If both names share a longer prefix, they may be of a removed stack that had it as its name.
+        """
         if (found := self.state.service_named(service)) is not None:
             return stack_of(found) == self.stack
         word, separator, _ = service.removeprefix(f"{self.stack}_").partition("_")

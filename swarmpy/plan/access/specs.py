@@ -144,7 +144,10 @@ def service_needs(
 
 
 def _check_catch_all(old: Service | None, spec: ServiceSpec) -> None:
-    """No grant covers a catch-all route, because it gets the requests for other stacks' removed hosts."""
+    """Raise PermissionDenied if the spec adds a route for the host *.
+
+    No grant covers a catch-all route, because it gets the requests for other stacks' removed hosts.
+    """
     present = {route.address for route in old.view.routes} if old else set()
     if any(route.host == "*" and route.address not in present for route in spec.routes):
         raise PermissionDenied("only an admin can add a route for the host *: name the hosts instead")
@@ -169,7 +172,10 @@ def check_service(state: ClusterState, user: User, old: Service | None, spec: Se
 
 
 def _includes(present: Need, need: Need) -> bool:
-    """The field is ignored, because a spec as it was sent may have its networks in either of two places."""
+    """Return whether a need that the service already has covers `need`.
+
+    The field is ignored, because a spec as it was sent may have its networks in either of two places.
+    """
     is_same = (present.grant, present.detail, present.exact) == (need.grant, need.detail, need.exact)
     return is_same or (need.grant.kind == "replicas" and present.grant.covers(need.grant))
 

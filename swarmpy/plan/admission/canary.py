@@ -95,7 +95,10 @@ def _next_step(canary: Canary, reason: str) -> Canary:
 
 
 def _promote(now: int, state: ClusterState, service: Service, canary: Canary, reason: str) -> Service:
-    """The candidate is admitted again, because it has reserved no ports."""
+    """Return the service with the canary's spec as its own.
+
+    The candidate is admitted again, because it has reserved no ports.
+    """
     command = UpdateService(service=service.id, version=service.version, spec=canary.spec, auth=canary.auth)
     return staging.promoted(now, services.apply_update(now, state, service, command)[0], canary, reason)
 

@@ -86,8 +86,10 @@ def revise(now: int, state: ClusterState, command: c.ReviseFile) -> Admitted:
 def _update_user(
     now: int, state: ClusterState, service: Service, retarget: Callable[[str], str], *, is_secret: bool
 ) -> list[Change]:
-    """A new config is a new version, and may start a canary. A new secret reaches every task, because the
-    old one may be revoked.
+    """Return the changes that point a service at a new revision of a secret or config.
+
+    A new config is a new version, and may start a canary. A new secret reaches every task, because the old
+    one may be revoked.
     """
     if is_secret and service.active_canary:
         updated, _ = services.update_both_versions(now, state, service, retarget, "a secret was updated")

@@ -185,7 +185,10 @@ def warnings(state: ClusterState, old: Service | None, new: Service) -> Iterator
 
 
 def _how_to_overlap(state: ClusterState, service: Service) -> str:
-    """Neither start-first nor more replicas help the single writer of a volume."""
+    """Advise how to keep a task of the service running during an update.
+
+    Neither start-first nor more replicas help the single writer of a volume.
+    """
     sample = new_task(state.at, state, service, 1, origin="volume")
     if has_one_replica(service) and (names := exclusive_volumes(state, service, sample)):
         return f"if two tasks can use volume {listed(names)} at the same time, set --volume-affinity shared"

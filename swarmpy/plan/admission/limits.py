@@ -31,7 +31,7 @@ MAX_NANO_CPUS = ((1 << 44) - 1) * 10_000
 MAX_OPEN_FILES = 2_147_483_584
 """The highest value that fs.nr_open can have."""
 MAX_ARGUMENT_BYTES = (128 << 10) - 1
-"""For one argument or environment variable, with 4 KiB pages."""
+"""The kernel's limit for one argument or environment variable, with 4 KiB pages."""
 MAX_NAME_BYTES, MAX_PATH_BYTES = 255, 4095
 MAX_SAMPLED_NODES = 8
 """Templates are expanded for this many nodes, because the leader does nothing else meanwhile."""
@@ -248,7 +248,10 @@ def _volume_problems(mount: Mount) -> Iterator[str]:
 
 
 def _creation_problems(mount: Mount) -> Iterator[str]:
-    """The Engine reads the driver's options only if it has to create the volume."""
+    """Yield the reasons why the local driver would refuse to create the mount's volume.
+
+    The Engine reads the driver's options only if it has to create the volume.
+    """
     driver = mount.volume_options.driver_config if mount.volume_options else None
     keys = set(driver.options if driver and driver.name in ("", "local") else ()) - {"size"}
     if unknown := keys - {"type", "device", "o"}:

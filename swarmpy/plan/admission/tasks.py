@@ -105,7 +105,10 @@ def _transition(now: int, task: Task, status: TaskStatus) -> Task | None:
 
 
 def _can_be_mounted(path: str, name: str) -> bool:
-    """The Engine makes up the names of volumes as it does the IDs of containers."""
+    """Return whether the path and name that a node reports for an anonymous volume are valid.
+
+    The Engine makes up the names of volumes as it does the IDs of containers.
+    """
     is_path = path.startswith("/") and path != "/" and path == posixpath.normpath(path) and path.isprintable()
     is_name = len(name) == 64 and is_container_id(name)
     return is_path and is_name and len(path) <= MAX_PATH_LENGTH and "{{" not in path

@@ -34,7 +34,11 @@ def obstacle(state: ClusterState, service: Service) -> str:
 
 
 def _single_writer_volumes(state: ClusterState, service: Service) -> set[str]:
-    """The affinity `preferred` lets a start-first update overlap two writers. A canary would for hours."""
+    """Return the volumes that a canary must not write to beside the stable tasks.
+
+    The affinity `preferred` counts as `required` here. It lets two writers overlap briefly in a start-first
+    update, but a canary would overlap them for hours.
+    """
     if not service.view.task_template.container.mounts:
         return set()
     if affinity_of(state, service) == volumes.PREFERRED:

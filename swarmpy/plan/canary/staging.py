@@ -77,7 +77,10 @@ def stage(now: int, state: ClusterState, old: Service, new: Service) -> Service:
 
 
 def _beside(stable: Service, canary: Canary, new: Service) -> Service:
-    """The stable spec gets the label too, or the update after an abort would go to all replicas."""
+    """Return the stable service with the canary attached, and the replica count of `new`.
+
+    The stable spec gets the label too, or the update after an abort would go to all replicas.
+    """
     if stable.view.labels.get(label.LABEL) != canary.steps:
         labels = {**stable.view.labels, label.LABEL: canary.steps}
         stable = replace(stable, spec=compact_json(parse_spec(stable.spec) | {"Labels": labels}))

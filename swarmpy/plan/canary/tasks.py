@@ -53,7 +53,10 @@ def plan(now: int, state: ClusterState, service: Service | None, slot_index: Slo
 
 
 def _next_tick(now: int) -> int:
-    """Deadlines are checked once a second, so that the wake-up time does not depend on the scheduler."""
+    """Return the next whole second.
+
+    Deadlines are checked once a second, so that the wake-up time does not depend on the scheduler.
+    """
     return now - now % SECOND + SECOND
 
 

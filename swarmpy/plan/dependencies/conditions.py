@@ -70,7 +70,10 @@ def unmet(state: ClusterState, service: Service) -> Iterator[tuple[str, str]]:
 
 
 def _is_about_to_stop(state: ClusterState, service: Service) -> bool:
-    """A migration or an update that began now would lose its database halfway, to a volume's conversion."""
+    """Return whether a required conversion of the service's volume is about to stop its tasks.
+
+    A migration or an update that began now would lose its database halfway, to a volume's conversion.
+    """
     conversion = conversions.of_service(state.at, state, service)
     return conversion is not None and conversion.required and not conversion.has_obstacle
 

@@ -18,9 +18,12 @@ from swarmpy.state.cluster_state import ClusterState
 MAX_WAIT = 600 * SECOND
 """The limit for the whole wait, which includes the others' pulls."""
 STALLED_WAIT = 30 * SECOND
-"""For a service that does not exist or has no node. Both are common for a moment during a deployment."""
+"""How long to wait for a service that does not exist or has no node.
+
+Both are common for a moment during a deployment.
+"""
 READY_WAIT = 60 * SECOND
-"""For a started task to become healthy, which may need the service that waits for it."""
+"""How long to wait for a started task to become healthy, which may need the service that waits for it."""
 
 
 def deadlines(now: int, state: ClusterState, service: Service) -> dict[str, int]:
@@ -55,7 +58,10 @@ def _deadline(now: int, state: ClusterState, service: Service, other: Service, s
 
 
 def _slot_deadline(slot: Slot, since: int, ready_wait: int) -> int:
-    """As in Compose, a task that has started and then ended counts. So does one that could not start."""
+    """Return until when a dependent service waits for this slot to start, or 0 if it does not.
+
+    As in Compose, a task that has started and then ended counts as started. So does one that could not start.
+    """
     if not slot.live or any(task.status.state >= TaskState.RUNNING for task in slot.tasks):
         return 0
     task = slot.newest

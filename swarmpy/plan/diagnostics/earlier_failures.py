@@ -25,7 +25,10 @@ def survey(now: int, state: ClusterState, release: Release) -> tuple[tuple[str, 
 
 
 def unrelated_services(release: Release) -> dict[str, int]:
-    """Return those that the release leaves alone. Deploying the same stack again asks about all of it."""
+    """Return the services that were already failing and that the release does not change.
+
+    A deployment that changes nothing has none, because it asks about the whole stack.
+    """
     if not release.changed and not release.restores:
         return {}
     return {name: healthy for name, healthy in release.already_failing if name not in release.changed}
@@ -38,7 +41,10 @@ def is_excused(now: int, state: ClusterState, release: Release, service: Service
 
 
 def _is_failing(now: int, state: ClusterState, service: Service) -> bool:
-    """A service that is merely starting or updating is not, and neither is one that is up after one crash."""
+    """Return whether the service is blocked, keeps crashing, cannot be scheduled or has a stuck update.
+
+    Merely starting or updating does not count, and neither does being up again after one crash.
+    """
     if wait := hold_status(now, state, service):
         return wait.state in ("blocked", "stalled")
     if failing := find_failing(now, state, service, service_slots(state, service)):

@@ -115,7 +115,10 @@ def _judge_tasks(
 
 
 def _judge_conversion(now: int, state: ClusterState, release: Release, service: Service) -> Verdict | None:
-    """A stalled conversion fails only the release that began it, since no other's rollback cancels it."""
+    """Return the verdict that the conversion of a service's volume implies, or None.
+
+    A stalled conversion fails only the release that began it, since no other's rollback cancels it.
+    """
     conversion = conversions.of_service(now, state, service)
     if conversion is None:
         return None

@@ -37,7 +37,10 @@ def versioned_endpoints(
 
 
 def _version(task: Task) -> str:
-    """The spec version would not do, because scaling raises it. Clients see this name, so it is salted."""
+    """Return a short name for the task's version, derived from its template.
+
+    The spec version would not do, because scaling raises it. Clients see this name, so it is salted.
+    """
     return hashlib.blake2b(f"{task.service_id}{task.template}".encode(), digest_size=4).hexdigest()
 
 

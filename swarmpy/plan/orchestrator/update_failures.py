@@ -125,7 +125,10 @@ def _tasks_since_previous(state: ClusterState, service: Service) -> list[Task]:
 
 
 def _may_have_run(service: Service, task: Task) -> bool:
-    """Any task of an earlier version counts, because those that it restarted may have been reaped."""
+    """Return whether the task may have run its program.
+
+    Any task of an earlier version counts, because those that it restarted may have been reaped.
+    """
     reached = task.status.state
     has_started = reached >= TaskState.STARTING or task.spec_version != service.spec_version
     return has_started and reached is not TaskState.REJECTED and not task.only_pulls

@@ -52,19 +52,19 @@ class ServiceHealth:
 
     @property
     def converged(self) -> bool:
-        """Whether it runs as requested."""
+        """Whether the service runs as requested."""
         return self.counts.converged and not self.held and not self.service.active_canary
 
     @property
     def volatile(self) -> bool:
-        """Whether it can change as time passes, or with other services."""
+        """Whether the status can change as time passes, or with other services."""
         is_short = self.counts.running + self.finished < self.counts.total
         is_starting = is_short and mode_of(self.service).rolling and not self.pending
         return bool(self.failing or self.held or is_starting)
 
     @property
     def status(self) -> Status:
-        """The most important thing to say about it."""
+        """The most important thing to say about the service."""
         tone: Literal["warn", "bad"] = "warn" if self.counts.running else "bad"
         update = self.service.update
         if self.volume_wait:

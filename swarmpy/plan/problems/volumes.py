@@ -10,7 +10,7 @@ from swarmpy.plan.volumes.kept import kept_volumes
 
 
 def left_volume_problems(facts: Facts) -> Iterator[Problem]:
-    """Yield those that a service has recently started without."""
+    """Yield a problem for each kept image volume that its service has recently started without."""
     for volume in kept_volumes(facts.state):
         if volume.kept_for is None or volume.users or not volume.left_by or volume.moved_to:
             continue

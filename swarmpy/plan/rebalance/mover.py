@@ -95,8 +95,10 @@ class _Mover:
         return Plan((*changes, Put(replace(self._service, rebalance=status), cause)))
 
     def _is_dispensable(self, new: Task, old: Task | None) -> bool:
-        """An assigned replacement stays if its slot now needs one. A pending one could wait forever, because
-        it is bound to its node.
+        """Return whether a move's new task can be stopped when the move is abandoned.
+
+        An assigned replacement stays if its slot now needs one. A pending one could wait forever, because it
+        is bound to its node.
         """
         serving = old is not None and not replacement_reason(self._state, old)
         return new.desired <= TaskState.RUNNING and (serving or new.status.state < TaskState.ASSIGNED)

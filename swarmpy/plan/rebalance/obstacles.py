@@ -67,7 +67,10 @@ def tied_to_nodes(state: ClusterState, service: Service) -> str:
 
 
 def _device_obstacle(request: Request) -> str:
-    """The same path on another node is another disk or adapter. CDI devices count as interchangeable."""
+    """Return why a service's devices tie its tasks to their nodes, or "".
+
+    The same path on another node is another disk or adapter. CDI devices count as interchangeable.
+    """
     if paths := [device.source for device in request.devices if not device.is_cdi]:
         return f"its tasks use the device {paths[0]} of their nodes"
     return "its tasks have privileged access to their nodes' devices" if request.needs_privilege else ""

@@ -311,7 +311,10 @@ def supports_platform(platforms: tuple[Platform, ...], description: NodeDescript
 
 
 def _has_architecture(description: NodeDescription, wanted: str) -> bool:
-    """As in Swarm, 64-bit nodes get images for 32-bit ARM, but none for 32-bit x86."""
+    """Return whether the node can run an image for the `wanted` architecture.
+
+    As in Swarm, 64-bit nodes get images for 32-bit ARM, but none for 32-bit x86.
+    """
     own = architecture(description.architecture)
     return wanted in ("", own) or (wanted, own) == ("arm", "arm64")
 

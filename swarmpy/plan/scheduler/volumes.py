@@ -61,7 +61,7 @@ class Choice:
 
     allowed: frozenset[str]
     favoured: frozenset[str]
-    """Those of `allowed` that also suit the services with which it shares volumes."""
+    """The nodes of `allowed` that also suit the services with which it shares volumes."""
     wait: Wait | None
     """What to report if none of `allowed` fits; None if all nodes are allowed."""
 
@@ -383,7 +383,11 @@ class VolumePlacement:
 
 
 def _replication_wait(state: ClusterState, service: Service | None, task: Task) -> Wait | None:
-    """A volume that is to be replicated never starts as a plain one. One with data serves until it is."""
+    """Return why the task must wait for a replicated volume, or None.
+
+    A new volume that is to be replicated never starts as a plain one. A volume with data serves until its
+    conversion.
+    """
     for name in replicas.requested_names(state, service, task):
         if not shared.current_copies(state, name):
             return replica_notes.wait_for_creation(state, name)

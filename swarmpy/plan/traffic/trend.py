@@ -36,7 +36,7 @@ class Baseline(NamedTuple):
 
 
 ALREADY_DOWN = Proportion(1, 1)
-"""No version is worse than one that served nothing."""
+"""The error rate of a service that served nothing before its update. No new version is worse."""
 
 
 def usual_failures(recent: Outcomes, latest: Outcomes, meanwhile: Outcomes) -> Proportion:

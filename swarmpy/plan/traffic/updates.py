@@ -35,7 +35,7 @@ MAX_EXTENSION = 90 * SECOND
 NODE_WAIT = 10 * SECOND
 """How long a new leader waits for all nodes' counters before it passes an update."""
 RECONNECT, MAX_START = 3 * SECOND, 300 * SECOND
-"""Another service's new task excuses errors until it has run for the first, and for the second at most."""
+"""Another service's new task excuses errors until it has run for RECONNECT, and for MAX_START at most."""
 
 
 def due(now: int, state: ClusterState) -> Iterator[tuple[Service, TrafficCheck]]:

@@ -58,7 +58,10 @@ def _nodes_by_service(state: ClusterState, name: str) -> dict[str, set[str]]:
 
 
 def _writers(state: ClusterState, volume: Volume) -> tuple[VolumeUser, ...]:
-    """A copy that was left behind counts only where a choice against it can be recorded."""
+    """Return the slots that have written to this copy of a local volume.
+
+    A copy that was left behind counts only where a choice against it can be recorded.
+    """
     if volume.unwritten or volume.moved_to or not is_local(volume):
         return ()
     is_undecided = not volume.dismissed and levels.is_in_use(state, levels.VOLUME_CHOICES)
@@ -74,7 +77,10 @@ def _wants_separate_copies(state: ClusterState, service: Service, name: str) -> 
 
 
 def _expect_one_copy(state: ClusterState, name: str, one_id: str, other_id: str) -> bool:
-    """Outside a stack, two services may use one name for unrelated data."""
+    """Return whether two services that mount the volume are meant to see the same data.
+
+    Outside a stack, two services may use one name for unrelated data.
+    """
     one = state.services[one_id]
     other = state.services[other_id]
     stack = one.view.labels.get(NAMESPACE_LABEL)

@@ -216,7 +216,10 @@ def _with_subject(reason: str) -> str:
 
 
 def _needs_room(state: ClusterState, task: Task) -> bool:
-    """A shared volume has as many users as its services ever had replicas."""
+    """Return whether the target of a move needs room for this task.
+
+    A shared volume lists as many users as its services ever had replicas, and the surplus ones need none.
+    """
     is_shared = followed_volumes(state, state.services.get(task.service_id), task)
     return not (is_shared and _is_surplus(state, task))
 

@@ -234,7 +234,10 @@ def drop_lost(_now: int, state: ClusterState) -> Plan:
 
 
 def _is_required_by(state: ClusterState, volume: Volume, user: VolumeUser) -> bool:
-    """A removed service counts under `auto`, because its stack may be deployed again."""
+    """Return whether the slot `user` must not start without this volume's data.
+
+    A removed service counts under `auto`, because its stack may be deployed again.
+    """
     service = state.service_named(user.service)
     if replicas.active(state, volume.name):  # the other copy takes its users over
         return True

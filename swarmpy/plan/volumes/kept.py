@@ -91,7 +91,11 @@ def plan(_now: int, state: ClusterState, unrecorded: Mapping[str, Task], _limit:
 
 
 def _is_due(state: ClusterState, task: Task) -> bool:
-    """A node is not believed about a volume of others, and a successor that exists has its own volumes."""
+    """Return whether the image volumes that this task reports should now be kept for its service.
+
+    They are not if another node or slot has one of the names, since the report is not trusted. Nor are they
+    if the task has a successor, which has its own volumes.
+    """
     service = state.services.get(task.service_id)
     names = unmounted_volumes(task).values()
     if service is None or not names or task.is_canary or not applies_to(state, service):
@@ -142,7 +146,10 @@ def _kept_volumes(key: _Key) -> list[Volume]:
 
 @lru_cache(maxsize=2)
 def _current_copies(key: _Key) -> Mapping[str, list[Volume]]:
-    """A copy that was imported or chosen does not say what it is kept for until a task has run on it."""
+    """Return the kept image volumes that are in use, by service name.
+
+    A copy that was imported or chosen does not say what it is kept for until a task has run on it.
+    """
     copies = sorted(_kept_volumes(key), key=attrgetter("created_at", "id"))
     purposes = {volume.name: volume.kept_for for volume in copies if volume.kept_for}
     found = defaultdict[str, list[Volume]](list)

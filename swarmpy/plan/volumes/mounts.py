@@ -39,7 +39,7 @@ class NamedVolume:
 
     @property
     def image_path(self) -> str:
-        """Its path if only the image declares it, or else ""."""
+        """The volume's path in the container if only the image declares it, or else ""."""
         return self.labels.get(IMAGE_PATH_LABEL, "")
 
 

@@ -184,7 +184,10 @@ class _Copies:
                             self.records[key] = replace(item, moved_to=node_id)
 
     def _is_same_disk(self, old: Volume, node_id: str) -> bool:
-        """A clone has the same mark, and perhaps the same hostname, but it cannot have had the address."""
+        """Return whether the node is the lost node of `old`, which has joined again with its data.
+
+        A clone has the same mark, and perhaps the same hostname, but it cannot have had the address.
+        """
         lost = self._state.nodes.get(old.node_id)
         node = self._state.nodes[node_id]
         copy = self._found[node_id]
@@ -234,8 +237,10 @@ class _Copies:
         )
 
     def _update_old_copies(self) -> None:
-        """After a restore, the current copy may be known before the others' nodes answer: from an adopted
-        task, or from an earlier survey. Their marks then only say which of them were moved since the backup.
+        """Update the restored records of old copies from the marks on their nodes.
+
+        After a restore, the current copy may be known before the others' nodes answer: from an adopted task,
+        or from an earlier survey. Their marks then only say which of them were moved since the backup.
         """
         backup = max(item.restored_from for item in self.records.values())
         for node_id, copy in self._found.items():

@@ -145,8 +145,11 @@ class EventChecker(Checker):
 
 
 def expected_events(old: ClusterState, new: ClusterState) -> Iterator[EventKey]:
-    """The events that a step must produce. A canary's progress is no update. A network has no updates, and
-    its removal is reported when the user removes it, not when its last task has stopped."""
+    """Return the events that a step must produce.
+
+    A canary's progress is no update. A network has no updates, and its removal is reported when the user
+    removes it, not when its last task has stopped.
+    """
     for kind in ("node", "service", "network", "secret", "config"):
         if getattr(old, f"{kind}s") is getattr(new, f"{kind}s"):
             continue

@@ -131,7 +131,10 @@ class SlotChecker(Checker):
             self.earliest_start[task.id] = before.state_since + policy.delay
 
     def _allow_overlap_of_move(self, state: ClusterState, task: Task) -> None:
-        """A move follows the update order in effect when its task may start, not when it began."""
+        """Let a moved task overlap its predecessor if the service is start-first.
+
+        A move follows the update order in effect when its task may start, not when it began.
+        """
         service = state.services.get(task.service_id)
         if service is not None and moves.is_move(task) and service.update_order == "start-first":
             self._allow_overlap(state, task)

@@ -199,7 +199,10 @@ def _check_service_converged(state: ClusterState, service: Service) -> Iterator[
 
 
 def _is_outdated(service: Service, task: Task) -> bool:
-    """A stack's rollback gives an earlier spec a new version, and keeps the tasks that still have it."""
+    """Return whether the task runs an earlier spec.
+
+    A stack's rollback gives an earlier spec a new version, and keeps the tasks that still have it.
+    """
     return task.spec_version != service.spec_version and task.view != service.view.task_template
 
 

@@ -17,13 +17,13 @@ class ClusterView(Protocol):
         """The simulated machines, network and event loop."""
 
     def control(self, machine: SimMachine) -> ControlPlane | None:
-        """The machine's control API, or None if it runs no manager."""
+        """Return the machine's control API, or None if it runs no manager."""
 
     def log_of(self, machine: SimMachine) -> ReplicatedLog | None:
-        """The machine's Raft log, or None if it runs no manager."""
+        """Return the machine's Raft log, or None if it runs no manager."""
 
     def state_of(self, machine: SimMachine) -> ClusterState | None:
-        """The cluster state that the machine has applied, or None if it runs no manager."""
+        """Return the cluster state that the machine has applied, or None if it runs no manager."""
 
     def latest_state(self) -> ClusterState:
-        """The cluster state after the latest entry that any manager has applied."""
+        """Return the cluster state after the latest entry that any manager has applied."""

@@ -28,7 +28,7 @@ class ContainerNetworking(Protocol):
     def prepare_start(
         self, container: Container, run: Callable[[], None]
     ) -> Coroutine[Any, Any, None] | None:
-        """A coroutine that connects the container and then calls `run`, or None if it has no networks."""
+        """Return a coroutine that connects the container and calls `run`, or None if it has no networks."""
 
     def is_in_use(self, network: str) -> bool:
         """Whether a starting container uses the network."""

@@ -22,7 +22,7 @@ class Timing:
 
     tick: float = 0.25
     timeout: float = 5.0
-    """Until a silent peer counts as lost."""
+    """Seconds until a silent peer counts as lost."""
     resync: float = 2.0
 
 

@@ -41,7 +41,7 @@ class CanaryScenario(LeaderFaultScenario):
     def __init__(self, seed: int, **options: Any) -> None:
         super().__init__(seed, **options)
         self._decisions: dict[int, tuple[CanaryDecision, ...]] = {}
-        """Those seen so far, by canary."""
+        """The decisions seen so far, by canary."""
         self._accepted = {f"{GOOD}:0"}
         """The images that replicas may run."""
         self._user_aborted = False

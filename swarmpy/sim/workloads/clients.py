@@ -89,7 +89,7 @@ class Workload:
         self.count = count
         self.history: list[Op] = []
         self.extensions: list[Callable[[dict[str, Any]], None]] = []
-        """Each may add to the spec of a new service."""
+        """Functions that may add to the spec of a new service."""
         self._service_count = 0
 
     def clients(self, until: float) -> Iterator[Coroutine[Any, Any, None]]:

@@ -36,7 +36,10 @@ async def _ignore(_event: dict[str, Any]) -> None:
 
 
 class DatabaseOperator:
-    """Each operation raises ClusterError if it is refused or the cluster is unavailable."""
+    """The simulated operator of the databases.
+
+    Each operation raises ClusterError if it is refused or the cluster is unavailable.
+    """
 
     def __init__(self, rng: random.Random) -> None:
         self._rng = rng

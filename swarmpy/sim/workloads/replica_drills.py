@@ -75,7 +75,10 @@ class Stage:
 
 
 async def primary_is_cut_off(stage: Stage) -> None:
-    """The task starts on the other copy, and the old one confirms nothing when its node returns."""
+    """Partition the primary from the other nodes.
+
+    The task starts on the other copy, and the old one confirms nothing when its node returns.
+    """
     primary, _ = stage.machines
     stage.sim.net.partition([primary.host], [machine.host for machine in stage.sim.machines.values()])
     await stage.expect_down(primary)
@@ -83,13 +86,13 @@ async def primary_is_cut_off(stage: Stage) -> None:
 
 
 async def secondary_loses_power(stage: Stage) -> None:
-    """Writes pause, and go on."""
+    """Cut the secondary's power, and expect writes to resume."""
     stage.machines[1].kill(power=True)
     await stage.expect_writes()
 
 
 async def only_a_stale_copy_is_left(stage: Stage) -> None:
-    """The task waits."""
+    """Leave only a stale copy, and expect the task to wait."""
     primary, secondary = stage.machines
     await secondary_loses_power(stage)
     primary.kill(power=True)
@@ -98,7 +101,7 @@ async def only_a_stale_copy_is_left(stage: Stage) -> None:
 
 
 async def disk_fails_unreported(stage: Stage) -> None:
-    """The secondary's disk fails without quorum. Raft lists it as current, and it returns first."""
+    """Fail the secondary's disk without quorum. Raft lists that copy as current, and it returns first."""
     primary, secondary = stage.machines
     for machine in stage.sim.with_role("manager"):
         if machine is not secondary:
@@ -116,7 +119,7 @@ async def disk_fails_unreported(stage: Stage) -> None:
 
 
 async def _fail_unrecorded(stage: Stage, failing: SimMachine) -> None:
-    """No daemon sees the disk fail, and then both nodes lose power. Only the one that failed returns."""
+    """Fail a disk while no daemon runs, cut both nodes' power, and restart only the `failing` one."""
     machines = stage.machines
     for machine in machines:
         machine.kill()
@@ -130,17 +133,17 @@ async def _fail_unrecorded(stage: Stage, failing: SimMachine) -> None:
 
 
 async def secondary_disk_fails_unrecorded(stage: Stage) -> None:
-    """The task waits for the primary."""
+    """Fail the secondary's disk unnoticed. The task waits for the primary."""
     await _fail_unrecorded(stage, stage.machines[1])
 
 
 async def primary_disk_fails_unrecorded(stage: Stage) -> None:
-    """The task waits for the secondary, and starts there."""
+    """Fail the primary's disk unnoticed. The task waits for the secondary, and starts there."""
     await _fail_unrecorded(stage, stage.machines[0])
 
 
 async def primary_dies_during_a_resync(stage: Stage) -> None:
-    """The half-filled copy is not promoted."""
+    """Kill the primary during a resync. The half-filled copy is not promoted."""
     primary, secondary = stage.machines
     await secondary_loses_power(stage)
     secondary.start()
@@ -153,7 +156,7 @@ async def primary_dies_during_a_resync(stage: Stage) -> None:
 
 
 async def primary_disk_fails(stage: Stage) -> None:
-    """The task switches to the node whose disk works."""
+    """Fail the primary's disk. The task switches to the node whose disk works."""
     primary, secondary = stage.machines
     repair = stage.fail_disk(primary)
     await stage.expect("the other copy is promoted", lambda: stage.machines[0] is secondary, RECOVERY_TIME)
@@ -161,7 +164,7 @@ async def primary_disk_fails(stage: Stage) -> None:
 
 
 async def all_lose_power(stage: Stage) -> None:
-    """The volume comes back on a current copy."""
+    """Cut the power of all nodes. The volume comes back on a current copy."""
     for machine in stage.sim.machines.values():
         machine.kill(power=True)
     stage.sim.heal()
@@ -169,7 +172,7 @@ async def all_lose_power(stage: Stage) -> None:
 
 
 async def daemons_stop(stage: Stage) -> None:
-    """Connected copies go on working, and the daemons' return changes nothing."""
+    """Stop all daemons. Connected copies go on working, and the daemons' return changes nothing."""
     before = stage.volume
     for machine in stage.sim.machines.values():
         machine.kill()
@@ -191,4 +194,4 @@ DRILLS: tuple[Callable[[Stage], Awaitable[None]], ...] = (
     secondary_disk_fails_unrecorded,
     primary_disk_fails_unrecorded,
 )
-"""Each leaves its faults for the scenario to heal."""
+"""The drills. Each leaves its faults for the scenario to heal."""

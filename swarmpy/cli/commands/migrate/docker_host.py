@@ -102,7 +102,7 @@ def _tcp_connection(address: str) -> HTTPConnection:
 
 
 def _tls() -> ssl.SSLContext:
-    """The TLS settings that the docker CLI takes from the environment."""
+    """Return the TLS settings that the docker CLI takes from the environment."""
     folder = (
         os.environ.get("DOCKER_CERT_PATH")
         or os.environ.get("DOCKER_CONFIG")
@@ -141,7 +141,7 @@ class _Pipes:
         return open(self._source, "rb", closefd=False)
 
     def close(self) -> None:
-        """The pipes are closed with the process."""
+        """Do nothing, because the pipes are closed with the process."""
 
 
 class _SshConnection(HTTPConnection):

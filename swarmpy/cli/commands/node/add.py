@@ -30,7 +30,7 @@ PAUSE_MARKER = "/run/swarmpy-node-add.paused"
 _ADDRESS_FLAGS = ("advertise-addr", "data-path-addr", "listen-addr")
 SWARMPY = ("swarmpy", "-H", DEFAULT_HOST)
 _JOIN_CONTINUES = "will continue in the background"
-"""In the error of a join that takes over 20 s, as on a slow machine."""
+"""Part of the error of a join that takes over 20 s, as on a slow machine."""
 _STEP_PREFIX = "==> "
 """Begins the lines in which install.sh announces a step."""
 

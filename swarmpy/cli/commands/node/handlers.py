@@ -68,7 +68,10 @@ def _row(node: dict[str, Any], swarm: dict[str, Any]) -> dict[str, Any]:
 
 
 def _shows_usage(format_: str, *, quiet: bool) -> bool:
-    """The figures take a request to each node, so they are fetched only if they are printed."""
+    """Return whether the output includes resource usage.
+
+    The figures take a request to each node, so they are fetched only if they are printed.
+    """
     if format_ in ("", "table"):
         return not quiet
     return any(word in format_ for word in ("json", *USAGE_HEADERS))

@@ -115,7 +115,9 @@ def _image(item: Mapping[str, Any], containers: Iterable[Mapping[str, Any]], clu
 
 
 def _is_finished_task(container: Mapping[str, Any], cluster_id: str) -> bool:
-    """The name is checked too, because a container inherits the labels of an image committed from a task.
+    """Return whether the container is a stopped task of this cluster that cleanup may remove.
+
+    The name is checked too, because a container inherits the labels of an image committed from a task.
 
     One with an anonymous volume is left to the task history, which removes both together.
     """

@@ -85,7 +85,10 @@ class DiskStreams:
             yield m.Removal(kind=m.IMAGE, name=image.name, size=image.size, error=error)
 
     async def _cache(self, params: m.PruneParams) -> AsyncIterator[m.Removal]:
-        """A record stays while others build on it, so those that stayed are tried again."""
+        """Remove swarmpy's build cache records until there is room, and yield each removal.
+
+        A record cannot be removed while others build on it, so the remaining ones are tried again.
+        """
         if not self._monitor.ledger.cache or await self._has_room(params):
             return
         remaining = ledger.removable_cache(self._monitor.ledger, await self._storage.build_cache())

@@ -25,7 +25,7 @@ class EngineImage(msgspec.Struct, frozen=True, kw_only=True):
     id: str
     tags: tuple[str, ...] = ()
     digests: tuple[str, ...] = ()
-    """Its references of the form NAME@DIGEST."""
+    """The image's references of the form NAME@DIGEST."""
     size: int = 0
     created_at: int = 0
     """In ns since the epoch, rounded down to a second."""
@@ -37,7 +37,7 @@ class EngineImage(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def name(self) -> str:
-        """Its most telling name."""
+        """The name to show for the image: a tag, or else a digest, or else its ID."""
         names = [*sorted(self.tags, key=lambda tag: bool(id_in_tag(tag))), *self.digests]
         return names[0] if names else self.id
 

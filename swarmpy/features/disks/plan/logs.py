@@ -34,7 +34,10 @@ def has_unlimited_logs(state: ClusterState, service: Service) -> bool:
 
 
 def _is_presumed_unlimited(state: ClusterState, task: Task) -> bool:
-    """An older node does not report it, so its Engine is taken to have Docker's defaults."""
+    """Return whether a task on an older node probably has no limit on its log size.
+
+    Such a node does not report its log settings, so its Engine is taken to have Docker's defaults.
+    """
     node = state.nodes.get(task.node_id)
     driver = task.view.log_driver or LogDriver()
     if node is None or levels.node_level(node.description) >= levels.DISKS.level:

@@ -155,7 +155,11 @@ class BuildKit:
                 await self._record(time.monotonic() - self._busy_since, [tag], None)
 
     async def _wait_for_release(self) -> None:
-        """BuildKit releases a build's cache after its client has ended. Until then it seems another's."""
+        """Wait briefly until no build cache record is in use.
+
+        BuildKit releases a build's cache after its client has ended. Until then it seems to be another
+        build's.
+        """
         storage = DockerStorage(self._client)
         with suppress(EngineError):
             for _ in range(_RELEASE_TRIES):

@@ -70,7 +70,7 @@ class BuildCgroup:
             return False
 
     def ran_out_of_processes(self) -> bool:
-        """Return whether it has reached `MAX_PROCESSES`. Kernels before 6.1 do not tell."""
+        """Return whether the build has reached `MAX_PROCESSES`. Kernels before 6.1 do not tell."""
         peak = self._file("pids.peak")
         return peak.exists() and int(peak.read_text()) >= MAX_PROCESSES
 
@@ -107,7 +107,7 @@ class BuildCgroup:
             await asyncio.sleep(0.1)
 
     def _remove_directories(self) -> None:
-        """On v1, runc creates the cgroup in every hierarchy."""
+        """Remove the cgroup and its children. On v1, runc creates the cgroup in every hierarchy."""
         hierarchies = [ROOT] if self._is_v2 else list(ROOT.iterdir())
         for hierarchy in hierarchies:
             for directory, _, _ in os.walk(hierarchy / PARENT / self._name, topdown=False):

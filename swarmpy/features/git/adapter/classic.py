@@ -120,7 +120,10 @@ class ClassicBuilder:
         return image
 
     async def _ran_out_of_memory(self, container: str) -> bool:
-        """Only the Engine's events tell: the container is gone, and a shell may hide its child's signal."""
+        """Return whether a build step's container ran out of memory.
+
+        Only the Engine's events tell: the container is gone, and a shell may hide its child's signal.
+        """
         filters = json.dumps({"container": [container], "event": ["oom"]})
         query = {"since": "1", "until": f"{time.time():.9f}", "filters": filters}
         async with self._client.stream("GET", "/events", query=query) as reply:

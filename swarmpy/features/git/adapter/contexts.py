@@ -27,7 +27,7 @@ async def unpack(archive: AsyncIterator[bytes], target: Path) -> None:
 
 
 def _extract(tar: tarfile.TarFile, member: tarfile.TarInfo, target: Path) -> None:
-    """Nothing is written through a link, or over anything else."""
+    """Extract one member below `target`. Nothing is written through a link, or over anything else."""
     path = target
     for part in member.name.split("/"):
         if part in ("", ".", "..") or path.is_symlink():

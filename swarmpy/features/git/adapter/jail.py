@@ -15,7 +15,7 @@ from collections.abc import Iterable, Mapping
 from pathlib import Path
 
 USER_ID = 65533
-"""Also the group's ID. Not that of `nobody`, whose processes on the host could read this one's files."""
+"""The sandbox's user and group ID. It is not `nobody`, whose host processes could read the files."""
 CPU_SECONDS = 300
 MAX_DATA_BYTES = 1 << 30
 MAX_FILES = 200_000

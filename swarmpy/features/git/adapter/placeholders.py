@@ -63,7 +63,10 @@ def _check(paths: Iterable[Path], where: str, advice: str) -> None:
 
 
 def _kind(path: Path) -> str:
-    """git stores no empty directory, so one in a checkout is the place of a submodule."""
+    """Return "a submodule" or "a Git LFS file" if the path is a placeholder for one, or else "".
+
+    git stores no empty directory, so one in a checkout is the place of a submodule.
+    """
     with suppress(FileNotFoundError, NotADirectoryError):
         found = path.lstat()
         if stat.S_ISDIR(found.st_mode) and not os.listdir(path):

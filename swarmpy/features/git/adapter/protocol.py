@@ -26,7 +26,7 @@ class Request(msgspec.Struct, frozen=True):
 
 
 class Reply(msgspec.Struct, frozen=True):
-    """Without a `project`, the error of `listing` is also that of a fetch."""
+    """The sandbox's answer. If there is no `project`, a failed fetch has its error in `listing`."""
 
     listing: Listing = Listing()
     project: Project | None = None

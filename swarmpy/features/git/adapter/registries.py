@@ -80,7 +80,10 @@ def _basic(auth: str) -> dict[str, str]:
 
 
 async def _ask(session: aiohttp.ClientSession, url: str, auth: str) -> TagLookup:
-    """Errors quote nothing that the server sent, because a commit chooses the server and reads them."""
+    """Ask a registry for a tag's digest.
+
+    Errors quote nothing that the server sent, because a commit chooses the server and reads them.
+    """
     try:
         return TagLookup(await _head(session, url, auth))
     except aiohttp.ClientResponseError as error:

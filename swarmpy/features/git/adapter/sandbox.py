@@ -140,7 +140,10 @@ def _fetch(repository: GitRepository, commit: str, branch: str) -> None:
 
 
 def _check_out(repository: GitRepository, commit: str, options: LoadOptions) -> tuple[Reply, loader.Contexts]:
-    """The commit is fetched by its ID, so no branch's name is ever an argument."""
+    """Check out a commit and load its project.
+
+    The commit is fetched by its ID, so no branch's name is ever an argument.
+    """
     _give(_GIT)
     tree = _FILES / loader.DIRECTORY.lstrip("/")
     _give(tree)

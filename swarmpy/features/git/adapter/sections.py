@@ -23,7 +23,7 @@ from swarmpy.model.streams.builds import RESERVED_ARGUMENTS
 
 MAX_SECRETS = 100
 MAX_SECRET_BYTES = 256 << 10
-"""For all secrets of one build."""
+"""The maximum total size of one build's secrets."""
 _SECRET_ID = re.compile(r"[\w./-]+", re.ASCII)
 
 
@@ -86,7 +86,7 @@ def _check_keys(build: Build) -> None:
 
 
 def _secrets(build: Build) -> dict[str, bytes]:
-    """The sandbox has only the stack's own variables and files."""
+    """Read a build's secrets, within the limits. The sandbox has only the stack's own variables and files."""
     found: dict[str, bytes] = {}
     for name, (kind, source) in build.secrets.items():
         if not _SECRET_ID.fullmatch(name):
@@ -124,7 +124,10 @@ class ContextDigests:
         return hashlib.sha256(b"".join(map(self._digest, paths))).hexdigest()
 
     def _matches(self, pattern: str) -> list[str]:
-        """In doubt, as with a variable or a link that may lead anywhere, it is the whole context: ""."""
+        """Return the paths in the build context that a source pattern matches.
+
+        In doubt, as with a variable or a link that may lead anywhere, the result is [""], the whole context.
+        """
         if not set("$\\\"'").isdisjoint(pattern) or "**" in pattern:
             return [""]
         found = [""]

@@ -162,7 +162,10 @@ class FollowsApi:
             raise HttpError(409, f"the settings of stack {old.id} have changed meanwhile: repeat the command")
 
     def _repository(self, old: GitRepository | None, changes: _Changes) -> GitRepository:
-        """A token and a host key stay with their host. The deploy key stays for any."""
+        """Return the repository settings with `changes` applied, and a deploy key if SSH needs one.
+
+        A change of host drops the token and the host key, but keeps the deploy key.
+        """
         if not (url := changes.url or (old.url if old else "")):
             raise HttpError(400, "the stack follows no repository yet: give its URL")
         address = rules.parse_url(url)

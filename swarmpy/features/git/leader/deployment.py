@@ -189,7 +189,10 @@ class Deployment:
         return request
 
     async def _grant_preview_hosts(self, request: Request) -> None:
-        """The hosts that it serves now stay granted, because a failed release returns to them."""
+        """Grant a preview the hosts of its routes.
+
+        The hosts that it serves now stay granted, because a failed release returns to them.
+        """
         state = self._leader.state
         specs = [*request.services, *deployment.deployed_specs(state, self._follow.id).values()]
         if command := preview_grants.for_hosts(state, self._follow, preview_hosts.served(specs)):
@@ -240,7 +243,10 @@ class Deployment:
         ).run(checkout, holds)
 
     async def _pin_pulled(self, request: Request) -> None:
-        """This precedes the builds, which would otherwise be repeated for as long as a registry is down."""
+        """Look up the digests of the images that the stack does not build.
+
+        This precedes the builds, which would otherwise be repeated for as long as a registry is down.
+        """
         names = {canonical_name(name) for section in self._project.sections for name in section.names}
         pulled = [spec for spec in request.services if not deployment.is_built(spec, names)]
         registries = self._site.ports.registries

@@ -76,7 +76,10 @@ def _read(message: Body, node: Node, output: Callable[[str], None]) -> Image | N
 
 
 async def _copy(stream: Exchange[Event], store: BlobStore, offered: Image, limit: int) -> Image:
-    """The node is not trusted: the record has only what the blobs themselves say."""
+    """Copy a built image from its node into the store, and return its record.
+
+    The node is not trusted: the record has only what the blobs themselves say.
+    """
     blobs = offered.blobs
     if not all(DIGEST.fullmatch(blob.digest) and blob.size >= 0 for blob in blobs):
         raise FailedPrecondition("the image is malformed")

@@ -44,7 +44,10 @@ async def remove_preview(leader: LeaderContext, stack: str) -> None:
 
 
 async def _remove_volumes(leader: LeaderContext, node: Node, stack: str) -> None:
-    """The preview created a volume if that has its label, or if only its service's image declares it."""
+    """Remove the volumes that a preview created on the node.
+
+    The preview created a volume if that has its label, or if only its service's image declares it.
+    """
     prefix = f"{stack}_"
     names = {
         record.name

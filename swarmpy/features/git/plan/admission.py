@@ -168,7 +168,10 @@ def _request_poll(now: int, state: ClusterState, command: c.RequestPoll) -> Admi
 
 
 def _record_poll(now: int, state: ClusterState, command: c.RecordPoll) -> Admitted:
-    """An answer without the followed branch is doubtful, so it removes no preview either."""
+    """Record a poll of the repository, request a build of what is new, and update the previews.
+
+    An answer without the followed branch is doubtful, so it removes no preview either.
+    """
     follow = state.follows.get(command.stack)
     if follow is None or follow.settings is None or command.at < max(follow.changed_at, follow.polled_at):
         return [], c.Result()
@@ -278,7 +281,10 @@ def _expire(ledger: Ledger, preview: Follow) -> None:
 
 
 def _digests(build: Build, found: dict[str, str]) -> dict[str, str]:
-    """A change of variables neither ends a rollback's hold on the images, nor retries a failed one."""
+    """Return the image digests to record for a build, given those `found` in the registries.
+
+    A change of variables neither ends a rollback's hold on the images, nor retries a failed one.
+    """
     if not found or (build.head and not build.digests):
         return build.digests
     if build.head:
@@ -289,7 +295,10 @@ def _digests(build: Build, found: dict[str, str]) -> dict[str, str]:
 def _update_build(
     now: int, state: ClusterState, command: c.UpdateBuild, _caller: Caller | None, admit: AdmitStep
 ) -> Admitted:
-    """The build leaves the state "building" in the entry that starts its release, so there is only one."""
+    """Record a build's progress or result.
+
+    The build leaves the state "building" in the entry that starts its release, so there is only one.
+    """
     build = state.builds.get(command.id)
     if build is None or build.state != "building":
         raise NotFound("the build has been superseded")

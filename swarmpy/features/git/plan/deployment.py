@@ -1,4 +1,4 @@
-"""From a loaded commit to the steps of its release, with the checks of a deployer's `stack deploy`."""
+"""Plans the release of a loaded commit, with the checks of a deployer's `stack deploy`."""
 
 from __future__ import annotations
 

@@ -34,7 +34,7 @@ _PLAIN = frozenset(
     | {"STOPSIGNAL", "USER", "VOLUME", "WORKDIR"}
 )
 _COPY_FLAGS = {"--chmod": BUILDKIT_ENGINE, "--exclude": (28, 5), "--parents": (29, 1)}
-"""Those that need BuildKit, with the first Engine that has each."""
+"""The flags of COPY that need BuildKit, with the first Engine that has each."""
 _SYMBOLIC_MODE_ENGINE = (28, 0)
 _SECRET_VARIABLE_ENGINE = (27, 3)
 _MOUNT_TYPES = ("bind", "cache", "secret", "tmpfs")
@@ -70,7 +70,7 @@ class Dockerfile:
     body: list[str] = field(default_factory=list)
     """The instructions for BuildKit."""
     classic_body: list[str] = field(default_factory=list)
-    """Those for the classic builder, which are of no use if there is a `need`."""
+    """The instructions for the classic builder, which are of no use if there is a `need`."""
     need: Need | None = None
     """The first of those that need the newest Engine."""
 
@@ -141,7 +141,10 @@ def _checked_flag(keyword: str, flag: str) -> tuple[str, str]:
 
 
 def _check_plain(words: list[str]) -> None:
-    """BuildKit overlooks the here-documents of a line that it cannot split into words."""
+    """Raise ValueError for a word that is unsafe on a line with a here-document.
+
+    BuildKit overlooks the here-documents of a line that it cannot split into words.
+    """
     for word in words:
         if not _PLAIN_WORD.fullmatch(word):
             raise ValueError(
@@ -327,7 +330,10 @@ class _Rewriter:
         self._emit(f"{start} {_copy_arguments(copy, flags)}", classic=f"{start} {copy.rest}")
 
     def _run(self, run: Instruction, stage: int) -> None:
-        """With the classic builder, what would have been written to a cache mount stays in the layer."""
+        """Check the flags of a RUN instruction, and emit it for both builders.
+
+        With the classic builder, what would have been written to a cache mount stays in the layer.
+        """
         flags = []
         for flag in run.flags:
             name, value = _checked_flag("RUN", flag)

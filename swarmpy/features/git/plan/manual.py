@@ -36,7 +36,10 @@ def respected(state: ClusterState, stack: Stack, build: Build) -> Stack:
 
 
 def _skipped_jobs(state: ClusterState, stack: Stack, build: Build) -> frozenset[str]:
-    """New variables for a commit that the stack was rolled back to must not run its old migrations."""
+    """Return the names of the run-once jobs that this build must not run.
+
+    New variables for a commit that the stack was rolled back to must not run its old migrations.
+    """
     if build.head in ("", build.commit):
         return frozenset()
     for release in reversed(history.releases_of(state, stack.name)):

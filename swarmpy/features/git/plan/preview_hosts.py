@@ -16,7 +16,7 @@ from swarmpy.model.labels import routes
 VARIABLE = "SWARMPY_PREVIEW_HOST"
 _MAX_BRANCH = 40
 _MAX_NAME = 21
-"""With the separator, both fill a DNS label."""
+"""The longest name that fits into one DNS label with the separator and the branch's part."""
 Specs = Iterable[Mapping[str, Any]]
 
 

@@ -46,7 +46,10 @@ def confine(
 
 
 def _check_hosts(state: ClusterState, preview: Follow, hosts: set[str]) -> None:
-    """The preview is granted these hosts, so none may be another stack's."""
+    """Raise InvalidArgument if a preview has too many hosts, or one that is taken.
+
+    The preview is granted these hosts, so none may be another stack's.
+    """
     if len(hosts) > MAX_HOSTS:
         raise InvalidArgument(f"a preview can have at most {MAX_HOSTS} hosts: remove some from `x-routes`")
     others = Owner(state, preview.id).other_services
@@ -82,7 +85,10 @@ def _move_routes(
 
 
 def _replace_hosts(container: Json, hosts: Mapping[str, str]) -> None:
-    """A preview's page must call its own API, and its server must accept its own Host."""
+    """Put the preview's hosts into a container's environment, command and health check.
+
+    A preview's page must call its own API, and its server must accept its own Host.
+    """
     lists = [container.get(key, []) for key in ("Env", "Command", "Args")]
     lists.append(container.get("Healthcheck", {}).get("Test", []))
     for texts in lists:

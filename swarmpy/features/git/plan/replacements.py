@@ -115,7 +115,10 @@ def _at_target(service: Service, old: Mount, spec: ServiceSpec) -> Iterator[_Rep
 
 
 def _is_imported(state: ClusterState, item: _Replacement) -> bool:
-    """A copy is complete only if nothing writes to the original any more."""
+    """Return whether the volume exists and the service has stopped.
+
+    A copy is complete only if nothing writes to the original any more.
+    """
     is_running = any(holds_resources(task.status.state) for task in state.tasks_of(item.service.id))
     return not is_running and bool(state.volumes_named(item.volume))
 

@@ -209,7 +209,10 @@ class DockerImages:
             raise EngineError("it has some of the layers only with another compression")
 
     async def _is_complete(self, image_id: str) -> bool:
-        """The containerd store accepts an image without all of its blobs, and then hides or marks it."""
+        """Return whether the Engine has all of the image.
+
+        The containerd store accepts an image without all of its blobs, and then hides or marks it.
+        """
         query = {"filters": json.dumps({"reference": [engine_tag(image_id)]}), "manifests": "1"}
         listed = await self._client.request("GET", "/images/json", query=query) or []
         manifests = [manifest for item in listed for manifest in item.get("Manifests") or ()]

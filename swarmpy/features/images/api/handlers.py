@@ -263,7 +263,10 @@ def _listed(request: web.Request, key: str, parse: Callable[[str], str]) -> list
 
 
 def _keep_arm_off_x86(response: web.Response) -> None:
-    """Clients take "arm" for any architecture. Unless the image is for amd64 too, answer with a synonym."""
+    """Rewrite the platforms in the response, so that an image for 32-bit ARM is not scheduled on x86.
+
+    Clients take "arm" for any architecture. Unless the image is for amd64 too, answer with a synonym.
+    """
     with suppress(ValueError, LookupError, TypeError):
         answer = decoding.from_json(response.body if isinstance(response.body, bytes) else b"")
         architectures = [platform["architecture"] for platform in answer["Platforms"]]
@@ -280,7 +283,7 @@ def _platform(variant: Variant) -> render.Json:
 
 
 def _image(image: Image, parts: list[Image]) -> render.Json:
-    """`platform` is the first of `platforms`."""
+    """Render an image for the API. `platform` is the first of `platforms`."""
     variants = images.variants(image)
     return {
         "id": image.digest,

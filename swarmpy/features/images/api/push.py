@@ -90,7 +90,11 @@ class Push:
             return (await self._context.submit(command)).id
 
     async def _tag(self, exports: Exports) -> None:
-        """Without the tag, this node loads the image like any other. It must not cover several platforms."""
+        """Tag the pushed images in this node's Engine, so that it need not load them again.
+
+        A failure is therefore harmless. An image with several platforms is skipped: a tag stands for only
+        one.
+        """
         for local, found in exports:
             if local is not None and len(found) == 1:
                 with suppress(EngineError):

@@ -74,7 +74,10 @@ def _references(build: Build) -> dict[str, str]:
 
 
 def _per_platform(build: Build, bases: dict[str, Build], native: str) -> list[Build]:
-    """The build's own names go to the Engine's platform if that is built, and else to the first."""
+    """Split a build into one for each of its platforms.
+
+    The build's own names go to the Engine's platform if that is built, and else to the first.
+    """
     if not (names := sources(build)):
         return [build]
     named = native if native in names else build.platforms[0]

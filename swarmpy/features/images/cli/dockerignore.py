@@ -84,7 +84,10 @@ def select(root: str, rules: Sequence[Rule]) -> Iterator[str]:
 
 
 def _walk(root: str, prefix: str, rules: Sequence[Rule], inherited: frozenset[int]) -> Iterator[str]:
-    """`inherited` has the indexes of the rules that matched a parent directory, and so all that is in it."""
+    """Yield the paths below `prefix` that the rules do not ignore.
+
+    `inherited` has the indexes of the rules that matched a parent directory, and so all that is in it.
+    """
     with os.scandir(os.path.join(root, prefix)) as listing:
         entries = sorted(listing, key=lambda entry: entry.name)
     for entry in entries:

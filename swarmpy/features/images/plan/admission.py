@@ -68,7 +68,10 @@ def _merged_inputs(known: Image, image: Image) -> dict[str, str]:
 
 
 def _record_platforms(state: ClusterState, command: c.RecordPlatforms, name: str) -> Admitted:
-    """Merging happens here, so that concurrent pushes of different platforms all count."""
+    """Record a push of several platforms under `name`.
+
+    Merging happens here, so that concurrent pushes of different platforms all count.
+    """
     image = images.combine(command.images, images.find(state, name) if command.merge else None)
     recorded = {put.item.id: put for put in _record(state, image, name)}
     if image.variants:

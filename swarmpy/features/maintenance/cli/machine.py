@@ -99,7 +99,7 @@ class Machine:
         return dict(daemon_info(self.shell()).get("Swarm", {}))
 
     def is_this_one(self) -> bool:
-        """Return whether the command runs on it."""
+        """Return whether this is the machine that the command runs on."""
         with suppress(OSError):
             own = [Path(_BOOT_ID).read_text(encoding="ascii").strip(), socket.gethostname()]
             return self.shell().run(["cat", _BOOT_ID, "/proc/sys/kernel/hostname"]).output.split() == own

@@ -89,7 +89,10 @@ def _listed(names: Iterable[str]) -> str:
 
 
 def _finish_earlier_run(run: Rollout, work: resume.Work) -> None:
-    """This takes nothing down, so it needs no consent, and the new work is planned on a whole cluster."""
+    """Return to service the nodes that an interrupted run left unfinished.
+
+    This takes nothing down, so it needs no consent, and the new work is planned on a whole cluster.
+    """
     for key in sorted(work.unfinished):
         machine = run.machines[key]
         state = "was left before its reboot" if machine.has_file(marks.MARKER) else "has rebooted"
@@ -257,7 +260,11 @@ def run_command(machine: Machine, request: resume.Request) -> None:
 
 
 def _why_not_empty(run: Rollout, node: Node) -> str:
-    """Nothing is gained by waiting for a replacement that has no node. If that is an outage, it was named."""
+    """Describe a task that the node's drain must still wait for, or return "" if there is none.
+
+    A task that has left is not waited for if no node can take its replacement. If that causes an outage, the
+    check for downtime has already reported it.
+    """
     for task in run.api.client.get(f"/swarmpy/v1/nodes/{node.id}/progress")["tasks"]:
         is_unplaced = task["replacement"] in ("new", "pending")
         is_held = "nothing else serves its routes" in task.get("error", "")
@@ -267,7 +274,10 @@ def _why_not_empty(run: Rollout, node: Node) -> str:
 
 
 def _why_not_in_sync(run: Rollout, replicated: set[str]) -> str:
-    """The next node may have the only current copy of a volume until this one has caught up."""
+    """Name a volume of `replicated` that lacks a second current copy, or return "".
+
+    The next node may have the only current copy of a volume until this one has caught up.
+    """
     behind = replicated - run.api.replicated_volumes() if replicated else ()
     return f"volume {min(behind)} has only one current copy" if behind else ""
 
@@ -312,7 +322,10 @@ def _rebalance(run: Rollout) -> None:
 
 
 def _reboot_this_machine(run: Rollout, key: str) -> int:
-    """Nobody will restore the availability afterwards, so that comes first."""
+    """Reboot the machine that runs this command, as the last step.
+
+    The command ends with it, so the node's availability is restored and the lock released beforehand.
+    """
     node = run.api.cluster().nodes[key]
     run.api.announce(key, (node.reboot and node.reboot.restore) or node.availability, _planned(run, ""))
     echo(f"The others are done. Once {node.name} is back, repeat the command within a day to rebalance.")

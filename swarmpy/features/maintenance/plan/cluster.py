@@ -28,7 +28,7 @@ class Node:
 
     @property
     def fault(self) -> str:
-        """Why it is not Ready, or ""."""
+        """Why the node is not ready, or "" if it is."""
         if self.state != "ready":
             return f"it is {self.state}"
         return self.problem or ("the other managers cannot reach it" if self.manager == "unreachable" else "")

@@ -52,9 +52,9 @@ class Work:
     unfinished: frozenset[str]
     """An earlier run has not returned them to service. That comes first."""
     due: frozenset[str]
-    """They are to be emptied and rebooted."""
+    """The nodes that are to be emptied and rebooted."""
     new: frozenset[str]
-    """Those of `due` that the continued run had not planned."""
+    """The nodes of `due` that the continued run had not planned."""
     passed_over: frozenset[str]
     """A different request was interrupted before it had rebooted them."""
 

@@ -43,7 +43,7 @@ class _Report(msgspec.Struct, frozen=True):
 
     has_leader: bool = False
     failures: int | None = None
-    """Its failed attempts during this outage, or None if it knows no receiver."""
+    """The manager's failed attempts during this outage, or None if it knows no receiver."""
     outage: RecordOutage | None = None
 
 

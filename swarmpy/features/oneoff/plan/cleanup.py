@@ -46,8 +46,10 @@ def interruption(state: ClusterState, task: Task) -> str:
 
 
 def _needs_hold(state: ClusterState, task: Task | None) -> bool:
-    """A hold on a lost node would block the volume's recovery. If that node returns, its agent starts no
-    writer before the removed task has stopped.
+    """Return whether a one-off task still needs its hold on a volume.
+
+    A hold on a lost node would block the volume's recovery. If that node returns, its agent starts no writer
+    before the removed task has stopped.
     """
     if task is None or task.status.state in TERMINAL:
         return False

@@ -32,7 +32,7 @@ _RSYNC = (
     "rsync", "--archive", "--hard-links", "--acls", "--xattrs", "--numeric-ids", "--modify-window=-1",
     "--sparse", "--delete-before", "--checksum", f"{BASIS_DIRECTORY}/", "./",
 )  # fmt: skip
-"""With checksums, because a write through `mmap` may leave no new time."""
+"""The copy compares checksums, because a write through `mmap` may not update a file's time."""
 _VANISHED = 24
 
 
@@ -77,7 +77,7 @@ class FileSystem:
         return int(Path("/sys/block", self.device.name, "size").read_text()) * 512
 
     def is_at(self, path: Path) -> bool:
-        """Return whether it is mounted at `path`."""
+        """Return whether the file system is mounted at `path`."""
         try:
             return path.stat().st_dev == self.number
         except FileNotFoundError:
@@ -105,7 +105,7 @@ class FileSystem:
         return "used" in (await programs.run("ls", self.root)).split()
 
     async def unmount(self, path: Path) -> None:
-        """Unmount it from `path`, if it is there."""
+        """Unmount the file system from `path`, if it is mounted there."""
         while self.is_at(path):
             await programs.run("umount", path)
 
@@ -116,7 +116,7 @@ class FileSystem:
             self.root.rmdir()
 
     async def grow(self) -> int:
-        """Grow it to the size of the device, and return that."""
+        """Grow the file system to the size of the device, and return that size."""
         size = self.device_size()
         await programs.run("resize2fs", self.device, f"{size >> 10}K")
         await _shell('cd "$1"; echo "$2" >size.new; sync -f .; mv size.new size; sync -f .', self.root, size)

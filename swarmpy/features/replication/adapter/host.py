@@ -44,7 +44,10 @@ class DrbdHost:
             return await asyncio.to_thread(self._least_safe_file_system, await self._root())
 
     def _least_safe_file_system(self, root: Path) -> str:
-        """A copy stays where it was made, also if the Engine gets another data directory."""
+        """Return the type of a file system that holds or would hold copies, an unsafe one if there is any.
+
+        A copy stays where it was made, also if the Engine gets another data directory.
+        """
         storage = root / space.STORAGE
         directories = [storage if storage.exists() else root]
         if self.has_copies():
@@ -83,5 +86,5 @@ class DrbdHost:
         return DrbdReplicas(self._client, self._state_dir)
 
     async def replace(self, volume: str, source: Path, overwrite: bool) -> bool:
-        """The `Replacer` for imports and restores."""
+        """Replace a replicated volume's data for an import or a restore. Implements `Replacer`."""
         return self.has_copies() and await self.replicas.replace(volume, source, overwrite)

@@ -12,7 +12,7 @@ from contextlib import suppress
 from pathlib import Path
 
 _SPARED = ("dockerd", "containerd")
-"""They copy files into volumes, but confirm no writes to anybody."""
+"""The programs that are not killed. They copy files into volumes, but confirm no writes to anybody."""
 
 
 def users(device: int, mount_points: Sequence[str]) -> set[int]:

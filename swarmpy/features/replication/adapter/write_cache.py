@@ -34,7 +34,10 @@ async def mark(minor: int, *, write_through: bool) -> None:
 
 
 def _may_hold_requests(status: Status) -> bool:
-    """A change that waits for requests would keep DRBD from reconnecting."""
+    """Return whether DRBD may be holding back I/O requests.
+
+    A change that waits for requests would keep DRBD from reconnecting.
+    """
     is_negotiating = status.connection is Connection.CONNECTING or status.peer_disk is DiskState.CONSISTENT
     return status.frozen or is_negotiating
 

@@ -31,7 +31,10 @@ _LOGGED = {
 
 
 class CopyWorker:
-    """At most one urgent and one other step run at a time. `on_done` is called when either ends."""
+    """Runs the steps that bring one copy in line with its assignment.
+
+    At most one urgent and one other step run at a time. `on_done` is called when either ends.
+    """
 
     def __init__(self, agent: AgentContext, replicas: Replicas, on_done: Callable[[], None]) -> None:
         self._agent = agent
@@ -149,7 +152,10 @@ class CopyWorker:
             await self._replicas.make_plain(assignment.id)
 
     async def _check_users(self, name: str, *, idle: bool) -> None:
-        """No hold stops a standalone container, so one fails the job before any task is stopped in vain."""
+        """Raise ReplicaError if the volume has a driver or options, or a running container is in the way.
+
+        No hold stops a standalone container, so one fails the job before any task is stopped in vain.
+        """
         for volume in await self._agent.volumes.find(name):
             if volume.driver != "local" or volume.options:
                 raise ReplicaError(f"volume {name} has a driver or options, so it cannot be replicated")

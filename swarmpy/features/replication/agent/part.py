@@ -123,7 +123,10 @@ class ReplicationPart(AgentPart):
 
 
 def _described_room(room: int, described: int | None) -> int:
-    """Each change is a Raft entry. Too much only lets a copy be tried, but too little would refuse it."""
+    """Return the free space to report, rounded up so that it seldom changes.
+
+    Each change is a Raft entry. Reporting too much only lets a copy be tried, but too little would refuse it.
+    """
     if described is not None and room <= described <= room * (1 + ROOM_STEP):
         return described
     return int(room * (1 + ROOM_STEP / 2))

@@ -28,7 +28,10 @@ SHUTDOWN_TIMEOUT = 15.0
 
 
 class Reconciler:
-    """Until a leader has sent assignments, it only observes, which records a failed disk."""
+    """Reconciles this node's copies with the leader's assignments, and reports their state.
+
+    Until a leader has sent assignments, it only observes, which records a failed disk.
+    """
 
     def __init__(self, agent: AgentContext, replicas: Replicas) -> None:
         self._agent = agent
@@ -78,7 +81,10 @@ class Reconciler:
                 task.cancel()
 
     async def _reconcile(self) -> None:
-        """Assignments are read before the devices, so that no report is older than its epoch."""
+        """Observe the devices, advance each assigned copy, and update the node's report.
+
+        Assignments are read before the devices, so that no report is older than its epoch.
+        """
         assignments = self._assignments
         remembered = await self._remember(assignments)
         busy = {key: set(worker.running) for key, worker in self._workers.items()}
@@ -111,7 +117,10 @@ class Reconciler:
     def _advance(
         self, assignment: rs.Assignment, devices: Mapping[str, Device], busy: set[steps.Step]
     ) -> rs.CopyReport | None:
-        """A copy that is being created is not reported, since it would count as missing or deleted."""
+        """Start a copy's due steps, and return its report.
+
+        A copy that is being created is not reported, since it would count as missing or deleted.
+        """
         key = assignment.id
         if key not in self._workers:
             self._workers[key] = CopyWorker(self._agent, self._replicas, self._wake.set)
@@ -138,7 +147,10 @@ class Reconciler:
         return self._remembered
 
     def _assign(self, message: rs.Assignments) -> None:
-        """A deposed leader's stream may still be open, so no copy goes back to an earlier epoch."""
+        """Accept the leader's assignments, and wake the loop if they have changed.
+
+        A deposed leader's stream may still be open, so no copy goes back to an earlier epoch.
+        """
         latest = {}
         for new in message.copies:
             old = self._assignments.get(new.id)

@@ -35,7 +35,7 @@ class Arbiter:
         self._watch = leader.watch(_concerns)
         self._streams: dict[str, asyncio.Task[None]] = {}
         self._reports: dict[str, rs.NodeReport] = {}
-        """Both by node ID."""
+        """The latest reports, by node ID."""
 
     async def run(self) -> None:
         """Plan after each change of the state or of a report."""
@@ -57,7 +57,11 @@ class Arbiter:
             self._streams[node_id] = group.create_task(self._keep_stream(node_id), name="replica-stream")
 
     async def _advance(self, state: ClusterState) -> None:
-        """Admission plans again, on the state that the changes are committed to."""
+        """Submit the nodes' reports if the planner would act on them.
+
+        The plan made here is discarded: admission plans again, on the state that the changes are committed
+        to.
+        """
         if not planner.plan(self._leader.now(), state, self._reports, seed=""):
             return
         try:

@@ -181,7 +181,10 @@ def _switch(it: Situation, chosen: Replica) -> Decision:
 
 
 def _force(it: Situation, chosen: Replica) -> Decision:
-    """The other copy may have later writes, so it is left behind and not overwritten."""
+    """Make the chosen copy the primary, even if it is stale.
+
+    The other copy may have later writes, so it is left behind and not overwritten.
+    """
     volume = adoption.confirmed(it.state, it.volume)
     if chosen.incomplete:
         raise FailedPrecondition(

@@ -99,7 +99,10 @@ def _knows_no_more(it: Situation, copy: Replica) -> bool:
 
 
 def _is_writing(it: Situation) -> bool:
-    """A primary that had been replaced would be frozen."""
+    """Return whether the recorded primary is mounted, accepts writes and knows of no later epoch.
+
+    A primary that had been replaced would be frozen.
+    """
     report = it.last_report(it.primary)
     device = report.device if report else None
     return device is not None and device.mounted and not device.frozen and _knows_no_more(it, it.primary)

@@ -75,7 +75,10 @@ def _role(volume: ReplicatedVolume, copy: Replica) -> Role:
 
 
 def _link(state: ClusterState, volume: ReplicatedVolume, copy: Replica) -> Link | None:
-    """The copies use the overlays' addresses, and with them the WireGuard tunnel."""
+    """Return the copy's DRBD link to its peer, or None if it has no peer.
+
+    The copies use the overlays' addresses, and with them the WireGuard tunnel.
+    """
     other = next((item for item in volume.copies if item is not copy), None)
     local, peer = state.nodes.get(copy.node_id), state.nodes.get(other.node_id) if other else None
     if local is None or peer is None or volume.phase == "retired":

@@ -77,7 +77,10 @@ def place(it: Situation) -> Decision | None:
 
 
 def _may_be_replicated_already(it: Situation) -> bool:
-    """After a restore, a node may have a copy that the backup did not know of."""
+    """Return whether a reachable node that holds copies has yet to report them.
+
+    After a restore, a node may have a copy that the backup did not know of.
+    """
     holders = (
         node for node in it.state.nodes if (about := node.description.replication) and about.has_copies
     )
@@ -85,7 +88,10 @@ def _may_be_replicated_already(it: Situation) -> bool:
 
 
 def _is_known_to_be_new(state: ClusterState, name: str) -> bool:
-    """Only the survey for a pending task shows that no node has data under the name."""
+    """Return whether the volume is known to have no data yet.
+
+    Only the survey for a pending task shows that no node has data under the name.
+    """
     service_ids = {task.service_id for task in placement.tasks_of(state, name)}
     tasks = [task for key in service_ids for task in state.tasks_of(key)]
     placed = (task for task in tasks if is_reachable(state.nodes.get(task.node_id)))

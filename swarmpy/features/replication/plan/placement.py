@@ -266,7 +266,10 @@ def _moves_to_safety(it: Situation, old: Replica) -> bool:
 
 
 def _choose_secondary(it: Situation, old: Replica | None) -> Node:
-    """As a last resort, a copy that has long failed to catch up is made again on its own node."""
+    """Return the node for a new secondary copy, or raise FailedPrecondition.
+
+    As a last resort, a copy that has long failed to catch up is made again on its own node.
+    """
     volume = it.volume
     wanted = anchor(it.state, volume.name)
     only = wanted if wanted != volume.node_id else ""

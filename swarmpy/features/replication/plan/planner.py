@@ -116,7 +116,10 @@ def mount_labels(state: ClusterState, name: str) -> dict[str, str]:
 
 
 def _declared(state: ClusterState) -> Iterator[Change]:
-    """A label begins a conversion or changes the size. Its removal cancels only what has no data yet."""
+    """Yield the changes to replicated volumes that the services' labels ask for.
+
+    A label begins a conversion or changes the size. Its removal cancels only what has no data yet.
+    """
     if not levels.is_in_use(state, levels.REPLICATION):
         return
     sizes = declarations(state)

@@ -70,7 +70,10 @@ def _copy_problems(state: ClusterState, volume: ReplicatedVolume) -> Iterator[Pr
 
 
 def _storage_problems(state: ClusterState, volume: ReplicatedVolume) -> Iterator[Problem]:
-    """The advice moves the secondary first, so that the tasks restart only once, and on a safe copy."""
+    """Yield a problem if a copy is on an unsafe file system.
+
+    The advice moves the secondary first, so that the tasks restart only once, and on a safe copy.
+    """
     nodes = [state.nodes[copy.node_id] for copy in volume.copies if durability.is_unsafe(state, copy)]
     if not nodes:
         return

@@ -134,7 +134,11 @@ def _primary(assignment: Assignment, device: Device, known: Circumstances) -> It
 
 
 def _frozen(assignment: Assignment, device: Device, known: Circumstances) -> Iterator[Step]:
-    """Without a leader, only the peer's return can end the freeze. With one, that must not overtake it."""
+    """Yield the next step for a primary whose I/O is frozen.
+
+    Without a leader, only the peer's return can end the freeze. With a leader, the primary disconnects and
+    waits for its grant, so that the peer's return cannot overtake the leader's decision.
+    """
     if device.link is not None:
         if known.online:
             yield Step.DISCONNECT

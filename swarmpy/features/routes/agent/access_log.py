@@ -35,7 +35,10 @@ async def serve(proxy: Proxy | None, channel: Channel, request: AccessLogRequest
 async def _follow(
     proxy: Proxy, channel: Channel, request: AccessLogRequest, sent: Counter[AccessEntry]
 ) -> None:
-    """A followed log begins with the existing entries again, which `sent` holds."""
+    """Send new access log entries until the stream ends.
+
+    A followed log begins with the existing entries again, which `sent` holds.
+    """
     queue = asyncio.Queue[AccessEntry](MAX_BATCH)
 
     async def read() -> None:

@@ -1,4 +1,4 @@
-"""From a user's URL or HOST[/PATH] to the route that would serve it."""
+"""Finds the route that would serve a user's URL or HOST[/PATH]."""
 
 from __future__ import annotations
 

@@ -142,7 +142,10 @@ def _settings(state: ClusterState) -> str:
 
 
 def _forget_at(item: Certificate) -> int:
-    """An ACME certificate is kept until it expires, so that deploying a route again costs no order."""
+    """Return the time from which an unused certificate may be deleted.
+
+    An ACME certificate is kept until it expires, so that deploying a route again costs no order.
+    """
     if not certificates.is_acme(item):
         return 0
     blocked = item.failure.blocked_until if item.failure else 0

@@ -55,7 +55,10 @@ def proxy_config(
 
 
 def _with_versions(backend: Backend, endpoints: list[Endpoint], lost_peers: Set[str]) -> Backend:
-    """A sticky route needs none, and its cookie would keep all of a client's requests on a standby task."""
+    """Return the backend with its tasks' versions and its standby servers.
+
+    A sticky route gets neither, because its cookie would keep all of a client's requests on a standby task.
+    """
     if not endpoints or backend.route.sticky or not backend.servers:
         return backend
     standby = (one for one in endpoints if one.standby and one.vtep not in lost_peers)

@@ -142,7 +142,7 @@ class _Save:
         self._receive = receive
         self._methods: dict[str, str] = {}
         self._fingerprints: dict[str, str] = {}
-        """Of each volume that is read as unchanged."""
+        """The fingerprint of each volume that is read as unchanged."""
         self._unmounted: set[str] = set()
         self._parents: dict[str, ss.Parent] = {}
         self._frozen_for = 0.0

@@ -108,7 +108,7 @@ async def configure(context: ApiContext, restic: Restic, update: Update, request
 async def _follow_password(
     restic: Restic, state: ClusterState, old: SnapshotSettings | None, new: SnapshotSettings
 ) -> None:
-    """The user has changed the main repository's password. The volumes' repositories must have the same."""
+    """Give the volumes' repositories the main repository's password, if the user has changed that."""
     if old is None or old.legacy_nodes is None or old.repository.location != new.repository.location:
         return
     if old.repository.password == new.repository.password:
@@ -127,7 +127,10 @@ async def _follow_password(
 
 
 async def _refuse_own_disk(restic: Restic, state: ClusterState, repository: Repository) -> None:
-    """With several nodes, the test shows whether a path is shared. With one, it would pass on any disk."""
+    """Refuse a repository on the local disk of a cluster's only node.
+
+    With several nodes, the test shows whether a path is shared. With one, it would pass on any disk.
+    """
     if len(state.nodes) == 1 and await restic.is_local(repository):
         raise HttpError(
             400,
@@ -139,7 +142,10 @@ async def _refuse_own_disk(restic: Restic, state: ClusterState, repository: Repo
 async def _test(
     context: ApiContext, restic: Restic, state: ClusterState, settings: SnapshotSettings, *, may_create: bool
 ) -> dict[str, Any]:
-    """A repository in use is never created again: it may be missing only because its mount is."""
+    """Test the repository from this manager and the nodes, and create it if it is missing and `may_create`.
+
+    A repository in use is never created again: it may be missing only because its mount is.
+    """
     repository = settings.repository
     created = False
     direct = [node for node in state.nodes if isolation.gets_credentials(settings, node)]

@@ -9,7 +9,7 @@ from swarmpy.state.cluster_state import ClusterState
 
 
 def _last_good(now: int, state: ClusterState, is_admin: bool) -> dict[tuple[str, str], dict[str, Any]]:
-    """Only admins get the errors."""
+    """Render each volume's last good snapshot. Only admins get the errors."""
     if state.cluster is None or state.cluster.snapshots is None:
         return {}
     from swarmpy.features.snapshots.api.render import volumes

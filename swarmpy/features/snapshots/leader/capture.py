@@ -57,7 +57,9 @@ from swarmpy.streams.volume_copy import find_volumes
 T = TypeVar("T")
 
 MAX_ATTEMPTS = 3
-"""For volumes whose containers start or stop at the wrong moment, or whose node loses its connection."""
+"""Attempts for volumes whose containers start or stop at the wrong moment, or whose node loses its
+connection.
+"""
 MAX_ABSENCE = 30.0
 """Seconds to wait for a node that does not answer. An overloaded one loses its connections after 3 s."""
 RETRY_INTERVAL = 2.0

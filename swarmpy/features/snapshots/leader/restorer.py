@@ -114,7 +114,10 @@ class _Attempt:
                 await self._enter("copying", copied=size)
 
     async def _commit(self, stream: Stream, node: Node) -> None:
-        """Every attempt has the same holder, so that it need not wait for an earlier leader's hold to end."""
+        """Hold the volume, have the node put the staged data in place, and record the restore.
+
+        Every attempt has the same holder, so that it need not wait for an earlier leader's hold to end.
+        """
         lease = Lease(self._leader, self.status.id, (self.status.name,), [node], "a restore")
         async with lease.held():
             written = self.status.written

@@ -99,9 +99,9 @@ def check_settings(settings: SnapshotSettings) -> None:
 
 
 def _configure(state: ClusterState, settings: SnapshotSettings | None) -> list[Change]:
-    """What is known of the snapshots in one repository says nothing about another.
+    """Store the snapshot settings, and forget the known snapshots if the repository has changed.
 
-    Any `legacy_nodes` turn the gateway on for good. Which nodes they are is decided here.
+    Any value of `legacy_nodes` turns the gateway on for good. Which nodes it lists is decided here.
     """
     cluster = require_cluster(state)
     old = settings_of(state)
@@ -120,7 +120,10 @@ def _configure(state: ClusterState, settings: SnapshotSettings | None) -> list[C
 
 
 def _start(state: ClusterState, snapshot: Snapshot) -> Admitted:
-    """A request joins one that has not begun. A running one has older data than the caller expects."""
+    """Queue a snapshot or a verification, or return the ID of an equivalent one that is queued.
+
+    A request never joins a running one, which has older data than the caller expects.
+    """
     if (settings := settings_of(state)) is None:
         raise FailedPrecondition(NOT_CONFIGURED)
     if settings.suspended and not snapshot.verify:

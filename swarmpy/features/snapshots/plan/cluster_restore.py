@@ -61,7 +61,10 @@ def prepare(state: ClusterState, manifest: Manifest, repository: Repository, *, 
 
 
 def _known_snapshots(state: ClusterState, manifest: Manifest) -> Iterator[Change]:
-    """A snapshot's cluster state knows only the snapshots before it. Give its volumes their real times."""
+    """Update the restored state's latest snapshot with the manifest's volumes and their times.
+
+    The cluster state in a snapshot knows only the snapshots before it.
+    """
     if (last := latest_stored(state)) is None:
         return
     entries = volume_entries(state)

@@ -42,7 +42,7 @@ class Results:
     """When each volume was as it is stored (wall-clock ns)."""
     cluster: SavedCluster | None = None
     errors: list[str] = field(default_factory=list)
-    """Those that concern no volume."""
+    """The errors that concern no volume."""
 
 
 def by_short_id(stored: Iterable[ResticSnapshot]) -> dict[str, ResticSnapshot]:

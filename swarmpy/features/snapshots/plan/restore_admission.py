@@ -53,7 +53,10 @@ def _features(command: RestoreVolumes) -> list[levels.FeatureGate]:
 
 
 def _request(now: int, state: ClusterState, command: RestoreVolumes) -> list[Change]:
-    """A request replaces the restore that a cluster's restore began, since the user has made a choice."""
+    """Check and queue a user's restore of volumes.
+
+    A request replaces the restore that a cluster's restore began, since the user has made a choice.
+    """
     group = []
     for name, restore in command.restores.items():
         blank = replace(new_volume(state, name, command.node_id), provisional=True)
@@ -85,7 +88,10 @@ def _request(now: int, state: ClusterState, command: RestoreVolumes) -> list[Cha
 
 
 def _choose(state: ClusterState, targets: restore_planner.Targets, group: list[Volume]) -> str:
-    """In a small cluster, the only node that is left may have an old copy."""
+    """Return the ID of the node to restore a group of volumes on, or raise FailedPrecondition.
+
+    In a small cluster, the only node that is left may have an old copy. The error then suggests --overwrite.
+    """
     try:
         return targets.choose(group)
     except FailedPrecondition as error:

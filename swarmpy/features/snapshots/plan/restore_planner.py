@@ -104,7 +104,10 @@ def plan(now: int, state: ClusterState) -> Plan:
 
 
 def _is_old_copy(volume: Volume) -> bool:
-    """The data has turned up on another node, or a user has chosen or imported another copy."""
+    """Return whether another copy has replaced this one.
+
+    That happens if the data turns up on another node, or a user chooses or imports another copy.
+    """
     return not volume.users and bool(volume.moved_to or volume.left_by)
 
 
@@ -131,7 +134,10 @@ def _retried(now: int, state: ClusterState, volume: Volume) -> VolumeRestore | N
 
 
 def _placed(now: int, state: ClusterState, targets: Targets, group: list[Volume]) -> list[Volume]:
-    """A node that is still there gets its own volumes, and keeps those that have data."""
+    """Return the volumes with their restore's target node or error, or none if they must wait.
+
+    A node that is still there gets its own volumes, and keeps those that have data.
+    """
     node_id = group[0].node_id
     try:
         if (node := state.nodes.get(node_id)) is None or not is_reachable(node):

@@ -32,9 +32,9 @@ class Selection:
     """What a snapshot does about each volume."""
 
     volumes: dict[Key, LocalVolume] = field(default_factory=dict)
-    """Those that it reads."""
+    """The volumes that the snapshot reads."""
     errors: dict[Key, str] = field(default_factory=dict)
-    """Those that it should read, and cannot."""
+    """The volumes that the snapshot should read but cannot, each with the reason."""
     excluded: set[Key] = field(default_factory=set)
     groups: list[Group] = field(default_factory=list)
 

@@ -34,7 +34,7 @@ def images_in_use(state: ClusterState) -> list[Image]:
 
 
 def _passphrase(repository: Repository) -> str:
-    """restic ignores the white space around a password."""
+    """Return the repository's password as restic reads it, without surrounding white space."""
     return repository.password.strip()
 
 
@@ -77,7 +77,10 @@ async def _save_images(
     host: str,
     tags: tuple[str, ...],
 ) -> str:
-    """The same blobs are not read again if a manifest lists their archive. Any other may be truncated."""
+    """Store the pushed images' blobs as one archive, and return its restic snapshot's ID.
+
+    The same blobs are not read again if a manifest lists their archive. Any other may be truncated.
+    """
     content = "images=" + hashlib.sha256("".join(blob.digest for blob in blobs).encode()).hexdigest()[:32]
     listing = await tolerant_listing(restic, repository, host)
     listed = {key for manifest in manifests(listing)[-1:] for key in manifest.values("uses")}

@@ -99,7 +99,10 @@ class ReleasesApi:
         return render.json_response(reply | recorded)
 
     async def _default_target(self, state: ClusterState, stack: str) -> Release | None:
-        """Releases may differ only in values that a viewer's state lacks."""
+        """Return the release that a rollback restores by default, or None.
+
+        For a viewer this reads the unfiltered state, because releases may differ only in redacted values.
+        """
         user = restricted_user()
         if user is not None and user.role == "viewer":
             state = await self._context.unfiltered_control().read_state()

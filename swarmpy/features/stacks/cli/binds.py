@@ -45,7 +45,10 @@ def describe(project: compose.Project, repository: Path | None = None) -> dict[s
 
 
 def _add_content(binds: dict[str, dict[str, Any]]) -> None:
-    """Small files come first, so that no folder takes the room of one that is deployed as a config."""
+    """Add the content of each bind source to its description, within the size limit.
+
+    Small files come first, so that no folder takes the room of one that is deployed as a config.
+    """
     room = trees.Room()
     for source, bind in binds.items():
         bind.update(_read_file(Path(source), min(room.size, MAX_FILE_BYTES["config"])))

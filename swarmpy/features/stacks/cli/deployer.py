@@ -14,7 +14,10 @@ from swarmpy.features.stacks.cli.request import describe_stack
 
 
 def builds_as_deployer(client: Client, project: compose.Project) -> bool:
-    """Return whether that is the case. A later request reports a daemon that does not answer."""
+    """Return whether the project has builds and the user is a deployer.
+
+    A daemon that does not answer is left for a later request to report.
+    """
     if any("build" in service for service in project.model["services"].values()):
         with suppress(CommandError):
             return bool(client.get("/swarmpy/v1/permissions")["role"] == "deployer")

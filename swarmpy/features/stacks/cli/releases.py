@@ -240,7 +240,10 @@ def failure_logs(client: Client, name: str, number: int) -> list[str]:
 
 
 def report_failure_logs(client: Client, name: str, number: int) -> None:
-    """Print those lines on stderr, or why they cannot be read. A daemon before 0.5.0 has none."""
+    """Print the logs of a release's failed tasks on stderr, or why they cannot be read.
+
+    A daemon before 0.5.0 keeps none.
+    """
     try:
         for line in failure_logs(client, name, number):
             warn(line)

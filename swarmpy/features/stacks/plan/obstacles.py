@@ -26,7 +26,7 @@ class Obstacles:
         self._locations = locations
         self._errors: list[StackError] = []
         self._needs: dict[Need, tuple[str, str]] = {}
-        """Each with the kind and name of the first object that has it."""
+        """The needs, each with the kind and name of the first object that has it."""
         self.has_stand_ins = False
         """Whether the specs have stand-ins for missing variables. What depends on those is not reported."""
 

@@ -131,7 +131,10 @@ class Connections:
             await asyncio.wait(self._tasks, timeout=LINGER_TIMEOUT)
 
     def _has_stalled(self, connection: _Connection) -> bool:
-        """A body that waits for its handler, which has paused the transport, has not stalled."""
+        """Return whether the client has sent none of its request's body for the idle timeout.
+
+        A body that waits for its handler, which has paused the transport, has not stalled.
+        """
         request = connection.request
         now = asyncio.get_running_loop().time()
         if request is None or request.content.is_eof() or request.transport is None:
@@ -199,7 +202,10 @@ class Connections:
         return user
 
     async def _relay(self, connection: _Connection, user: User, received: bytes) -> None:
-        """An admin's connection is routed like one to the socket: one request, perhaps for the Engine."""
+        """Serve an authenticated connection until it ends.
+
+        An admin's connection is routed like one to the socket: one request, perhaps for the Engine.
+        """
         loop = asyncio.get_running_loop()
         http = self._http_server(partial(self._handle, connection))
         router = ConnectionRouter(self._context.engine.path, http, self._backend.claims)
@@ -216,7 +222,10 @@ class Connections:
                 await router.close()
 
     async def _relay_webhook(self, connection: _Connection, received: bytes) -> None:
-        """The connection stays anonymous, and so ends with the time for a login."""
+        """Serve a connection that began with a webhook.
+
+        The connection stays anonymous, and so ends with the time for a login.
+        """
         inner, outer = socket.socketpair()
         with inner, outer:
             http = self._http_server(self._handle_webhook)
@@ -227,7 +236,10 @@ class Connections:
                 transport.abort()
 
     async def _handle_webhook(self, request: Request) -> web.StreamResponse:
-        """Without a user, any other request on the connection would have the rights of the local socket."""
+        """Serve a webhook request, and refuse anything else.
+
+        Without a user, any other request on the connection would have the rights of the local socket.
+        """
         if not _WEBHOOK.fullmatch(f"{request.method} {request.raw_path}"):
             raise HttpError(401, "a connection that began with a webhook serves nothing else")
         return await self._backend.serve(request)

@@ -172,7 +172,10 @@ class UsersApi:
         return state, user
 
     async def _submit(self, command: c.UserCommand) -> None:
-        """A client's request ID is not used: a repeated request would return a token that was not stored."""
+        """Submit a command that changes a user.
+
+        A client's request ID is not used: a repeated request would return a token that was not stored.
+        """
         spare_connection.get()()
         with plain_errors():
             await self._context.submit(command)

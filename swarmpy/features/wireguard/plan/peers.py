@@ -86,7 +86,10 @@ def findings(state: ClusterState, reports: Reports, port: int) -> Iterator[Findi
 
 
 def _blocked_findings(nodes: list[Node], blocked: dict[str, list[Node]], port: int) -> Iterator[Finding]:
-    """`blocked` lists, by node ID, the nodes to which there is no direct path."""
+    """Yield the findings about blocked WireGuard traffic.
+
+    `blocked` lists, by node ID, the nodes to which there is no direct path.
+    """
     managers = [node for node in nodes if node.role is Role.MANAGER]
     closed = [node for node in managers if 0 < len(blocked[node.id]) == len(nodes) - 1]
     for manager in closed:

@@ -149,8 +149,10 @@ def _commit_move(now: int, state: ClusterState, command: ReleaseVolume) -> list[
 
 
 def _record(state: ClusterState, command: RecordVolume) -> list[Change]:
-    """An import restores a backup, so it takes over idle slots from the other copies. Those may have newer
-    data, so they count as left behind.
+    """Record an imported copy of a volume.
+
+    An import restores a backup, so it takes over idle slots from the other copies. Those may have newer data,
+    so they count as left behind.
     """
     require_node(state, command.node_id)
     volume = state.volume_on(command.name, command.node_id) or new_volume(

@@ -102,7 +102,10 @@ def _undoes_failure(state: ClusterState, old: Service, new: Service, paths: set[
 
 
 def _has_failed(state: ClusterState, service: Service) -> bool:
-    """In a stack, an update has also failed if its release has, even through another service."""
+    """Return whether the service's last update is unfinished or has failed.
+
+    In a stack, an update has also failed if its release has, even through another service.
+    """
     if service.update is not None and service.update.state in ("updating", "paused"):
         return True
     releases = [item for item in releases_of(state, stack_of(service)) if item.state != "running"]

@@ -20,7 +20,10 @@ MAX_TEXT = 1000
 
 
 def _request(now: int, state: ClusterState, command: MoveVolume) -> Admitted:
-    """A request replaces a planner's move, because the user has chosen a target."""
+    """Start a user's move of a volume and of those that must move with it.
+
+    A request replaces a planner's move, because the user has chosen a target.
+    """
     require_node(state, command.node_id)
     check_move(state, command.name, command.node_id, command.target)
     volumes = [
@@ -58,8 +61,10 @@ def _cancel(_now: int, state: ClusterState, command: CancelMove) -> Admitted:
 
 
 def _report(now: int, state: ClusterState, command: ReportMove) -> Admitted:
-    """Before its data is replaced, the target is recorded as an old copy: if the move then fails, the tasks
-    go on writing to the source.
+    """Record the progress of a volume move.
+
+    Before its data is replaced, the target is recorded as an old copy: if the move then fails, the tasks go
+    on writing to the source.
     """
     move = command.move
     changes: list[Change] = []

@@ -58,7 +58,10 @@ def check(state: ClusterState, old: Service | None, new: Service) -> None:
 
 
 def _check_present_node(state: ClusterState, name: str, mounted: Iterable[str]) -> None:
-    """The first copy is made on the node that has the task's data, so other nodes cannot stand in for it."""
+    """Raise FailedPrecondition if the node with the task's volumes cannot hold a replicated copy.
+
+    The first copy is made on the node that has the task's data, so other nodes cannot stand in for it.
+    """
     for other in mounted:
         copies = current_copies(state, other)
         if len(copies) != 1:

@@ -87,7 +87,7 @@ class ProbedContainer(readiness.StartedContainer, Protocol):
 
     @property
     def answers(self) -> Mapping[str, Observation]:
-        """What it has answered, by route."""
+        """What the container has answered to the probes, by route."""
 
 
 def judge(assigned: AssignedTask, one: ProbedContainer) -> Verdict:

@@ -39,7 +39,7 @@ class LocalTask(msgspec.Struct, frozen=True, kw_only=True):
     unassigned: bool = False
     """Whether the task is no longer assigned. Its container is removed, and then this record."""
     shipped_paths: frozenset[str] | None = None
-    """Those of its image's volumes at which the image has files; None until that is known."""
+    """The paths of the image's volumes at which the image has files; None until that is known."""
 
     @property
     def id(self) -> str:
@@ -195,7 +195,7 @@ class Remove:
     kept: tuple[MarkParams, ...] = ()
     """Marks for the anonymous volumes that stay."""
     discarded: tuple[str, ...] = ()
-    """If some stay, the names of the others."""
+    """The names of the volumes to remove with the container, if others are to stay."""
 
 
 @dataclass(frozen=True, slots=True)

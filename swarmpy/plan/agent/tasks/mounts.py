@@ -136,14 +136,20 @@ def _bundles(
 
 
 def _mount_points(spec: ContainerSpec) -> tuple[tuple[str, str], ...]:
-    """The runtime would also create a working directory that is missing."""
+    """Return the paths that the runtime creates in the container, each with its bind source or "".
+
+    They include the working directory, which it creates if that is missing.
+    """
     sources = {spec.dir: ""}
     sources |= {mount.target: mount.source if mount.type == "bind" else "" for mount in spec.mounts}
     return tuple((posixpath.normpath(path), source) for path, source in sources.items() if path)
 
 
 def _volume_folders(spec: ContainerSpec, folders: Mapping[str, tuple[str, ...]]) -> tuple[VolumeFolders, ...]:
-    """Only the container's own volumes count. Only the image could resolve a user's name."""
+    """Return the folders to create in the volumes that the container mounts, with their owner.
+
+    A user or group that is given by name counts as root, because only the image could resolve it.
+    """
     user, _, group = spec.user.partition(":")
     uid, gid = (int(text) if text.isdecimal() and len(text) < 10 else 0 for text in (user, group))
     mounted = {mount.source for mount in spec.mounts if mount.type == "volume" and mount.source}

@@ -22,7 +22,7 @@ class SimGateway:
         self._stored = stored
         self._numbers = count()
         self._grants: dict[str, Grant] = {}
-        """Those in effect, by the location that the node was told."""
+        """The grants in effect, by the location that the node was told."""
 
     def directory(self, repository: Repository) -> str:
         """Return the directory behind `repository`. Raises ResticError if its grant has ended."""

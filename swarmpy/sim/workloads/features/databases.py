@@ -86,7 +86,10 @@ class Databases(Feature):
         await control.submit(c.StartSnapshot(snapshot=snapshot))
 
     def blocked_services(self, state: ClusterState) -> Iterator[str]:
-        """A database waits for a paused node. It follows one that joins again only if it has data."""
+        """Yield the database's service if it is expected to wait.
+
+        A database waits for a paused node. It follows one that joins again only if it has data.
+        """
         for node in _homes(state):
             is_blocked = node.view.availability == "pause" if node else not self._volumes.acknowledged
             if is_blocked:

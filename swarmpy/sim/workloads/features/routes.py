@@ -47,7 +47,10 @@ class Routes(Feature):
         spec["Labels"][ROUTES_LABEL] = f"{host},port=80,tls={self.rng.choice(('internal', 'auto'))}"
 
     def _thumbprint(self) -> str:
-        """Every challenge passes, because the retry after a failure takes longer than a run."""
+        """Return the ACME account's thumbprint, with which challenges are answered.
+
+        Every challenge passes, because the retry after a failure takes longer than a run.
+        """
         account = account_of(self.cluster.latest_state())
         return account.thumbprint if account else ""
 

@@ -132,7 +132,10 @@ def shares(config: ProxyConfig) -> dict[str, int]:
 
 
 def _route_map(backends: Iterable[Backend]) -> str:
-    """A host with any route has an entry for /, so that its other paths do not fall to a wildcard."""
+    """Render HAProxy's map from host and path to backend.
+
+    A host with any route has an entry for /, so that its other paths do not fall to a wildcard.
+    """
     entries: dict[str, str] = {}
     for backend in backends:
         entries.setdefault(f"{backend.route.host}/", NO_ROUTE)

@@ -7,7 +7,7 @@ from pathlib import Path
 from swarmpy.features.routes.port.proxy import Proxy
 
 DIRECTORY = Path("/run/swarmpy-routes")
-"""Not below /run/swarmpy, which users mount into containers."""
+"""The proxy's directory. It is not below /run/swarmpy, which users mount into containers."""
 
 
 class HAProxyHost:

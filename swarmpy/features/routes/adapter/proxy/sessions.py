@@ -64,7 +64,10 @@ class Sessions:
                     await self._end_overdue(now, pid, sessions[start : start + runtime.COMMANDS_PER_LINE])
 
     async def _end_overdue(self, now: float, pid: int, sessions: Sequence[Session]) -> None:
-        """HAProxy reuses a session's ID, so one is ended right after it has been looked at."""
+        """Shut down those of a worker's sessions that are overdue.
+
+        HAProxy reuses a session's ID, so one is ended right after it has been looked at.
+        """
         commands = [f"show sess {one.id}" for one in sessions]
         marks = parse_marks(await runtime.ask_worker(self._master, pid, commands))
         overdue = (one for one in sessions if self._is_overdue(now, one, marks.get(one.id, 0)))

@@ -126,7 +126,10 @@ def _snapshot_path(path: str) -> str:
 
 
 def _backup_command(host: str, tags: Sequence[str]) -> list[str]:
-    """restic has a cache for each repository. Those unused for 30 days are removed on the way."""
+    """Return the common arguments of `restic backup`.
+
+    restic has a cache for each repository. Those unused for 30 days are removed on the way.
+    """
     return ["backup", "--json", "--cleanup-cache", f"--host={host}", *(f"--tag={tag}" for tag in tags)]
 
 

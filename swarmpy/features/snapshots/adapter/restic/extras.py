@@ -44,7 +44,7 @@ class Entry:
     mtime_ns: int
     xattrs: dict[str, str] = field(default_factory=dict)
     target: str = ""
-    """Of a symbolic link."""
+    """The target of a symbolic link."""
     data: int = 0
     holes: int = 0
     """The bytes of a regular file that take space, and those that do not."""

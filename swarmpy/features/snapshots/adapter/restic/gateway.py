@@ -116,7 +116,10 @@ class RcloneGateway:
     async def _repair(
         self, server: rclone.Server, repository: Repository, directory: str, contents: Contents
     ) -> None:
-        """Backups work even while a lock prevents the rebuild. It recovers what the damaged files listed."""
+        """Set a repository's damaged files aside, and rebuild its index if necessary.
+
+        The rebuild recovers what the damaged files listed. Backups work even while a lock prevents it.
+        """
         await damage.set_aside_damaged(server, self._scanner, directory)
         if await damage.needs_rebuild(server, directory):
             await self._restic.rebuild_index(repository)
@@ -214,7 +217,7 @@ class RcloneGateway:
         await relay(channel)
 
     def _free_space(self) -> int:
-        """Also remove the copies that an earlier process has left. This blocks."""
+        """Remove the copies that an earlier process has left, and return the cache's free bytes. Blocks."""
         for path in self._cache.glob(f"{SCRATCH}/*"):
             if path.name not in self._extracts:
                 shutil.rmtree(path, ignore_errors=True)
@@ -255,7 +258,10 @@ class RcloneGateway:
         return self._keys[config]
 
     async def _create(self, grant: Grant) -> None:
-        """restic refuses to create a repository that exists. No directory is made where a mount is gone."""
+        """Create the grant's repository.
+
+        restic refuses to create a repository that exists. No directory is made where a mount is gone.
+        """
         repository = within(grant.storage, grant.directory)
         if (path := Path(grant.storage.location)).is_absolute():
             try:
@@ -268,7 +274,10 @@ class RcloneGateway:
             await self._restic.init(repository)
 
     async def _remove(self, grant: Grant) -> None:
-        """On S3, `purge` would also delete old versions, which takes further permissions."""
+        """Delete a scratch repository, and only log a failure.
+
+        On S3, `purge` would also delete old versions, which takes further permissions.
+        """
         command = "delete" if grant.storage.location.startswith("s3:") else "purge"
         try:
             async with asyncio.timeout(REMOVAL_TIMEOUT):

@@ -127,7 +127,10 @@ class Guard:
     async def _change(
         self, server: Server, method: str, kind: str, name: str, upload: Upload | None
     ) -> Reply:
-        """A file is named after its hash, so not even a failed test for its existence lets it be changed."""
+        """Serve a node's write request. The node may only add files and remove its own locks.
+
+        A file is named after its hash, so not even a failed test for its existence lets it be changed.
+        """
         path = f"{self._grant.directory}/{kind}/{name}"
         if method == "DELETE" and kind == "locks" and name in self._locks:
             await server.remove(path)
@@ -170,7 +173,10 @@ class Guard:
         return None
 
     async def _holds_trees(self, server: Server, key: MasterKey, name: str) -> bool:
-        """The pack's own header decides. The node could add an index that says otherwise."""
+        """Return whether a pack holds only directory trees, and no file content.
+
+        The pack's own header decides. The node could add an index that says otherwise.
+        """
         path = f"{self._grant.directory}/data/{name}"
         if name not in self._tree_packs and (end := (await server.size(path) or 0) - HEADER_LENGTH_BYTES) > 0:
             length = int.from_bytes(await server.read(path, f"bytes={end}-") or b"", "little")

@@ -106,7 +106,7 @@ class Process:
 
     @property
     def has_warned(self) -> bool:
-        """Whether it printed any error output. It skips what it cannot read, and still exits with 0."""
+        """Whether restic printed any error output. It skips what it cannot read, and still exits with 0."""
         return bool(self._errors)
 
     def _any_exists(self) -> bool:
@@ -161,7 +161,10 @@ class Process:
 
 
 def _has_vanished(item: str) -> bool:
-    """Older versions often give no reason for a file, and then its absolute path, made valid UTF-8."""
+    """Return whether a file that restic could not read has been deleted.
+
+    Older versions of restic often give no reason, only the file's absolute path, converted to valid UTF-8.
+    """
     try:
         os.lstat(item)
     except (OSError, ValueError) as error:

@@ -262,7 +262,10 @@ class Server:
 
     @asynccontextmanager
     async def _exchange(self, method: str, url: str, **options: Any) -> AsyncIterator[aiohttp.ClientResponse]:
-        """A download shares its connection once it has begun, so a slow reader holds up no other request."""
+        """Send a request to rclone's server, and yield the response.
+
+        A download shares its connection once it has begun, so a slow reader holds up no other request.
+        """
         try:
             async with self._requests:
                 explained = self._next_error

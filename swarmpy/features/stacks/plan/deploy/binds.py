@@ -134,7 +134,10 @@ def _needs_shipping(state: ClusterState, stack: str, service: ServiceBinds, moun
 
 
 def _has_source(service: ServiceBinds, node_id: str, mount: Mount, bind: Bind) -> bool:
-    """The Engine leaves an empty directory where it missed a source. That counts only if it is in use."""
+    """Return whether the node has the source of a bind mount.
+
+    The Engine leaves an empty directory where it missed a source. That counts only if it is in use.
+    """
     found = service.source(node_id, mount)
     if found is None:
         return service.allowed_before(node_id, mount)

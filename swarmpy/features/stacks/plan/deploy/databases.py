@@ -60,7 +60,10 @@ def _data(container: ContainerSpec) -> set[str]:
 
 
 def _holds(target: str, directory: str) -> bool:
-    """PGDATA is often a folder of its mount."""
+    """Return whether a mount at `target` holds data of the database's `directory`.
+
+    PGDATA is often a folder of its mount.
+    """
     is_custom = directory not in databases.DATA_DIRECTORIES
     return target.startswith(directory) or (is_custom and directory.startswith(target))
 

@@ -63,7 +63,10 @@ class Delivery:
         return f"{shown} is sent to the nodes {form}, in place of a bind mount"
 
     def _add_bundle(self, container: dict[str, Any], target: str, name: str, bind: Bind) -> None:
-        """The parts are secrets because a folder often has a file that viewers must not read."""
+        """Pack a bound folder into parts, and attach them to the container.
+
+        The parts are secrets because a folder often has a file that viewers must not read.
+        """
         if name not in self._parts:
             self._parts[name] = bundles.pack(bind.entries)
         labels = container.setdefault("Labels", {})
@@ -95,7 +98,10 @@ def _renew_build_output(container: dict[str, Any], folder: str) -> None:
 
 
 def _kind(bind: Bind) -> FileKind:
-    """Anyone with API access can read a config, so a file that is private stays private."""
+    """Return whether to deliver a bound file as a config or a secret.
+
+    Anyone with API access can read a config, so a file that is private stays private.
+    """
     return "config" if bind.mode & 0o004 else "secret"
 
 
@@ -108,5 +114,5 @@ def _name(stack: str, bind: Bind, length: int = 55) -> str:
 
 
 def _bundle_name(stack: str, bind: Bind) -> str:
-    """It leaves room for the number of a part."""
+    """Return the name of a folder's bundle, short enough for a part's number to be appended."""
     return _name(stack, bind, 51)

@@ -69,7 +69,10 @@ def deploy(draft: Draft, placements: Mapping[str, Placement]) -> None:
 
 
 def _waits_to_start(draft: Draft, name: str) -> bool:
-    """Such a service is stored first, so that the tasks of those that it waits for know that it does."""
+    """Return whether the service is new and must start after others.
+
+    Such a service is stored first, so that its dependencies' tasks know that something waits for them.
+    """
     keys = draft.stack.optional.get(name)
     return keys is not None and bool(keys.start_after) and draft.state.service_named(name) is None
 
