@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from swarmpy.model.commands import JoinNode, SetRole
 from swarmpy.model.lifecycle import NodeState, Role, TaskState
 from swarmpy.model.network.keys import KeyRing
-from swarmpy.model.objects import Node, NodeStatus, ReplicatedVolume
+from swarmpy.model.objects import Node, NodeStatus
 from swarmpy.model.specs import SECOND, compact_json
 from swarmpy.plan import levels
 from swarmpy.plan.admission import node as nodes
@@ -19,6 +19,7 @@ from swarmpy.plan.admission.cluster import require_cluster
 from swarmpy.plan.allocator.pools import skip_ahead
 from swarmpy.plan.network.key_rotation import ROTATION_PERIOD_NS, rotate
 from swarmpy.plan.orchestrator.slots import retire
+from swarmpy.plan.volumes import replicas
 from swarmpy.plan.volumes.mounts import volume_mounts
 from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.cluster_state import ClusterState
@@ -57,7 +58,7 @@ def restore(
         *(Put(_as_worker(now, node, grace)) for node in state.nodes),
         *(Put(replace(item, subnets=tuple(map(skip_ahead, item.subnets)))) for item in state.networks),
         *_unconfirmed_volumes(now, state),
-        *(Put(_unconfirmed_copies(item)) for item in state.replicated_volumes if item.is_live),
+        *replicas.mark_unconfirmed(state),
         *(Put(replace(address, suspended=True)) for address in state.addresses),
         *_abandoned_snapshots(state),
         *(Put(retire(task, now, TaskState.REMOVE)) for task in state.one_off_tasks()),
@@ -136,15 +137,6 @@ def _abandoned_snapshots(state: ClusterState) -> list[Change]:
     unfinished = [Delete("snapshot", item.id) for item in state.snapshots if not item.ended]
     pending = (item for item in state.snapshots if item.retention == "pending")
     return [*unfinished, *(Put(replace(item, retention="")) for item in pending)]
-
-
-def _unconfirmed_copies(volume: ReplicatedVolume) -> ReplicatedVolume:
-    """Return a restored volume's record, marked as not serving until its nodes confirm it.
-
-    A copy that the backup lists as current may have become stale since.
-    """
-    phase = "replicated" if volume.is_active else volume.phase
-    return replace(volume, phase=phase, step="", unconfirmed=True, serving=False, grant="", forced=False)
 
 
 def _catch_up(now: int, ring: KeyRing) -> KeyRing:

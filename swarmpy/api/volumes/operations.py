@@ -246,8 +246,7 @@ def check_deletion(state: ClusterState, volume: vs.LocalVolume, node: Node, *, f
     """Check a deletion through Docker's API as `remove` would. There `force` usually means that the volume
     need not exist, so it covers no data of an existing service. Raises ClusterError.
     """
-    replicated = replicas.active(state, volume.name)
-    if replicated and any(one.node_id == node.id for one in replicated.copies):
+    if node.id in replicas.copy_nodes(state, volume.name):
         raise FailedPrecondition(f"volume {volume.name} is replicated: remove it with 'swarmpy volume rm'")
     record = state.volume_on(volume.name, node.id)
     if record is not None and (record.hold or record.restore or is_moving(record)):

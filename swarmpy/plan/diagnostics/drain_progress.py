@@ -100,8 +100,8 @@ def _why_it_stays(now: int, state: ClusterState, slot: Slot, task: Task) -> str:
     """Return why the displaced task is not expected to leave without a person's help, or ""."""
     service = state.services[task.service_id]
     new = slot.newest
-    if volumes := [item for item in replicas.mounted_by(state, task) if item.node_id == task.node_id]:
-        return next((f"volume {item.name} cannot leave: {item.error}" for item in volumes if item.error), "")
+    if replicas.served_beside(state, task):
+        return replica_notes.switchover_obstacle(state, task)
     if drainer.is_held_by_volume(state, service, task):
         return "no other node can take its volume, and nothing else serves its routes"
     if moves.is_bounded(service) or not (
@@ -124,12 +124,9 @@ def _why_it_stays(now: int, state: ClusterState, slot: Slot, task: Task) -> str:
 
 
 def _volume_departures(state: ClusterState, node: Node) -> Iterator[Departure]:
-    if not is_usable(node):
-        for item in state.replicated_volumes:
-            if item.is_active and item.node_id == node.id and is_reachable(node):
-                detail = replica_notes.describe_copies(state, item)
-                error = f"the node has its only current copy, and {item.error}" if item.error else ""
-                yield Departure(f"volume {item.name}", False, "", detail, error=error)
+    if is_reachable(node) and not is_usable(node):
+        for name, detail, error in replica_notes.departures(state, node.id):
+            yield Departure(f"volume {name}", False, "", detail, error=error)
     for volume in filter(is_moving, state.volumes_on(node.id)):
         assert volume.move is not None
         is_stuck = volume.move.phase == "failed" and len(volume.move.failed_on) >= MAX_MOVE_RETRIES

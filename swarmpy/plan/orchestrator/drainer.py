@@ -109,7 +109,7 @@ def is_held_by_volume(state: ClusterState, service: Service, task: Task) -> bool
     """Return whether a displaced task stays until a node can take its volume: for its routes' sake, or
     because the volume's switchover will stop it.
     """
-    if any(volume.node_id == task.node_id for volume in replicas.mounted_by(state, task)):
+    if replicas.served_beside(state, task):
         return True
     if moving_volume(state, task) or affinity_of(state, service) != AUTO:
         return False

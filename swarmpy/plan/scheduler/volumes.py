@@ -109,7 +109,7 @@ class VolumePlacement:
         is_free = affinity_of(state, service) == NONE and not replicas.mounted_by(state, task)
         if awaited := survey.awaited_names(state, task):
             return self._survey_wait(task, service, awaited[0])
-        if wait := _replication_wait(state, service, task):
+        if wait := replica_notes.wait_of(state, service, task):
             return wait
         if task.node_id:
             return holds.get(task.node_id) or (None if is_free else self._unusable(task).get(task.node_id))
@@ -146,7 +146,7 @@ class VolumePlacement:
             ("user", user.name),
             *(("volume", name) for name in (*names, *(volume.name for volume in volumes))),
             *(("node", volume.node_id) for volume in volumes),
-            *(("node", copy.node_id) for item in replicas.mounted_by(state, task) for copy in item.copies),
+            *(("node", node_id) for name in names for node_id in replicas.copy_nodes(state, name)),
             *([("node", ANY)] if reads_all else []),
         }
 
@@ -382,26 +382,6 @@ class VolumePlacement:
         return self._occupants[node_id]
 
 
-def _replication_wait(state: ClusterState, service: Service | None, task: Task) -> Wait | None:
-    """Return why the task must wait for a replicated volume, or None.
-
-    A new volume that is to be replicated never starts as a plain one. A volume with data serves until its
-    conversion.
-    """
-    for name in replicas.requested_names(state, service, task):
-        if not shared.current_copies(state, name):
-            return replica_notes.wait_for_creation(state, name)
-    for volume in replicas.mounted_by(state, task):
-        if task.node_id not in ("", volume.node_id):
-            where = waits.located(state, [volume.name], volume.node_id)
-            return Wait(
-                f"{where}, which is replicated and served there alone", "constrain the service to that node"
-            )
-        if wait := replica_notes.wait_for_primary(state, volume):
-            return wait
-    return None
-
-
 def _unique_volumes(state: ClusterState, service: Service | None, task: Task) -> set[str]:
     """Return the names of the task's volumes of which only the current copy will do."""
     return exclusive_volumes(state, service, task).union(shared.followed_volumes(state, service, task))
@@ -490,7 +470,5 @@ def with_volume_waits(
 
 def can_switch_copy(state: ClusterState, name: str, task: Task) -> bool:
     """Return whether the volume is replicated, and the task could run on its other copy at once."""
-    volume = replicas.active(state, name)
-    other = replicas.successor(state, volume) if volume is not None else None
-    node = state.nodes[other.node_id] if other is not None else None
+    node = replicas.switchover_target(state, name)
     return node is not None and is_active(node) and not static_misfit(state, [task], node)

@@ -96,7 +96,7 @@ class _Recorder:
         state = self._state
         user = user_of(task)
         for name, requested in task_volumes(state, task, task.node_id).items():
-            if (replicated := replicas.active(state, name)) and replicated.node_id != task.node_id:
+            if replicas.is_served_elsewhere(state, name, task.node_id):
                 continue  # it ran on an earlier primary, whose users went with the data
             blank = new_volume(state, name, task.node_id)
             volume = self.changed.get(blank.id) or state.volumes.get(blank.id) or blank

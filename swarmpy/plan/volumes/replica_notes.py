@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from swarmpy.model.labels.replication import format_size
-from swarmpy.model.objects import Node, Replica, ReplicatedVolume, Service
+from swarmpy.model.objects import Node, Replica, ReplicatedVolume, Service, Task
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.nodes.status import is_reachable
-from swarmpy.plan.volumes import durability, recovery, replicas, waits
+from swarmpy.plan.volumes import durability, recovery, replicas, shared, waits
 from swarmpy.plan.volumes.waits import Wait
 from swarmpy.state.cluster_state import ClusterState
 
@@ -95,6 +95,25 @@ def service_notes(now: int, state: ClusterState, service: Service) -> Iterator[s
             )
 
 
+def wait_of(state: ClusterState, service: Service | None, task: Task) -> Wait | None:
+    """Return what the task waits for because of replication, if anything.
+
+    A new volume that is to be replicated never starts as a plain one. One with data serves until it is.
+    """
+    for name in replicas.requested_names(state, service, task):
+        if not shared.current_copies(state, name):
+            return wait_for_creation(state, name)
+    for volume in replicas.mounted_by(state, task):
+        if task.node_id not in ("", volume.node_id):
+            where = waits.located(state, [volume.name], volume.node_id)
+            return Wait(
+                f"{where}, which is replicated and served there alone", "constrain the service to that node"
+            )
+        if wait := wait_for_primary(state, volume):
+            return wait
+    return None
+
+
 def wait_for_creation(state: ClusterState, name: str) -> Wait:
     """Return the wait for a new volume's copies."""
     volume = state.replicated_named(name)
@@ -146,6 +165,22 @@ def _wait_for_verification(state: ClusterState, volume: ReplicatedVolume) -> Wai
                 is_complete=True,
             )
     return None
+
+
+def switchover_obstacle(state: ClusterState, task: Task) -> str:
+    """Return why a replicated volume of the task cannot leave the task's node, or ""."""
+    for volume in replicas.served_beside(state, task):
+        if volume.error:
+            return f"volume {volume.name} cannot leave: {volume.error}"
+    return ""
+
+
+def departures(state: ClusterState, node_id: str) -> Iterator[tuple[str, str, str]]:
+    """Yield the name, the state of the copies and any error of each volume that a drained node serves."""
+    for volume in state.replicated_volumes:
+        if volume.is_active and volume.node_id == node_id:
+            error = f"the node has its only current copy, and {volume.error}" if volume.error else ""
+            yield volume.name, describe_copies(state, volume), error
 
 
 def drain_warning(state: ClusterState, volume: ReplicatedVolume, node: Node) -> str:

@@ -35,6 +35,23 @@ def mounted_by(state: ClusterState, task: Task) -> list[ReplicatedVolume]:
     return [volume for volume in found if volume is not None]
 
 
+def served_beside(state: ClusterState, task: Task) -> list[ReplicatedVolume]:
+    """Return the task's replicated volumes whose primary is on its node. Their switchover will stop it."""
+    return [volume for volume in mounted_by(state, task) if volume.node_id == task.node_id]
+
+
+def copy_nodes(state: ClusterState, name: str) -> list[str]:
+    """Return the IDs of the nodes with a copy of the volume, or none if it is not replicated."""
+    volume = active(state, name)
+    return [copy.node_id for copy in volume.copies] if volume is not None else []
+
+
+def is_served_elsewhere(state: ClusterState, name: str, node_id: str) -> bool:
+    """Return whether the volume is replicated, and has its primary copy on another node."""
+    volume = active(state, name)
+    return volume is not None and volume.node_id != node_id
+
+
 def requested_names(state: ClusterState, service: Service | None, task: Task) -> list[str]:
     """Return the task's volumes that are to be replicated, but are not yet."""
     declared = declared_sizes(service.view.labels) if service else {}
@@ -101,6 +118,14 @@ def successor(state: ClusterState, volume: ReplicatedVolume) -> Replica | None:
     return other if is_reachable(state.nodes.get(other.node_id)) else None
 
 
+def switchover_target(state: ClusterState, name: str) -> Node | None:
+    """Return the node that could serve the volume at once instead of its primary, if it is replicated."""
+    volume = active(state, name)
+    if volume is None or (other := successor(state, volume)) is None:
+        return None
+    return state.nodes[other.node_id]
+
+
 def as_stale(now: int, replica: Replica) -> Replica:
     """Return the copy as no longer current."""
     return replace(replica, current=False, current_until=now) if replica.current else replica
@@ -139,6 +164,16 @@ def assume_failovers(now: int, state: ClusterState) -> Iterator[Change]:
         if is_lost and (chosen := successor(state, volume)) is not None:
             yield Put(with_primary(now, volume, chosen))
             yield from move_record(state, volume.name, volume.node_id, chosen.node_id)
+
+
+def mark_unconfirmed(state: ClusterState) -> Iterator[Change]:
+    """Yield the changes for a restored cluster: a copy that its backup lists as current may be stale now."""
+    for volume in state.replicated_volumes:
+        if volume.is_live:
+            phase = "replicated" if volume.is_active else volume.phase
+            yield Put(
+                replace(volume, phase=phase, step="", unconfirmed=True, serving=False, grant="", forced=False)
+            )
 
 
 def retire(volume: ReplicatedVolume) -> Put:
