@@ -149,7 +149,7 @@ def _status(status: Status) -> Json:
 
 def problem_row(problem: Problem) -> Json:
     """Render a problem."""
-    fields = ("kind", "name", "severity", "label", "detail", "fix", "outage", "link", "stack")
+    fields = ("kind", "name", "severity", "reason", "label", "detail", "fix", "outage", "link", "stack")
     return {field: getattr(problem, field) for field in fields}
 
 

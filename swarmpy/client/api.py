@@ -16,6 +16,7 @@ from swarmpy.client.errors import (
     CommandError,
     ConnectionLostError,
     DaemonUnreachableError,
+    error_reason,
     rewrite_docker_commands,
 )
 from swarmpy.client.http1 import ProtocolError, Response, send_request
@@ -35,6 +36,7 @@ class ApiError(CommandError):
         super().__init__(f"Error response from daemon: {rewrite_docker_commands(text)}")
         self.status = status
         self.text = text
+        self.reason = error_reason(status, text)
         self.details = details or {}
         """The full JSON body."""
 

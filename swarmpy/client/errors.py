@@ -7,6 +7,7 @@ swarm init` to the swarmpy equivalent before printing.
 from __future__ import annotations
 
 import re
+from typing import Literal
 
 START_HINT = "systemctl start swarmpy, or `swarmpy daemon` as root"
 _TOP_LEVEL_COMMANDS = "init|join|join-token|leave"
@@ -14,6 +15,20 @@ _TOP_LEVEL_COMMANDS = "init|join|join-token|leave"
 _COMMAND_GROUPS = "swarm|node|service|network|stack|secret|config|info"
 _SWARM_COMMAND_RE = re.compile(rf"\bdocker swarm (?=(?:{_TOP_LEVEL_COMMANDS})\b)")
 _COMMAND_GROUP_RE = re.compile(rf"\bdocker (?=(?:{_COMMAND_GROUPS})\b)")
+
+
+ErrorReason = Literal["unknown-route", "stale-version", "no-leader", "other"]
+
+
+def error_reason(status: int, text: str) -> ErrorReason:
+    """Classify an error reply. Docker's API has no reason codes, so all its clients go by these words."""
+    if text == "page not found":
+        return "unknown-route"
+    if "update out of sequence" in text:
+        return "stale-version"
+    if status == 503 and "leader" in text:
+        return "no-leader"
+    return "other"
 
 
 def rewrite_docker_commands(text: str) -> str:

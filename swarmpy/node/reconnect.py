@@ -8,7 +8,7 @@ from swarmpy.model import decoding
 from swarmpy.model.errors import FailedPrecondition, Unavailable
 from swarmpy.model.messages import ManagerPeer
 from swarmpy.node import addresses
-from swarmpy.ports import RemoteError, RpcTransport, TransportError
+from swarmpy.ports import RemoteError, RpcTransport, TransportError, UntrustedPeerError
 
 CALL_TIMEOUT = 10.0
 SESSION_TIMEOUT = 30.0
@@ -56,9 +56,10 @@ async def find_managers(
         )
     except RemoteError as error:
         raise FailedPrecondition(f"cannot reconnect to {address}: {error.message}") from None
+    except UntrustedPeerError as error:
+        raise Unavailable(f"cannot reconnect: {error}{OTHER_CA}") from None
     except (TransportError, msgspec.ValidationError) as error:
-        untrusted = "not a manager of this cluster" in str(error) or "cluster's CA" in str(error)
-        raise Unavailable(f"cannot reconnect: {error}{OTHER_CA if untrusted else ''}") from None
+        raise Unavailable(f"cannot reconnect: {error}") from None
     if not reply.member:
         raise FailedPrecondition(NOT_A_MEMBER.format(address=address))
     if own_manager_id and all(peer.node_id != own_manager_id for peer in reply.managers):

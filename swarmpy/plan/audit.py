@@ -16,7 +16,7 @@ from swarmpy.model import commands as c
 from swarmpy.model.audit import Caller
 from swarmpy.model.kinds import REGISTRY
 from swarmpy.model.labels import NAMESPACE_LABEL
-from swarmpy.model.lifecycle import MESSAGE_LEFT, SELF_TERMINATED, TERMINAL, NodeState
+from swarmpy.model.lifecycle import SELF_TERMINATED, TERMINAL, NodeState
 from swarmpy.model.network.tunnels import UnderlayChange
 from swarmpy.model.objects import (
     AnyObject,
@@ -287,7 +287,7 @@ def _node(old: Node | None, new: Node | None, command: c.AnyCommand | None) -> I
             yield AuditEntry("node promoted" if new.view.role == "manager" else "node demoted", dict(fields))
         if others := changed - {"Availability", "Role"}:
             yield AuditEntry("node updated", {**fields, "changed": ",".join(sorted(others))})
-    elif new.status.state is NodeState.DOWN and new.status.message == MESSAGE_LEFT != old.status.message:
+    elif new.status.state is NodeState.DOWN and new.status.has_left and not old.status.has_left:
         yield AuditEntry("node left", fields)
     elif new.status.state is NodeState.DOWN is not old.status.state:
         yield AuditEntry("node down", {**fields, "reason": new.status.message}, warning=True)

@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Literal
 
+from swarmpy.model.reasons import ProblemReason
 from swarmpy.model.specs import SECOND
 from swarmpy.state.cluster_state import ClusterState
 
@@ -28,6 +29,7 @@ class Status:
     tone: Literal["ok", "busy", "idle", "warn", "bad"]
     label: str
     detail: str = ""
+    reason: ProblemReason = ProblemReason.OTHER
 
     @property
     def severity(self) -> Severity | None:
@@ -50,6 +52,8 @@ class Problem:
     severity: Severity
     label: str
     """A few words, such as "Down". Like `detail`, it may change while the problem lasts."""
+    reason: ProblemReason = ProblemReason.OTHER
+    """What code decides by, since `label` may be reworded. Part of the API."""
     detail: str = ""
     fix: str
     outage: str = ""

@@ -98,6 +98,7 @@ from swarmpy.ports.transport import (
     RemoteError,
     RpcTransport,
     TransportError,
+    UntrustedPeerError,
 )
 from swarmpy.ports.volumes import CopyLink, StagedVolume, VolumeError, Volumes
 
@@ -186,6 +187,7 @@ __all__ = [
     "TaskMounts",
     "TransportError",
     "UnreadableEntryError",
+    "UntrustedPeerError",
     "VethPort",
     "VirtualService",
     "VolumeError",

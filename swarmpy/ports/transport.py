@@ -26,6 +26,10 @@ class TransportError(Exception):
     """The peer was unreachable, closed the connection or timed out."""
 
 
+class UntrustedPeerError(TransportError):
+    """This node did not accept the peer's certificate, or the peer does not know this node's CA."""
+
+
 class RemoteError(Exception):
     """An error returned by the peer: a code (see model.errors) and a user-facing message."""
 

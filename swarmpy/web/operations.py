@@ -7,7 +7,7 @@ import json
 from collections.abc import Awaitable, Callable
 
 from swarmpy.client.autoscale import refuse_manual_count
-from swarmpy.client.errors import CommandError
+from swarmpy.client.errors import CommandError, error_reason
 from swarmpy.web import releases, specs
 from swarmpy.web.upstream import Json, RequestError, Upstream
 
@@ -27,7 +27,6 @@ _VOLUME_FIELDS = (
     "containers",
     "created_at",
 )
-_CONFLICT = "update out of sequence"
 
 
 async def service_details(upstream: Upstream, service_id: str) -> Json:
@@ -136,7 +135,7 @@ async def _update(upstream: Upstream, path: str, edit: Callable[[Json], None], *
             reply = await upstream.post(f"{path}/update", item["Spec"], version=version, **query)
         except RequestError as error:
             attempts -= 1
-            if _CONFLICT not in error.message or not attempts:
+            if error_reason(error.status, error.message) != "stale-version" or not attempts:
                 raise
         else:
             return {"warnings": (reply or {}).get("Warnings") or []}

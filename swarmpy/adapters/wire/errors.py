@@ -11,7 +11,7 @@ from typing import Any
 import aiohttp
 from aiohttp.http_exceptions import HttpProcessingError
 
-from swarmpy.ports import TransportError
+from swarmpy.ports import TransportError, UntrustedPeerError
 
 
 class HttpServerLogger(logging.LoggerAdapter[logging.Logger]):
@@ -61,6 +61,8 @@ def dial_error(address: str, error: BaseException, timeout: float) -> TransportE
         )
     for cause in _cause_chain(error):
         message = _describe(address, cause)
+        if _is_untrusted(cause):
+            return UntrustedPeerError(message)
         if message:
             return TransportError(message)
     if isinstance(error, aiohttp.ServerDisconnectedError):
@@ -83,13 +85,23 @@ def listen_error(listen: str, error: OSError) -> TransportError:
     return TransportError(f"cannot listen on {listen}: {reason}")
 
 
+def _is_untrusted(error: BaseException) -> bool:
+    if isinstance(error, ssl.SSLCertVerificationError):
+        return True
+    return isinstance(error, ssl.SSLError) and "UNKNOWN_CA" in _openssl_text(error)
+
+
+def _openssl_text(error: ssl.SSLError) -> str:
+    return str(error).upper().replace(" ", "_")
+
+
 def _describe(address: str, error: BaseException) -> str:
     if isinstance(error, ssl.SSLCertVerificationError):
         # OpenSSL puts its reason in verify_message; swarmpy's own check uses the exception's message.
         reason = getattr(error, "verify_message", "") or str(error.args[0] if error.args else error)
         return f"{address} is not a manager of this cluster: {reason}"
     if isinstance(error, ssl.SSLError):
-        text = str(error).upper().replace(" ", "_")
+        text = _openssl_text(error)
         for alert, reason in _TLS_ALERTS:
             if alert in text:
                 return f"{address} refused the connection: {reason}"

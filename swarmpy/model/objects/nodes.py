@@ -6,7 +6,7 @@ import msgspec
 
 from swarmpy.model.codec import StrictStruct
 from swarmpy.model.disks import DiskPressure
-from swarmpy.model.lifecycle import NodeState, Role
+from swarmpy.model.lifecycle import MESSAGE_LEFT, NodeState, Role
 from swarmpy.model.network.host_usage import HostUsage
 from swarmpy.model.network.tunnels import Tunnel
 from swarmpy.model.objects.base import Object
@@ -109,6 +109,11 @@ class NodeStatus(StrictStruct, frozen=True, kw_only=True, gc=False):
     """
     extended_timeout: int = msgspec.field(default=0, name="patience")
     """Longer heartbeat timeout (ns) that applies because the node's host still answers probes."""
+
+    @property
+    def has_left(self) -> bool:
+        """Whether the node has left the cluster, although it is still listed."""
+        return self.message == MESSAGE_LEFT
 
 
 class Node(Object, frozen=True, kw_only=True, tag="node"):

@@ -19,7 +19,7 @@ from msgspec.structs import replace
 
 from swarmpy.model.commands import ConfirmRotation, Result
 from swarmpy.model.errors import FailedPrecondition
-from swarmpy.model.lifecycle import MESSAGE_LEFT, NodeState
+from swarmpy.model.lifecycle import NodeState
 from swarmpy.model.objects import Cluster, Node, RootRotation
 from swarmpy.plan.declaration import ROUTINE, Admitted, Declaration
 from swarmpy.plan.levels import CA_ROTATION, VERSIONS, node_level
@@ -67,7 +67,7 @@ def participants(state: ClusterState) -> list[Node]:
 
 
 def _has_left(node: Node) -> bool:
-    return node.status.state is NodeState.DOWN and node.status.message == MESSAGE_LEFT
+    return node.status.state is NodeState.DOWN and node.status.has_left
 
 
 def waiting_for(state: ClusterState, rotation: RootRotation) -> list[Node]:

@@ -5,9 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, replace
 from functools import partial
+from typing import NamedTuple
 
 from swarmpy.model.lifecycle import TaskState, holds_resources
 from swarmpy.model.objects import Node, Task
+from swarmpy.model.reasons import DepartureReason
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.diagnostics.explain import task_report
 from swarmpy.plan.nodes.status import is_reachable, is_usable
@@ -43,6 +45,13 @@ class Departure:
     error: str = ""
     """Why the task stays on the node, or why a volume has repeatedly failed to move."""
     service: str = ""
+    reason: DepartureReason = DepartureReason.OTHER
+    """The code for `error`."""
+
+
+class _Obstacle(NamedTuple):
+    error: str = ""
+    reason: DepartureReason = DepartureReason.OTHER
 
 
 def departures(state: ClusterState, node: Node, now: int = 0) -> list[Departure]:
@@ -71,7 +80,8 @@ def departures(state: ClusterState, node: Node, now: int = 0) -> list[Departure]
         elsewhere = [other for other in slot.live if other.node_id != node.id] if slot else []
         departure = _departure(state, slot, task, elsewhere[-1] if elsewhere else None)
         if slot is not None and moves.is_displaced(state, task):
-            departure = replace(departure, error=_why_it_stays(max(now, state.at), state, slot, task))
+            error, reason = _why_it_stays(max(now, state.at), state, slot, task)
+            departure = replace(departure, error=error, reason=reason)
         was_moved = task.status.state == TaskState.SHUTDOWN or is_evicted(task)
         if not departure.left or (was_moved and departure.replacement not in ("", "running")):
             found[departure.name] = departure
@@ -96,31 +106,39 @@ def unserved_slots(state: ClusterState, names: Iterable[str]) -> list[Departure]
     return found
 
 
-def _why_it_stays(now: int, state: ClusterState, slot: Slot, task: Task) -> str:
-    """Return why the displaced task is not expected to leave without a person's help, or ""."""
+def _why_it_stays(now: int, state: ClusterState, slot: Slot, task: Task) -> _Obstacle:
+    """Return why the displaced task is not expected to leave without a person's help, if so."""
     service = state.services[task.service_id]
     new = slot.newest
     if replicas.served_beside(state, task):
-        return replica_notes.switchover_obstacle(state, task)
+        return _Obstacle(replica_notes.switchover_obstacle(state, task))
     if drainer.is_held_by_volume(state, service, task):
-        return "no other node can take its volume, and nothing else serves its routes"
+        return _Obstacle(
+            "no other node can take its volume, and nothing else serves its routes",
+            DepartureReason.SERVES_ROUTES,
+        )
     if moves.is_bounded(service) or not (
         moves.is_unfinished_move(new) or drainer.has_run_out_of_attempts(slot)
     ):
-        return ""
+        return _Obstacle()
     failed = new if is_failure(new) else state.tasks.get(new.replaces)
     has_lasted = now > int(new.labels[moves.STARTED_LABEL]) + MAX_FAILING_TIME
     if failed is not None and is_failure(failed) and (has_lasted or drainer.has_run_out_of_attempts(slot)):
-        return f"its replacement failed on node {node_name(state, failed.node_id)}: {failure_message(failed)}"
+        return _Obstacle(
+            f"its replacement failed on node {node_name(state, failed.node_id)}: {failure_message(failed)}"
+        )
     if new.desired > TaskState.RUNNING:
-        return ""
+        return _Obstacle()
     if new.status.state < TaskState.ASSIGNED:
         is_due = now > new.created_at + PLACEMENT_TIMEOUT
         if is_due and moves.would_leave_routes_unserved(state, service):
-            return f"nothing else serves its routes, and its replacement has nowhere to go: {new.status.err}"
+            return _Obstacle(
+                f"nothing else serves its routes, and its replacement has nowhere to go: {new.status.err}",
+                DepartureReason.SERVES_ROUTES,
+            )
     elif now > moves.deadline(service, new) + 2 * SECOND:  # the drainer acts within a second, if at all
-        return f"its replacement is not running: {'; '.join(task_report(state, slot, new).waits)}"
-    return ""
+        return _Obstacle(f"its replacement is not running: {'; '.join(task_report(state, slot, new).waits)}")
+    return _Obstacle()
 
 
 def _volume_departures(state: ClusterState, node: Node) -> Iterator[Departure]:
@@ -148,7 +166,8 @@ def _departure(state: ClusterState, slot: Slot | None, task: Task, replacement: 
         waiting = (
             "running while its volume is copied" if moving_volume(state, task) else "waiting for its turn"
         )
-        return departure("", waiting if detail == "running" else detail)
+        is_running = not left and task.desired <= TaskState.RUNNING
+        return departure("", waiting if is_running else detail)
     status = replacement.status
     target = state.nodes.get(replacement.node_id)
     if target is None:

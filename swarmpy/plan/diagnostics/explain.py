@@ -347,7 +347,7 @@ def _agent_waits(task: Task, hostname: str, labels: Mapping[str, str]) -> list[s
     if state == TaskState.ASSIGNED:
         return [f"not yet accepted by node {hostname}"]
     if state in (TaskState.ACCEPTED, TaskState.PREPARING) and pushed_id(container):
-        reported = task.status.message not in ("accepted", "preparing")
+        reported = task.status.message not in (TaskState.ACCEPTED.api_name, TaskState.PREPARING.api_name)
         step = (
             task.status.message if reported else "fetching the pushed image from a manager if it is missing"
         )

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from swarmpy.model import status_text
 from swarmpy.model.labels.routes import Route
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service
@@ -11,7 +12,6 @@ from swarmpy.plan.http_routes.tables import task_ports
 from swarmpy.plan.lookup.routes import cluster_routes
 from swarmpy.plan.orchestrator.failures import is_current_failure, log_task
 from swarmpy.plan.orchestrator.update_failures import (
-    MESSAGE_MAY_HAVE_MIGRATED,
     PAUSED,
     rollback_command,
 )
@@ -68,7 +68,7 @@ def _advice(state: ClusterState, service: Service) -> str:
         and _can_roll_back(state, service)
     ):
         advice = f"run '{rollback_command(service)}'"
-        may_have_migrated = MESSAGE_MAY_HAVE_MIGRATED in update.message
+        may_have_migrated = status_text.update_reason(update.message) == "may-have-migrated"
         return f"if the previous version can still read its data, {advice}" if may_have_migrated else advice
     if any(log_task(task) and is_current_failure(service, task) for task in state.tasks_of(service.id)):
         return f"run 'swarmpy service logs {service.name}' to see why"

@@ -12,7 +12,7 @@ from typing import TypeVar
 
 from swarmpy.model.errors import InvalidArgument, NotFound
 from swarmpy.model.kinds import NAME_INDEX, NETWORK, NODE, SERVICE, TASK, Kind
-from swarmpy.model.lifecycle import MESSAGE_LEFT, NodeState, TaskState
+from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import Node, Object, Service, Task
 from swarmpy.state.cluster_state import ClusterState
 
@@ -86,7 +86,7 @@ def _liveness(item: Object) -> int:
     """Rank a node that left below one that is down and may return, and that below everything else."""
     if not isinstance(item, Node) or item.status.state is not NodeState.DOWN:
         return 2
-    return 0 if item.status.message == MESSAGE_LEFT else 1
+    return 0 if item.status.has_left else 1
 
 
 def _node_choices(matches: Sequence[Object]) -> str:

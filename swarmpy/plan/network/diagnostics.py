@@ -11,7 +11,7 @@ from functools import cached_property
 
 from msgspec.structs import replace
 
-from swarmpy.model.lifecycle import MESSAGE_LEFT, NodeState
+from swarmpy.model.lifecycle import NodeState
 from swarmpy.model.network.dataplane import L2Endpoint
 from swarmpy.model.network.diagnostics import Finding, NodeReport, UnderlayPath, mtu_error_message
 from swarmpy.model.network.host_usage import HostUsage
@@ -185,7 +185,7 @@ def _check_unresponsive(data: DiagnosticInput) -> Iterable[Finding]:
         )
         detail = f"; also unreachable from {', '.join(also_lost_by)}" if also_lost_by else ""
         down = node.status.state is NodeState.DOWN
-        if node.status.message == MESSAGE_LEFT:
+        if node.status.has_left:
             yield Finding(
                 NOTE,
                 names.node(node_id),

@@ -17,7 +17,7 @@ import hmac
 
 from msgspec.structs import replace
 
-from swarmpy.model.lifecycle import MESSAGE_LEFT, NodeState
+from swarmpy.model.lifecycle import NodeState
 from swarmpy.model.network.keys import KeyRing, NetworkKey
 from swarmpy.plan.types import Plan
 from swarmpy.state.changes import Put
@@ -50,7 +50,7 @@ def _due(ring: KeyRing, state: ClusterState) -> int:
     regular = ring.since + ROTATION_PERIOD_NS
     if not ring.keys or ring.keys[0].number > ring.last_stale_key:
         return regular
-    statuses = [node.status for node in state.nodes if node.status.message != MESSAGE_LEFT]
+    statuses = [node.status for node in state.nodes if not node.status.has_left]
     if any(status.state is not NodeState.READY for status in statuses):
         return regular
     return min(regular, max([ring.since, *(status.since for status in statuses)]) + STALE_PERIOD_NS)

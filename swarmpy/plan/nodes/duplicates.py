@@ -6,6 +6,7 @@ from collections.abc import Collection
 
 from msgspec.structs import replace
 
+from swarmpy.model import status_text
 from swarmpy.model.lifecycle import NodeState
 from swarmpy.model.objects import Node
 from swarmpy.plan.nodes.liveness import MAX_EXTENDED_TIMEOUT
@@ -27,21 +28,17 @@ def may_return(now: int, node: Node, addresses: Collection[str]) -> bool:
 
 def notice(original: str, copy: str) -> str:
     """Return the status message for a node whose copy was turned away. The arguments are their addresses."""
-    return (
-        f"{_notice_prefix(copy)}and the machine at {original} keeps its identity: "
-        "run 'swarmpy leave' on the copy and join it as a new node"
+    return status_text.duplicate_notice(
+        copy,
+        f"was turned away, and the machine at {original} keeps its identity: "
+        "run 'swarmpy leave' on the copy and join it as a new node",
     )
 
 
 def clear_notices(state: ClusterState, address: str) -> list[Change]:
     """Clear the notices about a copy at `address`, which has joined as a new node."""
-    prefix = _notice_prefix(address)
     return [
         Put(replace(node, status=replace(node.status, message="")), "its copy joined as a new node")
         for node in state.nodes
-        if node.status.message.startswith(prefix)
+        if status_text.duplicate_address(node.status.message) == address
     ]
-
-
-def _notice_prefix(copy: str) -> str:
-    return f"a copy of this node at {copy} was turned away, "

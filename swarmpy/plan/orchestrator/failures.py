@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from swarmpy.model.lifecycle import UNHEALTHY, TaskState
 from swarmpy.model.objects import Service, Task
 from swarmpy.model.specs import SECOND
+from swarmpy.model.status_text import CLEAN_EXIT
 from swarmpy.plan.orchestrator.moves import is_displaced, is_unfinished_move, is_withdrawn
 from swarmpy.plan.orchestrator.restart_policy import exited_on_its_own
 from swarmpy.plan.orchestrator.slots import Slot, is_dirty
@@ -115,7 +116,7 @@ def describe_cause(task: Task) -> str:
     """Describe why a task ended, as "exit code N[: reason]" or "error: reason"."""
     if match := _EXIT_ERROR.fullmatch(task.status.err):
         return f"exit code {match[1]}{match[2]}"
-    return f"error: {task.status.err}" if task.status.err else "exit code 0"
+    return f"error: {task.status.err}" if task.status.err else CLEAN_EXIT
 
 
 def failure_message(task: Task) -> str:

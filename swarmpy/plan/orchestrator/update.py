@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import msgspec
 
+from swarmpy.model import status_text
 from swarmpy.model.lifecycle import TERMINAL, TaskState
 from swarmpy.model.objects import Service, UpdateStatus
 from swarmpy.model.specs import SECOND, UpdateConfig
@@ -168,7 +169,7 @@ def _update_status(now: int, service: Service, progress: UpdateProgress, monitor
         return []
     final_state = ROLLBACK_COMPLETED if status.state == ROLLBACK_STARTED else COMPLETED
     # A rollback to standby tasks completes at once, before anybody has read why it began.
-    keeps_cause = service.view.routes and status.message.startswith(update_failures.MESSAGE_ROLLED_BACK)
+    keeps_cause = service.view.routes and status_text.update_reason(status.message) == "rolled-back"
     message = status.message if keeps_cause else MESSAGE_COMPLETED[status.state]
     completed = msgspec.structs.replace(status, state=final_state, completed_at=now, message=message)
     return [

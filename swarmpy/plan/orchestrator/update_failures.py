@@ -13,6 +13,7 @@ from swarmpy.model.labels import NAMESPACE_LABEL, dependencies
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task, UpdateStatus
 from swarmpy.model.specs import UpdateConfig, service_view
+from swarmpy.model.status_text import MESSAGE_MAY_HAVE_MIGRATED, MESSAGE_ROLLED_BACK
 from swarmpy.plan.allocator import ports
 from swarmpy.plan.orchestrator.autoscale_policy import adopt_spec
 from swarmpy.plan.orchestrator.update_index import UpdateIndex
@@ -23,9 +24,6 @@ from swarmpy.state.cluster_state import ClusterState
 
 UPDATING, ROLLBACK_STARTED = "updating", "rollback_started"
 PAUSED, ROLLBACK_PAUSED = "paused", "rollback_paused"
-MESSAGE_ROLLED_BACK = "update rolled back"
-"""Begins the message of a rollback that a failure has started."""
-MESSAGE_MAY_HAVE_MIGRATED = "it was not rolled back, because the new image may have migrated the data in"
 
 
 def is_updating(service: Service) -> bool:

@@ -6,6 +6,7 @@ from collections.abc import Iterable, Iterator, Set
 
 from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import Node, Service
+from swarmpy.model.reasons import ProblemReason
 from swarmpy.plan.levels import stall_reason
 from swarmpy.plan.nodes.status import planned_reboot
 from swarmpy.plan.problem_types import MINUTE, NOTIFY_DELAY, Facts, Problem, Status
@@ -96,7 +97,11 @@ def without_planned(facts: Facts, problems: Iterable[Problem]) -> list[Problem]:
         for problem in problems
         if problem.node_id not in away
         and not (problem.kind == "node" and problem.subject in away)
-        and not (problem.kind == "service" and problem.subject in services and problem.label != "Failing")
+        and not (
+            problem.kind == "service"
+            and problem.subject in services
+            and problem.reason != ProblemReason.FAILING
+        )
     ]
 
 

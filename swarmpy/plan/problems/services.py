@@ -7,8 +7,10 @@ from dataclasses import dataclass, replace
 from operator import is_
 from typing import Literal
 
+from swarmpy.model import status_text
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task
+from swarmpy.model.reasons import ProblemReason
 from swarmpy.plan.admission.held_services import hold_status
 from swarmpy.plan.canary import notes as canary_notes
 from swarmpy.plan.canary.status import BY_USER
@@ -21,7 +23,6 @@ from swarmpy.plan.orchestrator.failures import find_failing, is_failure
 from swarmpy.plan.orchestrator.modes.registry import mode_of
 from swarmpy.plan.orchestrator.progress import ServiceProgress, compute_progress, count_finished_slots
 from swarmpy.plan.orchestrator.slots import service_slots
-from swarmpy.plan.orchestrator.update_failures import MESSAGE_ROLLED_BACK
 from swarmpy.plan.problem_types import EVENT_LIFETIME, MINUTE, Facts, Problem, Status
 from swarmpy.plan.problems.nodes import services_lost_with
 from swarmpy.plan.releases import history
@@ -77,9 +78,12 @@ class ServiceHealth:
             return self._ended_job()
         if self.failing:
             return Status(
-                "bad" if self.counts.running < self.counts.total else "warn", "Failing", self.failing
+                "bad" if self.counts.running < self.counts.total else "warn",
+                "Failing",
+                self.failing,
+                ProblemReason.FAILING,
             )
-        if self.pending.startswith("waiting for volume "):
+        if status_text.pending_reason(self.pending) in status_text.VOLUME_REASONS:
             return Status("busy", "Starting", self.pending)
         if self.pending:
             return Status(tone, "Unschedulable", self.pending)
@@ -94,7 +98,7 @@ class ServiceHealth:
             return Status("idle", "Completed" if self.counts.total else "Idle")
         last = runs.find(self.service, runs.SUCCEEDED, runs.FAILED)
         if last and last.reason:
-            return Status("warn", LAST_RUN_FAILED, last.reason)
+            return Status("warn", LAST_RUN_FAILED, last.reason, ProblemReason.LAST_RUN_FAILED)
         return Status("idle", "Scheduled", status_line(self.service))
 
     def _hold(self, held: Wait) -> Status:
@@ -188,10 +192,10 @@ def service_problems(facts: Facts) -> Iterator[Problem]:
     down = (node for node in facts.state.nodes if not is_reachable(node))
     lost_on = {service.id: node.id for node in down for service in services_lost_with(facts.state, node)}
     for key, status in facts.statuses.items():
-        if status.severity is None or status.label == LAST_RUN_FAILED:
+        if status.severity is None or status.reason == ProblemReason.LAST_RUN_FAILED:
             continue
         service = facts.state.services[key]
-        if service.runs is not None and status.label == "Failing":
+        if service.runs is not None and status.reason == ProblemReason.FAILING:
             continue  # the run's outcome is reported instead
         problem = Problem(
             kind="service",
@@ -199,11 +203,12 @@ def service_problems(facts: Facts) -> Iterator[Problem]:
             name=service.name,
             severity=status.severity,
             label=status.label,
+            reason=status.reason,
             detail=status.detail,
             fix=f"see 'swarmpy explain {service.name}'",
             link=f"services/{key}",
             stack=history.stack_of(service),
-            node_id="" if status.label == "Failing" else lost_on.get(key, ""),
+            node_id="" if status.reason == ProblemReason.FAILING else lost_on.get(key, ""),
         )
         yield with_outage(facts.state, problem, [service])
 
@@ -225,6 +230,7 @@ def job_problems(facts: Facts) -> Iterator[Problem]:
                 name=service.name,
                 severity="warning",
                 label=LAST_RUN_FAILED,
+                reason=ProblemReason.LAST_RUN_FAILED,
                 detail=last.reason,
                 fix=f"see 'swarmpy service logs {service.name}', then 'swarmpy service run {service.name}'",
                 link=f"services/{service.id}",
@@ -262,7 +268,7 @@ def rollback_problems(facts: Facts) -> Iterator[Problem]:
         update = service.update
         if update is None or (update.completed_at and facts.now - update.completed_at > EVENT_LIFETIME):
             continue
-        if update.message.startswith(MESSAGE_ROLLED_BACK) and not history.stack_of(service):
+        if status_text.update_reason(update.message) == "rolled-back" and not history.stack_of(service):
             problem = Problem(
                 kind="update",
                 subject=f"{service.id}/{update.started_at}",

@@ -7,8 +7,10 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
+from swarmpy.model import status_text
 from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import Node, Service, Task
+from swarmpy.model.reasons import ProblemReason
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.pipeline.reconcile import Planner
 from swarmpy.plan.problem_types import Facts, Problem, Severity
@@ -24,19 +26,22 @@ from swarmpy.state.cluster_state import ClusterState
 
 MAX_PLANS = 20
 """Plans for each loss. One plan places up to 1,000 tasks, and two or three are usual."""
-_CAUSES = (
-    (
-        "waiting for volume",
-        "volume",
-        "replicate its volumes with 'swarmpy volume replicate' or x-replicated, and keep snapshots",
-    ),
-    ("insufficient resources", "no room", "add a node, or lower the reservations"),
-    ("host-mode port", "host port", "add a node, or publish the port through the routing mesh"),
-    ("max replicas per node", "replica limit", "add a node, or raise --replicas-max-per-node"),
-    ("scheduling constraints", "constraint", "let another node satisfy its constraints, or relax them"),
-    ("", "no suitable node", "add a node that can run it"),
-)
-"""A part of a pending task's reason, its cause, and the fix. The first that matches is reported."""
+_LABELS = {
+    ProblemReason.LOSES_QUORUM: "Would lose quorum",
+    ProblemReason.LOSES_DATA: "Would start without its data",
+    ProblemReason.DEGRADED: "Would be degraded",
+    ProblemReason.STAYS_DOWN: "Would stay down",
+    ProblemReason.DOWN_WITHOUT_QUORUM: "Would stay down",
+}
+_VOLUME_CAUSE = "volume"
+_CAUSES: dict[status_text.PendingReason, tuple[str, str]] = {
+    "resources": ("no room", "add a node, or lower the reservations"),
+    "host-port": ("host port", "add a node, or publish the port through the routing mesh"),
+    "max-replicas": ("replica limit", "add a node, or raise --replicas-max-per-node"),
+    "constraints": ("constraint", "let another node satisfy its constraints, or relax them"),
+    "other": ("no suitable node", "add a node that can run it"),
+}
+"""The cause and the fix that are reported for a task that no node fits."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,7 +50,7 @@ class _Damage:
 
     service: Service | None
     severity: Severity
-    label: str
+    reason: ProblemReason
     cause: str
     detail: str
     fix: str
@@ -66,13 +71,15 @@ def each_node(facts: Facts) -> Steps:
             continue
         damages = yield from simulation.lose([node])
         for damage in damages:
-            key = (damage.service.id if damage.service else "", damage.label, damage.cause)
+            key = (damage.service.id if damage.service else "", damage.reason, damage.cause)
             grouped.setdefault(key, []).append((node, damage))
     problems = []
     for found in grouped.values():
         (first, damage), names = found[0], listed(node.hostname for node, _ in found)
         where = f"without any one of {names}; without {first.hostname}" if found[1:] else f"without {names}"
-        problems.append(_problem(damage, where, "warning" if damage.cause == "volume" else damage.severity))
+        problems.append(
+            _problem(damage, where, "warning" if damage.cause == _VOLUME_CAUSE else damage.severity)
+        )
     return problems
 
 
@@ -85,12 +92,14 @@ def without(facts: Facts, nodes: Sequence[Node]) -> Steps:
 
 def _problem(damage: _Damage, where: str, severity: Severity) -> Problem:
     service = damage.service
+    label = _LABELS[damage.reason]
     return Problem(
         kind="survival",
-        subject=f"{service.id if service else 'cluster'}/{damage.label}/{damage.cause}",
+        subject=f"{service.id if service else 'cluster'}/{label}/{damage.cause}",
         name=service.name if service else "Cluster",
         severity=severity,
-        label=f"{damage.label}: {damage.cause}" if damage.cause else damage.label,
+        reason=damage.reason,
+        label=f"{label}: {damage.cause}" if damage.cause else label,
         detail=f"{where}, {damage.detail}",
         fix=damage.fix,
         link=f"services/{service.id}" if service else "nodes",
@@ -141,7 +150,7 @@ class _Simulation:
             "other tasks keep running, but nothing is replaced or deployed"
         )
         fix = "keep 3 or 5 managers running; add one with 'swarmpy node promote NODE'"
-        return _Damage(None, "critical", "Would lose quorum", "", detail, fix)
+        return _Damage(None, "critical", ProblemReason.LOSES_QUORUM, "", detail, fix)
 
     def _settle(self, state: ClusterState) -> Generator[None, None, ClusterState]:
         """Commit plans until there is none. Surveys are taken to find no volume that is not known."""
@@ -174,7 +183,7 @@ def _damage(
     if not protects_data(state, service) and (notes := left_behind(state, placed)):
         fix = f"run 'swarmpy service update --volume-affinity auto {service.name}'"
         detail = notes[0].replace(" left volume ", " would leave volume ", 1).partition(":")[0]
-        yield _Damage(service, "critical", "Would start without its data", "", detail, fix)
+        yield _Damage(service, "critical", ProblemReason.LOSES_DATA, "", detail, fix)
     if not (missing := slots - {task.slot_key for task in placed}):
         return
     left = len({task.slot_key for task in tasks if _serves(state, task)})
@@ -183,14 +192,12 @@ def _damage(
     pending = [task for task in successors if task.slot_key in missing and not task.node_id]
     cause, reason, fix = _explain(service, pending, has_quorum=has_quorum)
     detail = f"{left} of {left + len(missing)} tasks would run: {reason}"
-    yield _Damage(
-        service,
-        "warning" if left else "critical",
-        "Would be degraded" if left else "Would stay down",
-        cause,
-        detail,
-        fix,
-    )
+    if left:
+        yield _Damage(service, "warning", ProblemReason.DEGRADED, cause, detail, fix)
+    elif has_quorum:
+        yield _Damage(service, "critical", ProblemReason.STAYS_DOWN, cause, detail, fix)
+    else:
+        yield _Damage(service, "critical", ProblemReason.DOWN_WITHOUT_QUORUM, cause, detail, fix)
 
 
 def _explain(service: Service, pending: Sequence[Task], *, has_quorum: bool) -> tuple[str, str, str]:
@@ -206,6 +213,10 @@ def _explain(service: Service, pending: Sequence[Task], *, has_quorum: bool) -> 
     if not pending:
         fix = "use --restart-condition any, without --restart-max-attempts"
         return "restart policy", "its restart policy allows no replacement", fix
-    reason = pending[0].status.err or "it could not be placed"
-    _, cause, fix = next(item for item in _CAUSES if item[0] in reason)
-    return cause, reason.partition(": ")[0] if cause == "volume" else reason, fix
+    error = pending[0].status.err or "it could not be placed"
+    reason = status_text.pending_reason(error)
+    if reason in status_text.VOLUME_REASONS:
+        fix = "replicate its volumes with 'swarmpy volume replicate' or x-replicated, and keep snapshots"
+        return _VOLUME_CAUSE, status_text.without_remedy(error), fix
+    cause, fix = _CAUSES[reason]
+    return cause, error, fix

@@ -11,6 +11,7 @@ from functools import lru_cache
 
 import msgspec
 
+from swarmpy.model import status_text
 from swarmpy.model.labels.devices import NOTHING, Request, request_of
 from swarmpy.model.lifecycle import Availability, NodeState, TaskState, holds_resources
 from swarmpy.model.objects import Node, NodeDescription, Resource, Task
@@ -369,8 +370,8 @@ FILTERS = (
     Filter(
         "resources",
         _resource_filter,
-        "insufficient resources on 1 node",
-        "insufficient resources on {} nodes",
+        status_text.INSUFFICIENT_RESOURCES + " on 1 node",
+        status_text.INSUFFICIENT_RESOURCES + " on {} nodes",
     ),
     Filter("plugins", _plugin_filter, "missing plugin on 1 node", "missing plugin on {} nodes"),
     Filter(
@@ -383,8 +384,8 @@ FILTERS = (
     Filter(
         "constraints",
         _constraint_filter,
-        "scheduling constraints not satisfied on 1 node",
-        "scheduling constraints not satisfied on {} nodes",
+        status_text.CONSTRAINTS_NOT_SATISFIED + " on 1 node",
+        status_text.CONSTRAINTS_NOT_SATISFIED + " on {} nodes",
     ),
     Filter(
         "platforms", _platform_filter, "unsupported platform on 1 node", "unsupported platform on {} nodes"
@@ -398,14 +399,14 @@ FILTERS = (
     Filter(
         "host-ports",
         _host_port_filter,
-        "host-mode port already in use on 1 node",
-        "host-mode port already in use on {} nodes",
+        status_text.HOST_PORT_IN_USE + " on 1 node",
+        status_text.HOST_PORT_IN_USE + " on {} nodes",
     ),
     Filter(
         "max-replicas",
         _max_replicas_filter,
-        "max replicas per node limit exceed",
-        "max replicas per node limit exceed",
+        status_text.MAX_REPLICAS_EXCEEDED,
+        status_text.MAX_REPLICAS_EXCEEDED,
     ),
 )
 """SwarmKit's order, plus `encryption`, `version` and the device filters. A node is counted under the first

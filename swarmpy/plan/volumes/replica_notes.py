@@ -46,7 +46,8 @@ def describe_copy(state: ClusterState, volume: ReplicatedVolume, copy: Replica) 
     text += f" {copy.progress}%" if text == "syncing" else ""
     if volume.is_live and durability.is_unsafe(state, copy):
         text += f", unsafe on {durability.file_system(state.nodes[copy.node_id])}"
-    return f"{text}: {copy.error}" if copy.error and not text.startswith(("down", "left")) else text
+    is_in_use = volume.phase != "retired" and is_reachable(state.nodes.get(copy.node_id))
+    return f"{text}: {copy.error}" if copy.error and is_in_use else text
 
 
 def describe_copies(state: ClusterState, volume: ReplicatedVolume) -> str:

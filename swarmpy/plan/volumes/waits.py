@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
+from swarmpy.model import status_text
 from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import Task, Volume
 from swarmpy.plan.volumes import recovery
@@ -30,13 +31,13 @@ class Wait:
     @property
     def reason(self) -> str:
         """The task's pending reason."""
-        return f"waiting for {self.text}: {self.remedy}" if self.remedy else f"waiting for {self.text}"
+        return status_text.volume_wait_error(self.text, self.remedy)
 
 
 def is_blocked(task: Task) -> bool:
     """Return whether the task's pending reason is a wait for a volume that does not end by itself."""
     is_pending = task.status.state == TaskState.PENDING and task.desired <= TaskState.RUNNING
-    return is_pending and task.status.err.startswith("waiting for volume ") and ": " in task.status.err
+    return is_pending and status_text.pending_reason(task.status.err) == "volume-blocked"
 
 
 def listed(names: Iterable[str]) -> str:

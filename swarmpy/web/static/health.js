@@ -17,11 +17,13 @@ const UNKNOWN = status("idle", "Unknown", "this manager is too old to report a s
 export const serviceStatus = (service) => service.status ?? UNKNOWN;
 export const nodeStatus = (node) => node.status ?? UNKNOWN;
 
+export const LOST = status("bad", "Lost");
+
 export function taskStatus(task) {
   const label = capitalize(task.state);
   if (["failed", "rejected", "orphaned"].includes(task.state)) return status("bad", label);
   if (["complete", "shutdown"].includes(task.state)) return status("idle", label);
-  if (store.nodes.get(task.node)?.state === "down") return status("bad", "Lost");
+  if (store.nodes.get(task.node)?.state === "down") return LOST;
   if (["shutdown", "remove"].includes(task.desired)) return status("idle", "Stopping");
   if (task.state === "running") return status("ok", label);
   return status(task.node ? "busy" : "warn", label);

@@ -22,6 +22,7 @@ from swarmpy.ports import (
     NotLeaderError,
     RemoteError,
     TransportError,
+    UntrustedPeerError,
 )
 from tests.adapters.wire.conftest import NodeFactory, address_of
 from tests.plugins.event_loops import virtual_now
@@ -129,7 +130,7 @@ async def test_dialling_another_cluster(town: NodeFactory) -> None:
     town.wires += [same_ca, other_ca]
     for server, reason in ((same_ca, "belongs to cluster c2"), (other_ca, "self.signed|unable to get")):
         await server.start("127.0.0.1:0")
-        with pytest.raises(TransportError, match=f"not a manager of this cluster: .*({reason})"):
+        with pytest.raises(UntrustedPeerError, match=f"not a manager of this cluster: .*({reason})"):
             await town.transport("m2").call(address_of(server), "ping", {})
 
 

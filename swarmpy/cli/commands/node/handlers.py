@@ -12,6 +12,7 @@ from swarmpy.cli.format.output import echo, print_inspect, print_list, remove_ea
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.cli.parser.values import parse_key_values
 from swarmpy.client.api import ApiError, Client, filter_query, path_segment
+from swarmpy.model import status_text
 
 _WRITE_ATTEMPTS = 5
 _HEADERS = {
@@ -27,8 +28,6 @@ _HEADERS = {
     "SwarmpyVersion": "SWARMPY VERSION",
 }
 _DEFAULT_COLUMNS = ("_SHOWN", "Hostname", "Status", "Availability", "ManagerStatus", "EngineVersion")
-_DUPLICATE_NOTICE = "a copy of this node"
-"""How the status message of a node that was cloned begins."""
 _VERSION_COLUMN = "SwarmpyVersion"
 """A swarmpy extension, omitted when no node reports it so that output against Docker Swarm matches
 Docker's.
@@ -100,7 +99,8 @@ def ls(parsed: ParsedArgs) -> int:
     for node in nodes:
         if reason := (node.get("ManagerStatus") or {}).get("Stalled"):
             warn(escape_control(f"Warning: manager {node['Description']['Hostname']} is stalled: {reason}"))
-        if (message := (node.get("Status") or {}).get("Message", "")).startswith(_DUPLICATE_NOTICE):
+        message = (node.get("Status") or {}).get("Message", "")
+        if status_text.duplicate_address(message) is not None:
             warn(escape_control(f"Warning: node {node['Description']['Hostname']}: {message}"))
     return 0
 
@@ -169,7 +169,7 @@ def _update_node(client: Client, edit: Callable[[], Any]) -> Any:
             response = client.call("POST", f"/nodes/{node['ID']}/update", node["Spec"], query=query)
             break
         except ApiError as error:
-            if not retries_left or "update out of sequence" not in error.text:
+            if not retries_left or error.reason != "stale-version":
                 raise
     for warning in (response or {}).get("Warnings") or []:
         warn(escape_control(f"Warning: {warning}"))

@@ -30,7 +30,7 @@ def request(client: Client, subject: str, action: str) -> list[str]:
     try:
         services: list[dict[str, Any]] = client.call("POST", f"/swarmpy/v1/{subject}/{action}")["services"]
     except ApiError as error:
-        if error.text != "page not found":
+        if error.reason != "unknown-route":
             raise
         raise CommandError(f"the daemon is too old to {action} an update: upgrade it to 0.3.0") from None
     for service in services:

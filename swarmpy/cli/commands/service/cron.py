@@ -65,7 +65,7 @@ def _call(client: Client, method: str, path: str) -> Any:
     try:
         return client.call(method, f"/swarmpy/v1/services/{path}")
     except ApiError as error:
-        if error.text != "page not found":
+        if error.reason != "unknown-route":
             raise
         raise CommandError("this daemon is too old for jobs: upgrade it") from None
 

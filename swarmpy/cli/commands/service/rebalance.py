@@ -27,7 +27,7 @@ def rebalance(parsed: ParsedArgs) -> int:
     try:
         services = client.call("POST", "/swarmpy/v1/rebalance", request)["services"]
     except ApiError as error:
-        if error.text != "page not found":
+        if error.reason != "unknown-route":
             raise
         raise CommandError("this daemon is too old to rebalance services: upgrade it") from None
     echo_lines(_plan_lines(services))

@@ -38,7 +38,7 @@ def _request_restart(client: Client, service: dict[str, Any]) -> None:
     try:
         reply = client.call("POST", f"/swarmpy/v1/services/{service['ID']}/restart")
     except ApiError as error:
-        if error.text != "page not found":
+        if error.reason != "unknown-route":
             raise
         raise CommandError(
             "this daemon is too old to restart services: upgrade it, or use `swarmpy service update --force`"

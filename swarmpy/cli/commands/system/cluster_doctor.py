@@ -21,9 +21,9 @@ def doctor(parsed: ParsedArgs) -> int:
             "/swarmpy/v1/doctor", **({"without": ",".join(without)} if without else {})
         )
     except ApiError as error:
-        if error.status == 404 and "page not found" in error.message:
+        if error.reason == "unknown-route":
             raise CommandError("this manager is too old for doctor --cluster: upgrade it to 0.3.0") from None
-        if error.status != 503 or "leader" not in error.message:
+        if error.reason != "no-leader":
             raise
         report = _without_leader(error.message, without)
     if parsed.get_str("format") == "json":
@@ -38,6 +38,7 @@ def _without_leader(message: str, without: list[str]) -> dict[str, Any]:
         "kind": "lost-quorum",
         "name": "Cluster",
         "severity": "critical",
+        "reason": "",
         "label": "Quorum lost",
         "detail": message,
         "fix": "try another manager, as this one may be cut off; otherwise bring managers back, "

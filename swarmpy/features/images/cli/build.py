@@ -45,6 +45,10 @@ _BUILDKIT_NETWORKS = ("", "default", "host", "none")
 _OTHER_ENGINES = ("DOCKER_CONTEXT", "DOCKER_TLS", "DOCKER_TLS_VERIFY", "DOCKER_CERT_PATH", "BUILDKIT_HOST")
 
 
+class NoEmulatorError(CommandError):
+    """A build failed because this machine cannot run the programs of its platform."""
+
+
 def buildkit_reason(build: Build, dockerfile: str, environ: Mapping[str, str]) -> str:
     """Return what needs BuildKit, or "" if the Engine's classic builder can run the build."""
     keys = [key for key in ("secrets", "ssh", "additional_contexts", "cache_to") if getattr(build, key)]
@@ -95,10 +99,10 @@ def build_all(client: Client, builds: Sequence[Build], *, quiet: bool, record: b
             if quiet:
                 for line in tail:
                     warn(line)
-            hint = EMULATION_HINT if any("exec format error" in line for line in tail) else ""
-            raise CommandError(
-                f"{build.where}: cannot build {build.title}: {error}\n{hint}Nothing was changed."
-            ) from None
+            failure = f"{build.where}: cannot build {build.title}: {error}"
+            if any("exec format error" in line for line in tail):
+                raise NoEmulatorError(f"{failure}\n{EMULATION_HINT}Nothing was changed.") from None
+            raise CommandError(f"{failure}\nNothing was changed.") from None
 
 
 @contextmanager

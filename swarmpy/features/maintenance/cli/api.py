@@ -14,7 +14,6 @@ from swarmpy.model.labels import reboot
 
 POLL_INTERVAL = 1.0
 OUTAGE_TIMEOUT = 60.0
-_CONFLICT = "update out of sequence"
 
 
 def wait_until(obstacle: Callable[[], str], seconds: float, what: str) -> None:
@@ -39,7 +38,7 @@ def patiently(request: Callable[[], Any]) -> Any:
         try:
             return request()
         except CommandError as error:
-            is_final = isinstance(error, ApiError) and error.status != 503 and _CONFLICT not in error.text
+            is_final = isinstance(error, ApiError) and error.status != 503 and error.reason != "stale-version"
             if is_final or time.monotonic() > deadline:
                 raise
         time.sleep(POLL_INTERVAL)
@@ -68,7 +67,7 @@ class Api:
         try:
             return list(self.get("/swarmpy/v1/doctor", without=node_id)["findings"])
         except ApiError as error:
-            if error.status == 404 and "page not found" in error.text:
+            if error.reason == "unknown-route":
                 raise CommandError("this needs 0.3.0 on the manager: upgrade it with install.sh") from None
             raise
 

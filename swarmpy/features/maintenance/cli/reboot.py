@@ -19,9 +19,11 @@ from swarmpy.features.maintenance.cli.machine import Machine
 from swarmpy.features.maintenance.cli.rollout import Rollout, rollout
 from swarmpy.features.maintenance.plan import downtime, order, resume
 from swarmpy.features.maintenance.plan.cluster import Cluster, Node
+from swarmpy.features.maintenance.plan.older_replies import departure_reason
 from swarmpy.host import kernels
 from swarmpy.host.installation import REBOOT_REQUIRED
 from swarmpy.model.labels.reboot import Reboot
+from swarmpy.model.reasons import DepartureReason
 
 NOTICE_TIME = 5.0
 """Seconds for a load balancer outside the cluster to notice that the node's health path answers 503."""
@@ -267,7 +269,7 @@ def _why_not_empty(run: Rollout, node: Node) -> str:
     """
     for task in run.api.client.get(f"/swarmpy/v1/nodes/{node.id}/progress")["tasks"]:
         is_unplaced = task["replacement"] in ("new", "pending")
-        is_held = "nothing else serves its routes" in task.get("error", "")
+        is_held = departure_reason(task) == DepartureReason.SERVES_ROUTES
         if not (is_unplaced and task["left"]) and not (is_held and run.parsed.get_bool("allow-downtime")):
             return f"{task['name']}: {task.get('error') or task['detail']}"
     return ""

@@ -7,8 +7,10 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 
 from swarmpy.features.maintenance.plan.cluster import Cluster, Json, Node, version_key
+from swarmpy.features.maintenance.plan.older_replies import finding_reason
 from swarmpy.features.maintenance.plan.order import Refusal
 from swarmpy.model.labels import ROUTES_LABEL
+from swarmpy.model.reasons import ProblemReason
 
 PLANNED_REBOOTS = (0, 4, 0)
 """The first version whose leader acts on the label of a planned reboot."""
@@ -86,7 +88,7 @@ def outages(cluster: Cluster, node: Node, workload: Workload, *, move_volumes: b
     found = {
         item["name"]: item["detail"]
         for item in workload.findings
-        if item["label"].startswith("Would stay down") and not item["label"].endswith("lost quorum")
+        if finding_reason(item) == ProblemReason.STAYS_DOWN
     }
     is_alone = all(item.id == node.id or item.availability != "active" for item in cluster.nodes.values())
     is_moved = knows_reboots(cluster) or move_volumes or not workload.with_data
@@ -106,7 +108,7 @@ def outages(cluster: Cluster, node: Node, workload: Workload, *, move_volumes: b
 
 
 def _is_unsimulated(workload: Workload) -> bool:
-    return any(item["label"] == "Would lose quorum" for item in workload.findings)
+    return any(finding_reason(item) == ProblemReason.LOSES_QUORUM for item in workload.findings)
 
 
 def _stops_first(spec: Json, count: int) -> bool:

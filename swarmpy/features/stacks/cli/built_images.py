@@ -31,7 +31,7 @@ Pins = dict[str, tuple[str, Any]]
 def build(client: Client, project: compose.Project, name: str, *, quiet: bool) -> Built:
     """Build the stack's images on the Engine of `engine_for`, and return their names. Raises CommandError."""
     from swarmpy.features.images.cli import build_plan
-    from swarmpy.features.images.cli.build import EMULATION_HINT, build_all
+    from swarmpy.features.images.cli.build import EMULATION_HINT, NoEmulatorError, build_all
     from swarmpy.features.images.cli.own_engine import engine_for
 
     try:
@@ -56,8 +56,8 @@ def build(client: Client, project: compose.Project, name: str, *, quiet: bool) -
     wanted = [chosen.get(item.image, item) for item in builds]
     try:
         build_all(engine, build_plan.plan(wanted, native), quiet=quiet, record=engine is client)
-    except CommandError as error:
-        if wanted == builds or EMULATION_HINT not in error.message:
+    except NoEmulatorError:
+        if wanted == builds:
             raise
         warn(f"Warning: building again without `platform`. {EMULATION_HINT.strip()}")
         build_all(engine, build_plan.plan(builds, native), quiet=quiet, record=engine is client)

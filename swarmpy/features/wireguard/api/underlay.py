@@ -10,7 +10,6 @@ from swarmpy.api.context import ApiContext
 from swarmpy.api.errors import plain_errors
 from swarmpy.api.router import Route
 from swarmpy.model.commands import RotateTunnelKeys, UpdateUnderlay
-from swarmpy.model.lifecycle import MESSAGE_LEFT
 from swarmpy.model.network.tunnels import Tunnel, UnderlaySpec
 from swarmpy.model.objects import Node
 from swarmpy.plan import levels
@@ -35,7 +34,7 @@ class UnderlayApi:
         state = await self._context.control().read_state()
         settings = state.cluster.wireguard if state.cluster else None
         change = state.cluster.underlay_change if state.cluster else None
-        nodes = (node for node in state.nodes if node.status.message != MESSAGE_LEFT)
+        nodes = (node for node in state.nodes if not node.status.has_left)
         return render.json_response(
             {
                 "Mode": "wireguard" if settings and settings.active else "plain",

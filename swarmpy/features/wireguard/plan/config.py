@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from swarmpy.features.wireguard.plan.addresses import probe_address
-from swarmpy.model.lifecycle import MESSAGE_LEFT, Role
+from swarmpy.model.lifecycle import Role
 from swarmpy.model.network import addressing
 from swarmpy.model.network.host_usage import NOT_A_LAN
 from swarmpy.model.network.tunnels import DEFAULT_MTU, Tunnel, TunnelConfig, TunnelPeer, join_endpoint
@@ -15,12 +15,7 @@ MAX_LAN_CANDIDATES = 2
 
 def members(state: ClusterState) -> list[tuple[Node, Tunnel]]:
     """Return the nodes that have a tunnel and have not left, ordered by ID."""
-    return [(node, node.tunnel) for node in state.nodes if node.tunnel and not has_left(node)]
-
-
-def has_left(node: Node) -> bool:
-    """Return whether the node has left the cluster, and is only still listed."""
-    return node.status.message == MESSAGE_LEFT
+    return [(node, node.tunnel) for node in state.nodes if node.tunnel and not node.status.has_left]
 
 
 def relay_of(one: Node, other: Node) -> str:

@@ -9,7 +9,7 @@ from itertools import permutations
 from msgspec.structs import replace
 
 from swarmpy.features.wireguard.plan import addresses
-from swarmpy.features.wireguard.plan.config import has_left, relay_of
+from swarmpy.features.wireguard.plan.config import relay_of
 from swarmpy.features.wireguard.plan.paths import Connectivity, Reports
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.lifecycle import NodeState
@@ -66,7 +66,7 @@ def to_plain(now: int, state: ClusterState, cluster: Cluster) -> list[Change]:
 
 
 def _ready_nodes(state: ClusterState) -> list[Node]:
-    nodes = [node for node in state.nodes if not has_left(node)]
+    nodes = [node for node in state.nodes if not node.status.has_left]
     if missing := [node.hostname for node in nodes if node.status.state is not NodeState.READY]:
         raise FailedPrecondition(
             f"cannot check the paths to nodes that are not ready: start or remove {', '.join(missing)}"

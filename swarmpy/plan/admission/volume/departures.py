@@ -45,6 +45,8 @@ class _Departure:
     """The names that confirm it: the volume's own and, first, the template that it comes from."""
     successor: str
     """What the task gets there instead, or "" if that is the container's own directory."""
+    to_other_volume: bool
+    """Whether the successor is a named volume, into which the data could be imported."""
 
 
 def check(
@@ -70,7 +72,7 @@ def check(
         f"service {new.name} has its data at {first.path} in volume {first.volume}, and would get "
         f"{first.successor} there instead: keep the volume, or confirm with --leave-volume "
         f"{shlex.quote(names)} in a 'service update' (the label {LEAVE_LABEL}, under deploy.labels in a "
-        f"stack file), which deletes nothing{carry_over if first.successor.startswith('volume ') else ''}"
+        f"stack file), which deletes nothing{carry_over if first.to_other_volume else ''}"
     )
 
 
@@ -133,8 +135,13 @@ def _departures(state: ClusterState, old: Service, new: Service) -> Iterator[_De
                 successor = "the project's read-only files"
             is_gone = all(item.source != mount.source for item in named.values())
             if successor or (successor is not None and is_gone and not is_from_image(mount)):
+                is_renamed = path in named and named[path].source != mount.source
                 yield _Departure(
-                    path, mount.source, (templates.get(path, mount.source), mount.source), successor
+                    path,
+                    mount.source,
+                    (templates.get(path, mount.source), mount.source),
+                    successor,
+                    to_other_volume=is_renamed and path not in delivered,
                 )
 
 

@@ -14,6 +14,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Protocol
 
+from swarmpy.model import status_text
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.messages import AssignedTask
 from swarmpy.model.objects import Task
@@ -186,7 +187,7 @@ def describe_wait(assigned: AssignedTask, one: StartedContainer) -> str:
 def reported_wait(task: Task) -> str:
     """Return what a starting task's agent says that it waits for, or ""."""
     is_starting = task.status.state is TaskState.STARTING and task.desired is TaskState.RUNNING
-    return task.status.message.partition(": ")[2] if is_starting else ""
+    return status_text.starting_note(task.status.message) if is_starting else ""
 
 
 def missing_ports(

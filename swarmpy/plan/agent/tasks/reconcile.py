@@ -13,6 +13,7 @@ from collections.abc import Iterable, Mapping
 
 import msgspec
 
+from swarmpy.model import status_text
 from swarmpy.model.labels.devices import Request, request_of
 from swarmpy.model.lifecycle import TERMINAL, UNHEALTHY, TaskState
 from swarmpy.model.limits import MAX_EXPOSED_PORTS
@@ -458,7 +459,7 @@ def _report_starting(now: int, local: LocalTask, container: Container, note: str
     message = _noted(TaskState.STARTING, note)
     if local.status.state < TaskState.STARTING:
         return (Report(local.id, _next_status(now, local, TaskState.STARTING, message, container)),)
-    if note == local.status.message.partition(": ")[2]:
+    if note == status_text.starting_note(local.status.message):
         return ()
     return _report_details(now, local, container, message)
 

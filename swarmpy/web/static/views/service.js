@@ -18,7 +18,7 @@ import {
 } from "../components.js";
 import { h } from "../dom.js";
 import { capitalize, count, number, toDate, withoutDigest } from "../format.js";
-import { serviceStatus, severity, taskStatus } from "../health.js";
+import { LOST, serviceStatus, severity, taskStatus } from "../health.js";
 import { poll, store, where } from "../store.js";
 import { canaryCard, updateAction } from "./canary.js";
 import { explainPanel } from "./explain.js";
@@ -35,7 +35,7 @@ function rolloutCard(service) {
   const { current, running, total, update } = service;
   const [value, unit] = service.job ? [service.completed, "completed"] : [current, "running the current spec"];
   const outdated = !service.job && running > current && `${count(running - current, "task")} on a previous spec`;
-  const tasks = where("tasks", "service", service.id).filter((task) => taskStatus(task).label !== "Lost");
+  const tasks = where("tasks", "service", service.id).filter((task) => taskStatus(task) !== LOST);
   return card(
     "Rollout",
     muted("Changed ", time(service.updated_at)),

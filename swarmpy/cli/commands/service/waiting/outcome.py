@@ -12,6 +12,7 @@ from typing import Any
 from swarmpy.cli.format.human import escape_control
 from swarmpy.cli.parser.definitions import CommandError
 from swarmpy.client.api import ApiError, Client
+from swarmpy.model import status_text
 
 Status = dict[str, Any]
 IsNew = Callable[[str, str], bool]
@@ -85,7 +86,7 @@ class OutcomeReporter:
         self.rolled_back = True
         update = read_status(client, service["ID"]).get("update") or {}
         text = f"Warning: the update of service {service['Spec']['Name']} did not take effect: it "
-        if because := update.get("message", "").partition("update rolled back because ")[2]:
+        if because := status_text.traffic_verdict(update.get("message", "")):
             self._report(escape_control(f"{text}was rolled back because {because}"))
             return
         text += "was rolled back" + (

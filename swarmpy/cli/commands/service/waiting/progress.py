@@ -39,6 +39,7 @@ from swarmpy.cli.format.progress import (
 from swarmpy.cli.parser.definitions import CommandError
 from swarmpy.client.api import Client, path_segment
 from swarmpy.client.outage import outlast_outage
+from swarmpy.model import status_text
 
 DEFAULT_MONITOR = 5_000_000_000
 STATE_ORDER = {
@@ -425,7 +426,7 @@ class ServiceProgress:
             return
         if status.get("Err"):
             self._writer.update_line(key, status["Err"])
-        elif status["State"] == "starting" and status.get("Message", "").startswith("starting: "):
+        elif status["State"] == "starting" and status_text.starting_note(status.get("Message", "")):
             self._writer.update_line(key, status["Message"])
         elif (
             STATE_ORDER.get(task.get("DesiredState", ""), 99) <= RUNNING

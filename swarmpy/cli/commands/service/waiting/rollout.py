@@ -21,6 +21,7 @@ from swarmpy.cli.format.progress import POLL_INTERVAL, ProgressWriter, QuietProg
 from swarmpy.cli.parser.definitions import CommandError
 from swarmpy.client.api import Client
 from swarmpy.client.outage import outlast_outage
+from swarmpy.model.status_text import CLEAN_EXIT
 
 BRIEF_WAIT = 2.0
 """Seconds for which a restarted task's wait for a node does not replace the line about its failure."""
@@ -175,7 +176,7 @@ def failure_hint(status: dict[str, Any]) -> str:
         return f"the stable version keeps running; see 'swarmpy explain {name}' and 'service logs {name}'"
     if status.get("held") or status["pending"]:  # tasks that have not started have no logs
         return f"see 'swarmpy explain {name}'"
-    if failing.get("cause") == "exit code 0":
+    if failing.get("cause") == CLEAN_EXIT:
         return (
             "it exits with 0, and a service is started again by default: to run it only once, set "
             '`restart: "no"` in the stack file, or --restart-condition none'

@@ -94,8 +94,8 @@ def _apply_steps(ledger: Ledger, release: Release, admit: AdmitStep, *, at_least
             break
         ledger.apply(changes)
         done += 1
-        if step.subject.startswith("service "):
-            changed.add(step.subject.removeprefix("service "))
+        if step.service_name:
+            changed.add(step.service_name)
     if done:
         release = replace(release, steps=steps.encode(remaining[done:]), changed=tuple(sorted(changed)))
         release = replace(release, applied=release.applied + done, applied_at=ledger.now)

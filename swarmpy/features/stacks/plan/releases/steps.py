@@ -22,6 +22,12 @@ class StoredStep(codec.StrictStruct, frozen=True, kw_only=True):
     """The IDs of removed services whose tasks must have stopped first."""
     ignores_dependencies: bool = False
 
+    @property
+    def service_name(self) -> str:
+        """The name of its object if that is a service, or else ""."""
+        kind, _, name = self.subject.partition(" ")
+        return name if kind == "service" else ""
+
 
 def from_plan(steps: Iterable[Step]) -> list[StoredStep]:
     """Return those of a plan's steps that have a command."""

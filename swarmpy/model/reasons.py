@@ -1,0 +1,28 @@
+"""The reason codes that the API sends beside a message, so that clients need not search its text."""
+
+from __future__ import annotations
+
+from enum import StrEnum
+
+
+class ProblemReason(StrEnum):
+    """Tells problems of one kind apart."""
+
+    OTHER = ""
+    FAILING = "failing"
+    LAST_RUN_FAILED = "last-run-failed"
+    # What the loss of nodes would do:
+    LOSES_QUORUM = "loses-quorum"
+    LOSES_DATA = "loses-data"
+    DEGRADED = "degraded"
+    STAYS_DOWN = "stays-down"
+    DOWN_WITHOUT_QUORUM = "down-without-quorum"
+    """No leader would replace the service's tasks, so it is not known whether another node could run them."""
+
+
+class DepartureReason(StrEnum):
+    """Why a task stays on a node that it should leave."""
+
+    OTHER = ""
+    SERVES_ROUTES = "serves-routes"
+    """It has nowhere to go, and nothing else serves its routes."""

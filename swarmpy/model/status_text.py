@@ -1,0 +1,89 @@
+"""Typed reasons for the statuses that are stored as text alone.
+
+Docker's API gives a task, an update and a node a message but no reason code, and every release has stored
+only that message. The phrases here are therefore a stored format and must not be reworded. Writers build
+their messages from them, and readers call the functions below instead of searching a message.
+tests/upgrade/test_reasons.py checks both sides against what a release wrote.
+"""
+
+from __future__ import annotations
+
+from typing import Literal
+
+INSUFFICIENT_RESOURCES = "insufficient resources"
+HOST_PORT_IN_USE = "host-mode port already in use"
+MAX_REPLICAS_EXCEEDED = "max replicas per node limit exceed"
+CONSTRAINTS_NOT_SATISFIED = "scheduling constraints not satisfied"
+MESSAGE_ROLLED_BACK = "update rolled back"
+"""Begins the message of a rollback that a failure has started."""
+MESSAGE_MAY_HAVE_MIGRATED = "it was not rolled back, because the new image may have migrated the data in"
+CLEAN_EXIT = "exit code 0"
+"""The cause that the API gives for a crash loop whose tasks end without an error."""
+_WAITING = "waiting for"
+_DUPLICATE = "a copy of this node at "
+
+PendingReason = Literal[
+    "volume-busy", "volume-blocked", "resources", "host-port", "max-replicas", "constraints", "other"
+]
+"""The wait for a busy volume ends by itself, and that for a blocked one needs a person."""
+VOLUME_REASONS: tuple[PendingReason, ...] = ("volume-busy", "volume-blocked")
+UpdateReason = Literal["rolled-back", "may-have-migrated", "other"]
+
+_FILTER_REASONS: dict[str, PendingReason] = {
+    INSUFFICIENT_RESOURCES: "resources",
+    HOST_PORT_IN_USE: "host-port",
+    MAX_REPLICAS_EXCEEDED: "max-replicas",
+    CONSTRAINTS_NOT_SATISFIED: "constraints",
+}
+"""If nodes are rejected for several reasons, the first of these counts."""
+
+
+def volume_wait_error(subject: str, remedy: str) -> str:
+    """Return the error of a task that waits for `subject`, which begins with "volume" and has no colon."""
+    return f"{_WAITING} {subject}: {remedy}" if remedy else f"{_WAITING} {subject}"
+
+
+def without_remedy(error: str) -> str:
+    """Return a `volume_wait_error` without its remedy."""
+    return error.partition(": ")[0]
+
+
+def pending_reason(error: str) -> PendingReason:
+    """Return why a task with this error has no node."""
+    if error.startswith(f"{_WAITING} volume "):
+        return "volume-busy" if without_remedy(error) == error else "volume-blocked"
+    for phrase, reason in _FILTER_REASONS.items():
+        if phrase in error:
+            return reason
+    return "other"
+
+
+def update_reason(message: str) -> UpdateReason:
+    """Return what a failure has done to the update with this status message."""
+    if message.startswith(MESSAGE_ROLLED_BACK):
+        return "rolled-back"
+    if MESSAGE_MAY_HAVE_MIGRATED in message:
+        return "may-have-migrated"
+    return "other"
+
+
+def traffic_verdict(message: str) -> str:
+    """Return the verdict on its requests for which an update was rolled back, or "" if there is none."""
+    return message.partition(f"{MESSAGE_ROLLED_BACK} because ")[2]
+
+
+def starting_note(message: str) -> str:
+    """Return what a starting task waits for according to its status message, or ""."""
+    return message.partition(": ")[2]
+
+
+def duplicate_notice(address: str, outcome: str) -> str:
+    """Return the status message of a node whose identity the machine at `address` has claimed too."""
+    return f"{_DUPLICATE}{address} {outcome}"
+
+
+def duplicate_address(message: str) -> str | None:
+    """Return the address in a `duplicate_notice`, or None for any other status message of a node."""
+    if not message.startswith(_DUPLICATE):
+        return None
+    return message.removeprefix(_DUPLICATE).partition(" ")[0]
