@@ -185,7 +185,7 @@ class Agent:
         return await self._network.proxy.totals() if self._network.proxy else {}
 
     def info(self) -> dict[str, str]:
-        """Return `NodeView.info`."""
+        """Return the agent's entries for `NodeView.info`."""
         return {name: value for part in self._parts for name, value in part.info().items()}
 
     def claim(self) -> m.Claim:

@@ -100,4 +100,4 @@ class AgentPart(TaskHooks):
         """Stop with the daemon, and leave containers running."""
 
     async def wipe(self) -> None:
-        """Remove what it has set up, once the tasks and networks of a leaving node are gone."""
+        """Remove what this part has set up, once the tasks and networks of a leaving node are gone."""

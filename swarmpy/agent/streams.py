@@ -46,7 +46,7 @@ class StreamServer:
         """The number of streams by kind in `OWN_LIMITS`, and under "" of all other kinds."""
 
     def add(self, handlers: Iterable[Handler]) -> None:
-        """Serve these kinds too."""
+        """Add handlers for further kinds of stream."""
         self._handlers.update(handlers)
 
     def start(self, request: StreamRequest) -> None:

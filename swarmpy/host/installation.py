@@ -138,7 +138,8 @@ def uninstall(machine: Machine, *, force: bool) -> list[Change]:
             Remove(UNIT),
             _systemctl("daemon-reload"),
         ]
-        changes += [] if machine.in_cluster else [Remove(STATE_DIR), Remove(RUNTIME_DIR)]
+        if not machine.in_cluster:
+            changes += [Remove(STATE_DIR), Remove(RUNTIME_DIR)]
     changes += [Remove(path) for path in (MODULES, KERNEL_HOOK, NEEDRESTART) if path in machine.files]
     changes += _restore_live_restore(machine, record.live_restore_was)
     if RECORD in machine.files:

@@ -55,7 +55,8 @@ class Autoscaler:
                 command, self._histories[service.id] = planner.decide(
                     now, state, service, policy, usage, history
                 )
-                writes += [(service, command)] if command else []
+                if command:
+                    writes.append((service, command))
         await asyncio.gather(*(self._apply(*write) for write in writes))
 
     async def _apply(self, service: Service, command: AutoscaleService) -> None:

@@ -43,7 +43,7 @@ class ManagerPart:
         return {}
 
     def feeds(self) -> Sequence[SessionFeed]:
-        """Return what it adds to the agents' sessions. Called once."""
+        """Return what this part adds to the agents' sessions. Called once."""
         return ()
 
     async def diagnose(self, state: ClusterState) -> Sequence[Finding]:

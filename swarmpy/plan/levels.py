@@ -181,7 +181,8 @@ def used_by_service(spec: ServiceSpec) -> list[FeatureGate]:
     """Return the features that a service with this spec uses."""
     labelled = [feature for label, feature in LABEL_FEATURES.items() if label in spec.labels]
     parsed = constraints.parse_all(spec.task_template.placement.constraints) or ()
-    labelled += [NODE_SETS] if any(one.is_node_set for one in parsed) else []
+    if any(one.is_node_set for one in parsed):
+        labelled.append(NODE_SETS)
     labelled += used_by_affinity(spec.labels)
     labelled += used_by_routes(spec)
     return [*([JOBS] if spec.is_job else []), *labelled, *used_by_template(spec.task_template)]

@@ -46,7 +46,7 @@ class Problem:
     kind: str
     """What it is about, such as `node` or `release`. Part of the API."""
     subject: str
-    """Tells it from others of its kind, and stays the same for as long as it lasts. Usually an ID."""
+    """Distinguishes the problem from others of its kind for as long as it lasts. Usually an ID."""
     name: str
     """The subject as users know it."""
     severity: Severity

@@ -52,7 +52,8 @@ class LogParser:
 
 def _line(stream: int, data: bytes) -> Json:
     text = data[:MAX_LINE_BYTES].decode(errors="replace").removesuffix("\r")
-    text += "…" if len(data) > MAX_LINE_BYTES else ""
+    if len(data) > MAX_LINE_BYTES:
+        text += "…"
     prefix = _PREFIX.match(text)
     time, node, task = prefix.groups() if prefix else ("", "", "")
     text = text[prefix.end() :] if prefix else text

@@ -79,7 +79,10 @@ class IpvsBalancer:
             return await asyncio.to_thread(run_in_netns, sandbox, func, *args)
 
     def _apply(self, sandbox: str, table: SandboxTable, before: SandboxTable | None = None) -> str:
-        """Every sandbox repeats each update, so that leaves the drift of the rest to `observe`."""
+        """Program a sandbox, and return its digest.
+
+        Unchanged VIPs are skipped, because every sandbox repeats each update. `observe` finds their drift.
+        """
         last = self._applied.pop(sandbox, None)
         digest = self._update(
             sandbox, table, _unchanged_vips(last, table) if last and last == before else set()

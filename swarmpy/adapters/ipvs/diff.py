@@ -200,7 +200,10 @@ def partition_commands(
     removals: list[Command] = []
     live = set(numbers.values())
     for command in commands:
-        (updates if number_of(command.mark) in live else removals).append(command)
+        if number_of(command.mark) in live:
+            updates.append(command)
+        else:
+            removals.append(command)
     return updates, removals
 
 

@@ -108,7 +108,8 @@ def _write(family: str, numbers: Mapping[str, int], saved: Sequence[str]) -> Non
         lines += [f"*{table}", f":{_CHAIN} - [0:0]"]
         if numbers:
             lines += [*rules, *(() if jumps == [_JUMP] else [f"-D {line[3:]}" for line in jumps])]
-            lines += [] if jumps == [_JUMP] else [f"-I {_JUMP[3:]}"]
+            if jumps != [_JUMP]:
+                lines.append(f"-I {_JUMP[3:]}")
         else:
             lines += [*(f"-D {line[3:]}" for line in jumps), f"-X {_CHAIN}"]
         lines.append("COMMIT")

@@ -303,5 +303,5 @@ def _fill_chains(hooks: Mapping[str, str], rules: Iterable[tuple[str, str]]) -> 
 
 
 def _remove_chains(hooks: Mapping[str, str]) -> list[str]:
-    """The chains are added first, because deleting one that does not exist would fail."""
+    """Return commands that delete the chains. They add each first, since deleting a missing one fails."""
     return [*_fill_chains(hooks, ()), *(f"delete chain {TABLE} {chain}" for chain in hooks)]

@@ -37,7 +37,10 @@ def redirect_rules(ingress: str, others: Sequence[str], from_node: str) -> list[
 
 
 def _try_address(original: str, candidate: str) -> list[str]:
-    """The socket lookup goes by the packet's destination, so that is changed for it and then restored."""
+    """Return rules that redirect a packet to `candidate` if a socket listens there.
+
+    The socket lookup goes by the packet's destination, so that is changed for it and then restored.
+    """
     arrived = f"ct original ip daddr {original}"
     return [
         f"{arrived} ip daddr set {candidate} {_HAS_LISTENER} dnat ip to {candidate}",

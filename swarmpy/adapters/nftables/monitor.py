@@ -112,7 +112,8 @@ class ChangeMonitor:
             for sock in self._sockets or ():
                 changed, complete = _drain(sock)
                 self._events.update(changed)
-                self._overruns += not complete
+                if not complete:
+                    self._overruns += 1
         except OSError as error:
             logger.warning("cannot read netlink notifications, falling back to polling: error=%s", error)
             self._replace_sockets(None)  # the next `checkpoint` call reopens them

@@ -15,10 +15,10 @@ class TaskProxy(Protocol):
     """What is wrong with it, for `net doctor`."""
 
     def tables_applied(self, seq: int) -> None:
-        """Call `Session.report_applied` once it has the tables up to `seq`, which the kernel now has."""
+        """Call `Session.report_applied` once the proxy has the tables up to `seq`, as the kernel now does."""
 
     async def totals(self) -> Mapping[str, Versions]:
-        """Return what it has served, by service name."""
+        """Return the requests that the proxy has served, by service name."""
 
     async def leave_networks(self) -> None:
         """Stop for good, because the networks are about to be removed. Their tables have been cleared."""

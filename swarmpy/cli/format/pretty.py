@@ -149,7 +149,8 @@ def _kernel_option_lines(spec: dict[str, Any]) -> Lines:
     request = request_of(spec.get("Labels") or {})
     lines = [" Privileged:\ttrue"] if request.privileged else []
     for heading, entries in (("Devices", request.devices), ("Device cgroup rules", request.rules)):
-        lines += [f"{heading}:", *(f" {entry}" for entry in entries)] if entries else []
+        if entries:
+            lines += [f"{heading}:", *(f" {entry}" for entry in entries)]
     if spec.get("CapabilityAdd") or spec.get("CapabilityDrop"):
         lines.append("Capabilities:")
         lines += [
@@ -216,9 +217,12 @@ def _resource_lines(resources: dict[str, Any] | None) -> Lines:
         memory = amounts.get("MemoryBytes") or 0
         if cpus > 0 or memory > 0 or amounts.get("Pids"):
             lines.append(f" {heading}:")
-            lines += [f"  CPU:\t\t{cpus / 1e9:g}"] if cpus else []
-            lines += [f"  Memory:\t{format_bytes(memory)}"] if memory else []
-            lines += [f"  PIDs:\t\t{amounts['Pids']}"] if amounts.get("Pids") else []
+            if cpus:
+                lines.append(f"  CPU:\t\t{cpus / 1e9:g}")
+            if memory:
+                lines.append(f"  Memory:\t{format_bytes(memory)}")
+            if amounts.get("Pids"):
+                lines.append(f"  PIDs:\t\t{amounts['Pids']}")
     return lines
 
 

@@ -50,7 +50,8 @@ def duration(nanoseconds: int | None) -> str | None:
     rest = abs(nanoseconds)
     for unit in ("h", "m", "s", "ms", "us", "ns"):
         count, rest = divmod(rest, NANOSECONDS[unit])
-        text += f"{count}{unit}" if count else ""
+        if count:
+            text += f"{count}{unit}"
     return ("-" if nanoseconds < 0 else "") + (text or "0s")
 
 

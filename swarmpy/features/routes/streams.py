@@ -42,7 +42,7 @@ class AccessLog:
         self._readers: dict[str, asyncio.Task[None]] = {}
         self._later = asyncio.Queue[list[Line]](2)
         self._existing: list[Line] | None = []
-        """None once they have been yielded."""
+        """The lines that were in the logs at the start, or None once they have been yielded."""
         self._since: dict[str, int] = {}
         """By node ID, where to resume."""
 

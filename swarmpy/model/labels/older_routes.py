@@ -19,8 +19,10 @@ def new_options(text: str) -> list[str]:
     """Return what a valid label has that 0.3.0 cannot read. An option with its default value counts too."""
     keys = {field.partition("=")[0].strip() for field in re.split(r"[,;\n]", text) if "=" in field}
     found = [key for key in NEW_OPTIONS if key in keys]
-    found += [HTTPS] if any(route.protocol == "https" for route in parse(text)) else []
-    found += [CATCH_ALL] if any(route.host == ANY_HOST for route in parse(text)) else []
+    if any(route.protocol == "https" for route in parse(text)):
+        found.append(HTTPS)
+    if any(route.host == ANY_HOST for route in parse(text)):
+        found.append(CATCH_ALL)
     return found
 
 

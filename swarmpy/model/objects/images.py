@@ -52,7 +52,7 @@ class Image(Object, frozen=True, kw_only=True, tag="image"):
 
     @property
     def config(self) -> Blob:
-        """The configuration."""
+        """The blob that holds the image's configuration."""
         return Blob(self.digest, self.config_size)
 
     @property

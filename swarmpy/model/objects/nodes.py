@@ -44,7 +44,7 @@ class ReplicaSupport(msgspec.Struct, frozen=True, kw_only=True):
     """Whether a node can hold copies of replicated volumes."""
 
     problem: str = ""
-    """Why it cannot, and what to install."""
+    """Why the node cannot hold copies, and what to install."""
     has_copies: bool = False
     room: int | None = None
     """The bytes that a new copy could reserve, slightly overstated. None if that is not known."""

@@ -303,7 +303,7 @@ class Service(Object, frozen=True, kw_only=True, tag="service"):
 
     @property
     def is_between_runs(self) -> bool:
-        """Whether it is a scheduled job with no run in progress, so that it must get no task."""
+        """Whether the service is a scheduled job with no run in progress, so that it must get no task."""
         return self.runs is not None and not any(run.state == "running" for run in self.runs.history)
 
     @property

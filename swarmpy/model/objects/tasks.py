@@ -138,12 +138,12 @@ class Task(Object, frozen=True, kw_only=True, tag="task"):
 
     @property
     def only_pulls(self) -> bool:
-        """Whether it only fetches an update's image (see `plan.orchestrator.update_pull`)."""
+        """Whether the task only fetches an update's image (see `plan.orchestrator.update_pull`)."""
         return PULL_LABEL in self.labels
 
     @property
     def kept(self) -> bool:
-        """Whether it goes on serving, whatever its desired state, until its replacement can run."""
+        """Whether the task goes on serving, whatever its desired state, until its replacement can run."""
         return self.labels.get(ADOPTED_LABEL) == KEPT and self.status.state is TaskState.RUNNING
 
     @property

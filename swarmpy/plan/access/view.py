@@ -51,7 +51,7 @@ class Visibility:
         return [service for owner in self._owners for service in owner.own_services]
 
     def tasks(self) -> Iterable[Task]:
-        """Yield their tasks, including those that are still stopping after their service was removed."""
+        """Yield the visible services' tasks, and those still stopping after their service was removed."""
         for service in self.services:
             yield from (self.state.task_map_of(service.id) or {}).values()
         for key in self.state.removed_services_with_tasks():

@@ -36,7 +36,7 @@ MAX_IMAGE_VOLUMES = 4
 MAX_PATH_LENGTH = 200
 """What is stored of the volumes that a task's image declares."""
 MAX_KEPT_VOLUMES = 16
-"""How many of them a task can keep."""
+"""How many of its image's volumes a task can keep."""
 MAX_ROUTE_LENGTH = 253 + 200
 """The longest host and path of a route."""
 
@@ -53,7 +53,8 @@ def report(now: int, state: ClusterState, command: ReportTasks) -> Admitted:
         updated = _transition(now, task, replace(status, missing_volumes=()) if names else status)
         if updated is not None:
             changes.append(Put(updated, f"node reported {status.state.api_name}"))
-            missed += [(task, names)] if names and task.status.state not in TERMINAL else []
+            if names and task.status.state not in TERMINAL:
+                missed.append((task, names))
     return [*changes, *missing.record(state, missed)], Result(id=command.node)
 
 

@@ -67,12 +67,17 @@ def sent_since(
     last: Mapping[str, TaskTraffic],
 ) -> judge.Sent:
     """Return the requests to each version between two readings of the tasks' totals."""
-    sides = [TaskTraffic(), TaskTraffic()]
+    to_stable = TaskTraffic()
+    to_canary = TaskTraffic()
     for task in state.tasks_of(service.id):
         if task.id in last and (canary.includes(task) or not task.is_canary):
             added = last[task.id].total.since(first.get(task.id, TaskTraffic()).total)
-            sides[task.is_canary] += TaskTraffic(added, last[task.id].waiting)
-    return judge.Sent(*sides)
+            sent = TaskTraffic(added, last[task.id].waiting)
+            if task.is_canary:
+                to_canary += sent
+            else:
+                to_stable += sent
+    return judge.Sent(to_stable, to_canary)
 
 
 def step_age(now: int, canary: Canary) -> float:

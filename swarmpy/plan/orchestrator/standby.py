@@ -11,7 +11,7 @@ from swarmpy.model.objects import Service, Task
 from swarmpy.model.specs import SECOND, UpdateConfig
 
 MAX_SUSPICION = 120 * SECOND
-"""How long it stays while the new version's requests are suspected of failing (see `plan.traffic`)."""
+"""How long a standby task stays while the new version is suspected of failing (see `plan.traffic`)."""
 
 
 def standby_until(service: Service, config: UpdateConfig, old: Task, successor: Task) -> int:

@@ -343,7 +343,8 @@ class NodeSet:
             self.infos.append(info)
             self.ranks[node.id] = rank
             self._ready |= info.ready << rank
-            self.last_resort |= is_last_resort(node) << rank
+            if is_last_resort(node):
+                self.last_resort |= 1 << rank
             self._nodes_by_load[info.active_tasks] = self._nodes_by_load.get(info.active_tasks, 0) | 1 << rank
             if rank % YIELD_EVERY == 0:
                 yield

@@ -219,7 +219,7 @@ def _previous_tasks(state: ClusterState, service: Service, started_at: int) -> l
 
 
 def _last_serving(service: Service, tasks: list[Task], started_at: int) -> list[Task]:
-    """Return those that served when the update began, or else until a failed update stopped them."""
+    """Return the tasks that served when the update began, or else until a failed update stopped them."""
     if serving := [task for task in tasks if _served_at(task, started_at)]:
         return serving
     previous = (task for task in tasks if task.spec_version == service.previous_spec_version)

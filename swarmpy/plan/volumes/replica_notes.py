@@ -43,7 +43,8 @@ def copy_state(state: ClusterState, volume: ReplicatedVolume, copy: Replica) -> 
 def describe_copy(state: ClusterState, volume: ReplicatedVolume, copy: Replica) -> str:
     """Return the copy's state, with a resync's progress, an unsafe file system and the last error."""
     text = copy_state(state, volume, copy)
-    text += f" {copy.progress}%" if text == "syncing" else ""
+    if text == "syncing":
+        text += f" {copy.progress}%"
     if volume.is_live and durability.is_unsafe(state, copy):
         text += f", unsafe on {durability.file_system(state.nodes[copy.node_id])}"
     is_in_use = volume.phase != "retired" and is_reachable(state.nodes.get(copy.node_id))

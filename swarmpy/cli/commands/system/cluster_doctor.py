@@ -62,7 +62,8 @@ def format_report(report: dict[str, Any]) -> list[str]:
     lines = []
     for finding in report["findings"]:
         lines.append(f"{finding['severity'].upper():10}{finding['name']}: {finding['label']}")
-        lines += [f"{'':10}{finding['detail']}"] if finding["detail"] else []
+        if finding["detail"]:
+            lines.append(f"{'':10}{finding['detail']}")
         lines += [f"{'':10}Fix: {finding['fix']}", ""]
     counts = Counter(finding["severity"] for finding in report["findings"])
     if counts:

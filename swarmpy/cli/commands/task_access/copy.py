@@ -130,7 +130,8 @@ class _Copy:
                 sys.stdout.buffer.writelines(chunks)
                 return
             target = _local_target(destination, name, source_is_dir=found.is_dir)
-            file, strip = io.BufferedReader(_ChunkReader(chunks)), 1 if _base_name(source) else 0
+            file = io.BufferedReader(_ChunkReader(chunks))
+            strip = 1 if _base_name(source) else 0
             archive.extract(file, target, strip=strip, owners=self._owners, warn=warn)
             for _ in chunks:  # only the end of the response proves that the archive was complete
                 continue

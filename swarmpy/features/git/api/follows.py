@@ -54,11 +54,11 @@ class _Changes(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     @property
     def deploys(self) -> bool:
-        """Whether it asks for a deployment, which repeats a failed commit and may end a rollback."""
+        """Whether the request asks for a deployment, which repeats a failed commit and may end a rollback."""
         return self == _Changes() or bool(self.url or self.limits or self.settings.keys() - _NOT_DEPLOYED)
 
     def keeps_source(self, old: Follow) -> bool:
-        """Return whether it gives variables, logins or limits, and no other URL, branch or files."""
+        """Return whether the request gives variables, logins or limits, and no other URL, branch or files."""
         if old.repository is None or old.settings is None:
             return False
         source = {"branch": old.settings.branch, "files": list(old.settings.files)}

@@ -147,8 +147,10 @@ def _unfollow(now: int, state: ClusterState, command: c.UnfollowStack) -> Admitt
 
 def _forget(state: ClusterState, follow: Follow) -> list[Change]:
     keys = [("build", item.id) for item in status.builds_of(state, follow.id)]
-    keys += [("user", follow.user_id)] if follow.user_id in state.users else []
-    keys += [("grant", follow.id)] if follow.parent and follow.id in state.grants else []
+    if follow.user_id in state.users:
+        keys.append(("user", follow.user_id))
+    if follow.parent and follow.id in state.grants:
+        keys.append(("grant", follow.id))
     return [Delete(kind, key, "stack unfollowed") for kind, key in (*keys, ("follow", follow.id))]
 
 

@@ -72,7 +72,7 @@ class Dockerfile:
     classic_body: list[str] = field(default_factory=list)
     """The instructions for the classic builder, which are of no use if there is a `need`."""
     need: Need | None = None
-    """The first of those that need the newest Engine."""
+    """The first use of a BuildKit feature among those that need the newest Engine."""
 
 
 def rewrite(
@@ -114,7 +114,7 @@ def platform_arguments(architecture: str) -> dict[str, str]:
 
 
 def _check_directives(text: str) -> None:
-    """Refuse those under which the instructions would mean something else."""
+    """Refuse the parser directives under which the instructions would mean something else."""
     for number, line in enumerate(text.split("\n"), 1):
         if (match := _DIRECTIVE.fullmatch(line)) is None:
             return

@@ -17,7 +17,10 @@ _WITH_FLAGS = ("FROM", "RUN", "COPY", "ADD")
 
 @dataclass(frozen=True, slots=True)
 class HereDocument:
-    """`word` announces it in the instruction. `text` ends in a newline, unless it is empty."""
+    """A here-document of a Dockerfile instruction.
+
+    `word` announces it in the instruction. `text` ends in a newline, unless it is empty.
+    """
 
     word: str
     name: str

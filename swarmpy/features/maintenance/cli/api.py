@@ -45,7 +45,7 @@ def patiently(request: Callable[[], Any]) -> Any:
 
 
 class Api:
-    """The requests of both commands. All raise CommandError."""
+    """The API requests of `node upgrade` and `node reboot`. All raise CommandError."""
 
     def __init__(self, host: str) -> None:
         self.client = Client(host)
@@ -94,7 +94,8 @@ class Api:
             labels = {
                 key: value for key, value in (node["Spec"]["Labels"] or {}).items() if key != reboot.LABEL
             }
-            labels |= {reboot.LABEL: str(planned)} if planned else {}
+            if planned:
+                labels |= {reboot.LABEL: str(planned)}
             spec = node["Spec"] | {"Labels": labels, "Availability": availability}
             query = {"version": str(node["Version"]["Index"])}
             self.client.call("POST", f"/nodes/{node_id}/update", spec, query=query)

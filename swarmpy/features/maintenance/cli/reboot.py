@@ -118,7 +118,8 @@ def _finish_earlier_run(run: Rollout, work: resume.Work) -> None:
 def _confirm(run: Rollout, cluster: Cluster, work: resume.Work, own: str) -> bool:
     nodes = order.in_order((cluster.nodes[key] for key in work.due), own)
     action = "run the command, and reboot" if run.parsed.get_str("run") else "reboot"
-    action += " if required" if run.parsed.get_bool("if-required") else ""
+    if run.parsed.get_bool("if-required"):
+        action += " if required"
     steps, outages = [], []
     for number, node in enumerate(nodes, 1):
         if node.fault and node.id not in work.unfinished:

@@ -31,7 +31,8 @@ def plan(
     if ordered == receiver.alerts:
         return None
     queued = [messages.recovery(facts, ended, remaining)] if ended else []
-    queued += [messages.alarm(facts, begun)] if begun else []
+    if begun:
+        queued.append(messages.alarm(facts, begun))
     return RecordAlerts(id=receiver.id, version=receiver.version, alerts=ordered, messages=tuple(queued))
 
 
@@ -48,7 +49,8 @@ def _close(
             remaining.append(current[key])
         elif alert.cause in over or (key in over and (not alert.cause or alert.cause in current)):
             del alerts[key]
-            ended += [] if alert.one_off else [alert]
+            if not alert.one_off:
+                ended.append(alert)
     return ended, remaining
 
 

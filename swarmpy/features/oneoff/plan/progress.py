@@ -12,7 +12,10 @@ from swarmpy.state.cluster_state import ClusterState
 
 
 class Progress(NamedTuple):
-    """A command has `exited` if it ended by itself, with any code. Without an exit code, it has `failed`."""
+    """The state of a one-off command.
+
+    A command has `exited` if it ended by itself, with any code. Without an exit code, it has `failed`.
+    """
 
     state: Literal["preparing", "ready", "starting", "running", "exited", "failed"]
     message: str = ""

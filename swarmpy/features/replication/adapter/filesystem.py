@@ -89,7 +89,7 @@ class FileSystem:
             await programs.run("mkfs.ext4", *_MKFS, "-E", _ZEROED, self.device)
 
     async def open(self) -> int:
-        """Mount it at `root`, and return the size that it was made or last grown for."""
+        """Mount the file system at `root`, and return the size that it was made or last grown for."""
         if not self.is_at(self.root):
             self.root.mkdir(exist_ok=True)
             await programs.run("mount", "-t", "ext4", "-o", _MOUNT_OPTIONS, self.device, self.root)
@@ -110,7 +110,7 @@ class FileSystem:
             await programs.run("umount", path)
 
     async def close(self) -> None:
-        """Unmount it from `root`, also in the mount namespaces that got a copy of that mount."""
+        """Unmount the file system from `root`, also in the namespaces that got a copy of that mount."""
         await self.unmount(self.root)
         with suppress(OSError):  # the disk may have failed
             self.root.rmdir()

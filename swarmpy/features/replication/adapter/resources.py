@@ -22,7 +22,7 @@ logger = logging.getLogger(__name__)
 Firewall = Callable[[str, Collection[Link]], None]
 """Makes the nftables table of that name protect the links. It blocks."""
 _FIRST_MINOR = 4000
-"""Far above those that people configure by hand."""
+"""The first DRBD minor number to use, far above those that people configure by hand."""
 _ID = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]{0,63}")
 _SECRET = re.compile(r"[A-Za-z0-9]{1,63}")
 _SETTLE_TIME = 5.0

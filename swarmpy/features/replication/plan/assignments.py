@@ -80,7 +80,8 @@ def _link(state: ClusterState, volume: ReplicatedVolume, copy: Replica) -> Link 
     The copies use the overlays' addresses, and with them the WireGuard tunnel.
     """
     other = next((item for item in volume.copies if item is not copy), None)
-    local, peer = state.nodes.get(copy.node_id), state.nodes.get(other.node_id) if other else None
+    local = state.nodes.get(copy.node_id)
+    peer = state.nodes.get(other.node_id) if other else None
     if local is None or peer is None or volume.phase == "retired":
         return None
     return Link(local=local.vtep, peer=peer.vtep, port=volume.port, secret=volume.secret)

@@ -75,7 +75,7 @@ class RouteProxy(AgentPart):
         self._throttle = drift_throttle(5.0)
 
     def task_proxy(self) -> TaskProxy:
-        """Return itself."""
+        """Return this part, which implements `TaskProxy`."""
         return self
 
     def loops(self) -> Mapping[str, Callable[[], Awaitable[None]]]:

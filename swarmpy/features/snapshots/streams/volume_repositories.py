@@ -73,7 +73,7 @@ class VolumeRepositories:
         return []
 
     async def forget(self, doomed: Collection[str]) -> list[str]:
-        """Remove those of the restic snapshots that are here."""
+        """Remove the restic snapshots in `doomed` that these repositories have."""
         own = {key: [one for one in item.snapshots if one in doomed] for key, item in self._contents.items()}
         return await self._each(
             lambda repository, key: self._restic.forget(repository, own[key]), filter(own.get, own)

@@ -36,7 +36,7 @@ class TunnelFeed(ManagerPart, SessionFeed):
         self._configs: dict[str, TunnelConfig | None] = {}
 
     def feeds(self) -> Sequence[SessionFeed]:
-        """Return itself."""
+        """Return this part, which implements `SessionFeed`."""
         return [self]
 
     async def diagnose(self, state: ClusterState) -> Sequence[Finding]:

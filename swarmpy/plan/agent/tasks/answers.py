@@ -37,7 +37,7 @@ may be holding requests meanwhile.
 NOT_READY = frozenset({502, 503, 504})
 """The statuses of a server that is warming up or waits for its own backend, which get longer."""
 PREFERRED_NOT_READY_WAIT = 60.0
-"""Seconds for those if the task will get traffic anyway."""
+"""Seconds to wait on a `NOT_READY` status if the task will get traffic anyway."""
 UNREACHABLE_WAIT = 5.0
 """Seconds for which a task may listen only on addresses that the proxies cannot reach."""
 

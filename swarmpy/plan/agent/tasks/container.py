@@ -360,8 +360,10 @@ def _tmpfs(mount: Mount) -> str:
     """Return the options in `docker run --tmpfs` syntax, which every Engine version supports in full."""
     options = mount.tmpfs_options or TmpfsOptions()
     parts = ["ro"] if mount.read_only else []
-    parts += [f"size={options.size_bytes}"] if options.size_bytes else []
-    parts += [f"mode={options.mode:o}"] if options.mode else []
+    if options.size_bytes:
+        parts.append(f"size={options.size_bytes}")
+    if options.mode:
+        parts.append(f"mode={options.mode:o}")
     return ",".join([*parts, *("=".join(option) for option in options.options)])
 
 

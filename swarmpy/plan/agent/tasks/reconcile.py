@@ -157,7 +157,10 @@ def _plan_task(
 
 
 def _plan_host_shutdown(now: int, local: LocalTask, container: Container | None) -> tuple[Action, ...]:
-    """Start nothing. An exit is no failure now: what the task depends on may have been stopped before it."""
+    """Plan a task while its host shuts down.
+
+    Nothing is started. An exit is no failure now: what the task depends on may have been stopped before it.
+    """
     if container is None or container.state == "created":
         return ()
     if container.exit_code == 0 or local.stop_reason:

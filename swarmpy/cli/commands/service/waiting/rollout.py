@@ -39,8 +39,10 @@ def describe_counts(status: dict[str, Any]) -> str:
     if finished and finished == total:
         return f"{finished}/{total} completed"
     parts = [f"{status['running'] + outdated}/{total} running"]
-    parts += [f"{status['running']} up to date"] if outdated else []
-    parts += [f"{finished} completed"] if finished else []
+    if outdated:
+        parts.append(f"{status['running']} up to date")
+    if finished:
+        parts.append(f"{finished} completed")
     return ", ".join(parts)
 
 
@@ -143,7 +145,8 @@ class RolloutProgress:
             monitored = (stayed_up or state == "completed") and not failing
             verified = monitored or status["job"] or not status["running"]
             self.done = bool(verified) or now - self._up_since >= status["monitor"] / 1e9
-            self.text += "" if self.done else ", verifying"
+            if not self.done:
+                self.text += ", verifying"
         else:
             self._up_since = None
             self._was_down = True

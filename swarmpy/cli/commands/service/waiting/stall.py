@@ -39,7 +39,8 @@ class StallTimer:
             seen = self._failures.setdefault(failure["slot"], {})
             if failure["task"] not in seen:
                 seen[failure["task"]] = now
-                began += [min(seen.values())] if len(seen) >= MAX_SLOT_FAILURES else []
+                if len(seen) >= MAX_SLOT_FAILURES:
+                    began.append(min(seen.values()))
         failing = status.get("failing") or {}
         if failing.get("count") != 0 or status.get("starting"):
             self._restarting_since = None

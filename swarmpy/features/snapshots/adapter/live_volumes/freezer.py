@@ -98,14 +98,17 @@ class Container:
             time.sleep(EXEC_POLL_INTERVAL)
 
     def pause(self) -> bool | None:
-        """Return whether it is paused and the Engine still answers, or None if somebody else paused it."""
+        """Pause the container.
+
+        Return whether it is paused and the Engine still answers, or None if somebody else paused it.
+        """
         self.pausing, self.paused_at = True, time.monotonic()
         status, body = self._request("POST", f"/containers/{self._key}/pause")
         self.pausing = False
         return None if b"already paused" in body else status == 204 and bool(self._inspect(ANSWER_TIMEOUT))
 
     def unpause(self) -> None:
-        """Let it continue at once, and keep trying until the Engine knows that too."""
+        """Let the container continue at once, and keep trying until the Engine knows that too."""
         deadline = time.monotonic() + RETRY_PERIOD
         backoff = ANSWER_TIMEOUT / 2
         while time.monotonic() < deadline:

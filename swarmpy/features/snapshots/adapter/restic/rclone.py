@@ -240,7 +240,7 @@ class Server:
         self._known.set()
 
     async def wait_ready(self) -> None:
-        """Wait until it listens. Raises ResticError."""
+        """Wait until rclone listens. Raises ResticError."""
         with suppress(TimeoutError):
             await asyncio.wait_for(self._known.wait(), TIMEOUT)
         if not (self._url and self._control_url):

@@ -78,7 +78,8 @@ class Draft:
         found = self.state.named(kind, name)
         if found is not None and found.view.labels.get(NAMESPACE_LABEL) != self.stack.name:
             message = "it exists but is not part of this stack: remove it, or use another name"
-            message += "" if kind is SERVICE else ", or declare it as external"
+            if kind is not SERVICE:
+                message += ", or declare it as external"
             raise StackError(kind.name, name, AlreadyExists(message))
         return found
 
