@@ -1,6 +1,6 @@
 """Project conventions that no linter checks, one function per rule. Used by tests/test_conventions.py.
 
-python tests/conventions.py     prints one line per violation
+python -m tests.conventions     prints one line per violation
 """
 
 from __future__ import annotations
@@ -12,6 +12,8 @@ import sys
 import tokenize
 from collections.abc import Iterator
 from pathlib import Path
+
+from tests import plain_statements
 
 ROOT = Path(__file__).resolve().parent.parent
 FUNCTION_LINES = 60
@@ -91,7 +93,14 @@ def references() -> Iterator[str]:
                 yield f"{_where(path, line)} refers to {found[1]}, which does not exist"
 
 
-RULES = (function_lengths, module_docstrings, comments, banned_calls, references)
+def dense_expressions() -> Iterator[str]:
+    """Report expressions that should be plain statements."""
+    for path in sources("swarmpy"):
+        for line, complaint in plain_statements.violations(path.read_text()):
+            yield f"{_where(path, line)} {complaint}"
+
+
+RULES = (function_lengths, module_docstrings, comments, banned_calls, references, dense_expressions)
 
 if __name__ == "__main__":
     found = [complaint for rule in RULES for complaint in rule()]

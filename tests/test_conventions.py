@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from tests import conventions
+from tests import conventions, plain_statements
 
 HEAVY_MODULES = (
     "asyncio",
@@ -25,6 +25,42 @@ HEAVY_MODULES = (
 @pytest.mark.parametrize("rule", conventions.RULES, ids=lambda rule: rule.__name__)
 def test_convention(rule: Callable[[], Iterator[str]]) -> None:
     assert list(rule()) == []
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        "text = 's' * (count > 1)",
+        "grants = [grant] * mode.endswith('shared')",
+        "word = ('no', 'yes')[count > 0]",
+        "for item in items if wanted else (): pass",
+        "names = [item for item in (items if wanted else ())]",
+        "sign = '-' if n < 0 else '+' if n else ''",
+        "if a if wanted else b: pass",
+        "(first if wanted else second).append(item)",
+        "(first if wanted else second)(item)",
+        "if reported != (reported := log.encode()): pass",
+        "while (size := size + 1) < limit: pass",
+        "check(state := read())",
+        "name = node.name if (node := find()) else ''",
+    ],
+)
+def test_a_dense_expression_is_reported(source: str) -> None:
+    assert len(list(plain_statements.violations(source))) == 1
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        "padding = ' ' * (width or 1)",
+        "name = node.name if node else ''",
+        "if (node := find()) is not None and node.ready: pass",
+        "while data := read(): pass",
+        "if any(node.ready for key in keys if (node := find(key))): pass",
+    ],
+)
+def test_an_ordinary_expression_is_allowed(source: str) -> None:
+    assert list(plain_statements.violations(source)) == []
 
 
 def test_cli_imports_nothing_heavy() -> None:
