@@ -15,6 +15,7 @@ import signal
 import subprocess
 import sys
 from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import cache
 from pathlib import Path
@@ -357,6 +358,8 @@ async def serve(
         loop.add_signal_handler(signum, signals.put_nowait, signum)
     _check_mount_namespace()
     loop.set_exception_handler(handle_loop_exception)
+    # These threads mostly wait for the kernel. Sandboxes alone would use up asyncio's default of six.
+    loop.set_default_executor(ThreadPoolExecutor(max_workers=32, thread_name_prefix="asyncio"))
 
     def task_api(access: str) -> asyncio.BaseProtocol:
         return api.accept(access)

@@ -396,9 +396,32 @@ async def test_provisional_fingerprint_is_finalized(lab: Lab) -> None:
         run_in_netns(lab.client, libnftables.run, "flush ruleset\n")
 
 
+def test_ipvs_marks_are_updated_provisionally_and_then_finalized(lab: Lab) -> None:
+    marker, space = NftMarker(), lab.client
+
+    def update(wanted, number):
+        marker.write(space, wanted, {VIP: number}, marker.read(space, vips_only=True))
+
+    def steps():
+        update(table(), 1)
+        update(table(*BACKENDS), 2)
+        assert marker.read(space, vips_only=True).fingerprint.provisional
+        assert marker.read(space, vips_only=True).numbers == marker.read(space).numbers == {VIP: 2}
+        libnftables.run("table ip other {}\n")
+        assert NftMarker().read(space).label == marker.label(table(*BACKENDS))
+        update(table(), 3)
+        libnftables.run("flush map inet swarmpy vip4\n")
+        assert marker.read(space).label == ""
+
+    try:
+        run_in_netns(space, steps)
+    finally:
+        run_in_netns(space, libnftables.run, "flush ruleset\n")
+
+
 async def test_interrupted_update_is_repeated(lab: Lab) -> None:
-    """Simulates a crash between the transaction and its fingerprint."""
-    first, second = table(*BACKENDS), table(*BACKENDS[1:])
+    """Simulates a crash between the transaction and the deletion of stale flows."""
+    first, second = table(BACKENDS[0]), table(BACKENDS[1])
 
     def short(commands: str) -> None:
         libnftables.run(commands)
@@ -406,10 +429,14 @@ async def test_interrupted_update_is_repeated(lab: Lab) -> None:
 
     try:
         await NftBalancer().apply(lab.client, first, None)
-        with pytest.raises(NetworkError, match="interrupted"):
-            await NftBalancer(short).apply(lab.client, second, first)
-        assert await NftBalancer().observe(lab.client) == ""
-        print_of = await NftBalancer().apply(lab.client, second, first)
+        with udp_socket(lab.client, VIP, 80) as flow:
+            flow.send(b"x")
+            assert flow.recv(100).decode().split()[0] == BACKENDS[0]
+            with pytest.raises(NetworkError, match="interrupted"):
+                await NftBalancer(short).apply(lab.client, second, first)
+            print_of = await NftBalancer().apply(lab.client, second, None)
+            flow.send(b"x")
+            assert flow.recv(100).decode().split()[0] == BACKENDS[1]
         assert await NftBalancer().observe(lab.client) == print_of
     finally:
         await NftBalancer().clear(lab.client)
@@ -512,8 +539,8 @@ async def test_update_among_1000_services_is_incremental(lab: Lab) -> None:
         assert rules(lab.client).count("numgen inc mod 10") == 1000
         second = await balancer.apply(lab.client, large_table(changed=500), large_table())
         assert len(sent) == 2
-        # delete the marker, flush one service's chain, add its two rules
-        assert len(sent[1].splitlines()) == 4
+        # delete the marker, flush one service's chain, add its two rules, add a marker
+        assert len(sent[1].splitlines()) == 5
         assert await balancer.observe(lab.client) == second != first
         shown = run_in_netns(lab.client, libnftables.run, "list chain inet swarmpy v4.10.51.2.1\n")
         assert "10.52.0.10" in shown

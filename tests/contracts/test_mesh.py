@@ -19,7 +19,7 @@ import pytest
 from swarmpy.adapters.linux.netns import run_in_netns
 from swarmpy.adapters.nftables import NftBalancer, NftMesh, conflicts, libnftables
 from swarmpy.adapters.nftables.mesh_rules import INNER
-from swarmpy.ports import MeshPort, MeshTable, NetworkError, Return, SandboxTable
+from swarmpy.ports import MeshPort, MeshTable, NetworkError, Return, SandboxTable, VirtualService
 from tests.contracts.netlab import Lab, call, connect, exchange, ip, raw_sctp, sctp_init, udp_socket
 
 pytestmark = pytest.mark.root
@@ -431,6 +431,18 @@ async def test_return_path_drift_is_detected_and_repaired(mesh: Lab, damage: str
     assert await balancer.observe(backend) == ""
     assert await balancer.apply(backend, wanted, wanted) == print_of
     assert await balancer.observe(backend) == print_of
+    for node in mesh.nodes:
+        assert {call(mesh.outside, node.address, PORT)[0] for _ in range(2)} == set(BACKENDS)
+
+
+@pytest.mark.parametrize("damage", RETURN_DRIFTS)
+async def test_update_of_services_hides_no_return_path_drift(mesh: Lab, damage: str) -> None:
+    balancer, backend, before = NftBalancer(), mesh.backends[0], returns(mesh, BACKENDS[0])
+    wanted = replace(before, services=(VirtualService("10.60.0.200", ()),))
+    run_in(mesh, backend, damage)
+    print_of = await balancer.apply(backend, wanted, before)
+    if await balancer.observe(backend) != print_of:
+        await balancer.apply(backend, wanted, None)
     for node in mesh.nodes:
         assert {call(mesh.outside, node.address, PORT)[0] for _ in range(2)} == set(BACKENDS)
 

@@ -97,7 +97,7 @@ class IpvsBalancer:
             table = replace(table, services=tuple(map(_without_canaries, table.services)))
         marker = self._marker()
         desired = diff.backends_of(table)
-        current = marker.read(sandbox)
+        current = marker.read(sandbox, vips_only=bool(unchanged))
         known = diff.without_flags(current.numbers)
         kept = {vip: number for vip, number in known.items() if current.label and vip in unchanged}
         if not kept:

@@ -25,6 +25,8 @@ class MarkState:
     label: str = ""
     fingerprint: Fingerprint | None = None
     saved_rules: Mapping[str, Sequence[str]] = field(default_factory=dict)
+    vips_only: bool = False
+    """Whether the return path was not read, so that `write` must leave it alone."""
 
 
 class PacketMarker(Protocol):
@@ -33,8 +35,8 @@ class PacketMarker(Protocol):
     def probe(self) -> None:
         """Raise NetworkError if this marker is unsupported. Call in a temporary namespace."""
 
-    def read(self, sandbox: str) -> MarkState:
-        """Return the current marking state."""
+    def read(self, sandbox: str, *, vips_only: bool = False) -> MarkState:
+        """Return the current marking state. `vips_only` suffices for an update that changes only VIPs."""
 
     def label(self, table: SandboxTable) -> str:
         """Return the label that `read` reports after `table` is written."""

@@ -52,7 +52,7 @@ class IptablesMarker:
         for family, vip in (("4", "192.0.2.1"), ("6", "2001:db8::1")):
             _write(family, {vip: 1 | NO_BACKENDS}, [])
 
-    def read(self, sandbox: str) -> MarkState:
+    def read(self, sandbox: str, *, vips_only: bool = False) -> MarkState:
         """Return the marking state for IPv4 and IPv6."""
         numbers: dict[str, int] = {}
         intact = True

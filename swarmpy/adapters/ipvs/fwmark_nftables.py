@@ -16,6 +16,7 @@ from swarmpy.ports import SandboxTable
 
 _TABLE = balancer_rules.TABLE.split()[1]
 _MAX_CACHED = 4096
+_VIP_CHAIN_PREFIXES = ("m4.", "m6.")
 _ICMP_REDIRECT = f"meta l4proto {{ icmp, ipv6-icmp }} meta mark and {MASK:#x} == {MARK:#x} redirect"
 _MATCH_NO_BACKENDS = f"meta mark and {MASK | NO_BACKENDS:#x} == {MARK | NO_BACKENDS:#x}"
 
@@ -45,17 +46,21 @@ class NftMarker:
             _join_lines(_render_full(SandboxTable(), None, {"192.0.2.1": 1, "2001:db8::1": 2 | NO_BACKENDS}))
         )
 
-    def read(self, sandbox: str) -> MarkState:
+    def read(self, sandbox: str, *, vips_only: bool = False) -> MarkState:
         """Return the marking state. A ruleset of the nftables balancer or of 0.1.0 counts as drift."""
         found = fingerprint.read(_TABLE, balancer_rules.MAPS, self._fingerprints.get(sandbox))
+        if found.provisional and not vips_only:
+            found = fingerprint.finalize(_TABLE, balancer_rules.MAPS, found)
+            self._fingerprints[sandbox] = found
         numbers = {}
         for chain in found.chains:
-            if chain.startswith(("m4.", "m6.")):
+            if chain.startswith(_VIP_CHAIN_PREFIXES):
                 _, number, vip = chain.split(".", 2)
                 numbers[vip.replace("_", ":")] = int(number)
         intact = bool(found.label) and {balancer_rules.IPVS_MARK_CHAIN, half_close.CHAIN} <= set(found.chains)
-        intact = intact and found.env_digest == fingerprint.digest(policy_routing.environment())
-        return MarkState(numbers, found.label if intact else "", found)
+        if intact and not vips_only:
+            intact = found.env_digest == fingerprint.digest(policy_routing.environment())
+        return MarkState(numbers, found.label if intact else "", found, vips_only=vips_only)
 
     def label(self, table: SandboxTable) -> str:
         """Return a digest of the VIPs, whether each has backends, the return path and the isolation."""
@@ -66,15 +71,22 @@ class NftMarker:
     def write(
         self, sandbox: str, table: SandboxTable, numbers: Mapping[str, int], current: MarkState
     ) -> None:
-        """Update the rules in one transaction, then write the fingerprint."""
+        """Update the rules in one transaction, and record their fingerprint."""
         policy_routing.validate_returns(table.returns, balancer_rules.MAX_ZONE)
         label = self.label(table)
         if current.label == label and current.numbers == numbers:
             return
+        if current.vips_only and current.label and current.fingerprint:
+            self._fingerprints[sandbox] = _update_vips(current.fingerprint, current.numbers, numbers, label)
+            return
         path = policy_routing.find_return_path(table)
         policy_routing.apply_return_routes(table, path)
         if current.label and current.fingerprint:
-            lines = _render_diff(table, path, current.numbers, numbers)
+            lines = _render_diff(current.numbers, numbers)
+            lines += (
+                balancer_rules.return_rules(table, path) if path else balancer_rules.remove_return_rules()
+            )
+            lines += balancer_rules.isolation_rules(table, path)
             libnftables.run(current.fingerprint.delete_commands(balancer_rules.TABLE) + _join_lines(lines))
         else:
             libnftables.run(_join_lines(_render_full(table, path, numbers)))
@@ -117,12 +129,19 @@ def _render_full(
     ]
 
 
-def _render_diff(
-    table: SandboxTable,
-    path: balancer_rules.ReturnPath | None,
-    before: Mapping[str, int],
-    after: Mapping[str, int],
-) -> list[str]:
+def _update_vips(
+    current: fingerprint.Fingerprint, before: Mapping[str, int], after: Mapping[str, int], label: str
+) -> fingerprint.Fingerprint:
+    """Update only the VIPs' chains, without reading the ruleset back."""
+    commands = current.delete_commands(balancer_rules.TABLE) + _join_lines(_render_diff(before, after))
+    chains = [chain for chain in current.chains if not chain.startswith(_VIP_CHAIN_PREFIXES)]
+    chains += [_Chain.of(vip, number).name for vip, number in after.items()]
+    return fingerprint.update(
+        _TABLE, commands, fingerprint.Fingerprint(tuple(chains), label, current.env_digest)
+    )
+
+
+def _render_diff(before: Mapping[str, int], after: Mapping[str, int]) -> list[str]:
     lines = []
     unchanged = {vip for vip in after if before.get(vip) == after[vip]}
     for vip in before.keys() - unchanged:
@@ -132,9 +151,7 @@ def _render_diff(
             f"flush chain {balancer_rules.TABLE} {chain.name}",
             f"delete chain {balancer_rules.TABLE} {chain.name}",
         ]
-    lines += _add_chains(_Chain.of(vip, after[vip]) for vip in after.keys() - unchanged)
-    lines += balancer_rules.return_rules(table, path) if path else balancer_rules.remove_return_rules()
-    return lines + balancer_rules.isolation_rules(table, path)
+    return lines + _add_chains(_Chain.of(vip, after[vip]) for vip in after.keys() - unchanged)
 
 
 def _add_chains(chains: Iterable[_Chain]) -> list[str]:

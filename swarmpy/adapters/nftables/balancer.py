@@ -26,6 +26,8 @@ from swarmpy.adapters.nftables import (
 from swarmpy.adapters.nftables.monitor import ObservationCache
 from swarmpy.ports import MeshPort, MeshTable, NetworkError, Return, SandboxTable, VirtualService
 
+_KnownServices = Mapping[str, VirtualService | None]
+"""The installed services by VIP. The value is None if only the VIP is known."""
 _TABLE = balancer_rules.TABLE.split()[1]
 _MAX_CACHED = 4096
 _PROBE_TABLE = SandboxTable(
@@ -119,31 +121,58 @@ class NftBalancer:
 
     def _apply(self, sandbox: str, table: SandboxTable, before: SandboxTable | None) -> str:
         policy_routing.validate_returns(table.returns, balancer_rules.MAX_ZONE)
-        conntrack.keep_half_closed()
         label = balancer_rules.digest(table)
         current = self._read_fingerprint(sandbox)
-        if current.label == label and current.env_digest == fingerprint.digest(policy_routing.environment()):
-            return label
         known = _known_services(current, before)
-        path = policy_routing.find_return_path(table)
-        env_digest = fingerprint.digest(policy_routing.apply_return_routes(table, path))
-        rewrite_returns = _return_rules_changed(current, table, before, env_digest)
-        if known is None:
-            self._run(balancer_rules.render_full(table, path, sandbox))
+        if known is not None and _only_services_changed(current, table, before):
+            written = self._update_services(sandbox, table, current, known)
         else:
-            text = balancer_rules.render_diff(table, path, sandbox, known, rewrite_returns=rewrite_returns)
-            self._run(current.delete_commands(balancer_rules.TABLE) + text)
-        _delete_stale_flows(table, known)
+            conntrack.keep_half_closed()
+            if current.label == label and current.env_digest == _routing_digest():
+                if current.provisional:  # its update may have been interrupted before this step
+                    _delete_stale_flows(table, None)
+                return label
+            written = self._update_all(sandbox, table, current, known)
         if len(self._fingerprints) >= _MAX_CACHED:
             self._fingerprints.clear()  # most entries are for sandboxes that ended without `clear`
-        self._fingerprints[sandbox] = (
-            fingerprint.write(_TABLE, balancer_rules.MAPS, label, env_digest)
-            if known is None
-            else fingerprint.write_provisional(
-                _TABLE, balancer_rules.chain_names(table, path), label, env_digest
-            )
-        )
+        self._fingerprints[sandbox] = written
         return label
+
+    def _update_services(
+        self, sandbox: str, table: SandboxTable, current: fingerprint.Fingerprint, known: _KnownServices
+    ) -> fingerprint.Fingerprint:
+        """Update only the services' chains. `observe` still finds any drift of the return path."""
+        commands = current.delete_commands(balancer_rules.TABLE)
+        commands += balancer_rules.render_diff(table, None, sandbox, known, rewrite_returns=False)
+        chains = [chain for chain in current.chains if not balancer_rules.vip_of(chain)]
+        chains += [balancer_rules.chain_of(service.vip) for service in table.services]
+        result = fingerprint.Fingerprint(tuple(chains), balancer_rules.digest(table), current.env_digest)
+        written = fingerprint.update(_TABLE, commands, result, self._run)
+        _delete_stale_flows(table, known)
+        return written
+
+    def _update_all(
+        self,
+        sandbox: str,
+        table: SandboxTable,
+        current: fingerprint.Fingerprint,
+        known: _KnownServices | None,
+    ) -> fingerprint.Fingerprint:
+        """Update the services and the return path. Replace the ruleset if its services are not known."""
+        label = balancer_rules.digest(table)
+        path = policy_routing.find_return_path(table)
+        env_digest = fingerprint.digest(policy_routing.apply_return_routes(table, path))
+        if known is None:
+            self._run(balancer_rules.render_full(table, path, sandbox))
+            _delete_stale_flows(table, None)
+            return fingerprint.write(_TABLE, balancer_rules.MAPS, label, env_digest)
+        has_returns = _has_return_rules(current, table)
+        commands = current.delete_commands(balancer_rules.TABLE)
+        commands += balancer_rules.render_diff(table, path, sandbox, known, rewrite_returns=has_returns)
+        result = fingerprint.Fingerprint(balancer_rules.chain_names(table, path), label, env_digest)
+        written = fingerprint.update(_TABLE, commands, result, self._run)
+        _delete_stale_flows(table, known)
+        return written
 
     def _read_fingerprint(self, sandbox: str) -> fingerprint.Fingerprint:
         return fingerprint.read(_TABLE, balancer_rules.MAPS, self._fingerprints.get(sandbox))
@@ -152,17 +181,9 @@ class NftBalancer:
         checkpoints = self._cache.checkpoints(sandbox)
         current = self._read_fingerprint(sandbox)
         if current.provisional:
-            current = fingerprint.write(
-                _TABLE,
-                balancer_rules.MAPS,
-                current.label,
-                current.env_digest,
-                expected_generation=current.generation,
-            )
+            current = fingerprint.finalize(_TABLE, balancer_rules.MAPS, current)
             self._fingerprints[sandbox] = current
-        label = (
-            current.label if current.env_digest == fingerprint.digest(policy_routing.environment()) else ""
-        )
+        label = current.label if current.env_digest == _routing_digest() else ""
         self._cache.store(sandbox, checkpoints, label)
         return label
 
@@ -172,10 +193,12 @@ class NftBalancer:
             self._run(f"delete table {balancer_rules.TABLE}\n")
 
 
-def _known_services(
-    current: fingerprint.Fingerprint, before: SandboxTable | None
-) -> Mapping[str, VirtualService | None] | None:
-    """Return the installed services by VIP (None if unknown), or None if the ruleset must be replaced."""
+def _routing_digest() -> str:
+    return fingerprint.digest(policy_routing.environment())
+
+
+def _known_services(current: fingerprint.Fingerprint, before: SandboxTable | None) -> _KnownServices | None:
+    """Return the installed services, or None if the ruleset must be replaced."""
     if not current.label or balancer_rules.IPVS_MARK_CHAIN in current.chains:
         return None
     if before is not None and balancer_rules.digest(before) == current.label:
@@ -183,24 +206,22 @@ def _known_services(
     return {vip: None for vip in map(balancer_rules.vip_of, current.chains) if vip}
 
 
-def _return_rules_changed(
-    current: fingerprint.Fingerprint, table: SandboxTable, before: SandboxTable | None, env_digest: str
+def _only_services_changed(
+    current: fingerprint.Fingerprint, table: SandboxTable, before: SandboxTable | None
 ) -> bool:
-    """Return whether the return path and isolation rules must be rewritten or removed.
-
-    `env_digest` is the digest of the current policy routing state.
-    """
-    installed = any(chain in current.chains for chain in ("back_zone", *balancer_rules.ISOLATION_CHAINS))
-    if not (table.returns or table.ingress_peers or installed):
+    """Return whether `before` is installed, and differs from `table` in its services and nothing else."""
+    if before is None or before == table or balancer_rules.digest(before) != current.label:
         return False
-    if before is None or balancer_rules.digest(before) != current.label:
-        return True
-    if replace(before, services=()) != replace(table, services=()):
-        return True
-    return current.env_digest != env_digest
+    return replace(before, services=table.services) == table
 
 
-def _delete_stale_flows(table: SandboxTable, known: Mapping[str, VirtualService | None] | None) -> None:
+def _has_return_rules(current: fingerprint.Fingerprint, table: SandboxTable) -> bool:
+    """Return whether return path or isolation rules are installed or needed."""
+    installed = any(chain in current.chains for chain in ("back_zone", *balancer_rules.ISOLATION_CHAINS))
+    return bool(table.returns or table.ingress_peers or installed)
+
+
+def _delete_stale_flows(table: SandboxTable, known: _KnownServices | None) -> None:
     """Delete flows that go to no current backend, for services that are new, removed or have lost
     backends.
     """

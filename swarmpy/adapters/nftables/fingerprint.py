@@ -1,14 +1,15 @@
 """Drift detection for nftables tables, with a fingerprint stored in a chain name.
 
-After each transaction, an empty marker chain is added. Its name holds the digest of the applied input and the
+After each full update, an empty marker chain is added. Its name holds the digest of the applied input and the
 digest of the table's structure: chains, rules and map elements, with their handles. Handles are never reused,
 so any removal, addition or replacement changes the structure. Each transaction deletes the marker, so an
 update interrupted by a crash leaves none. Nothing is stored outside the kernel.
 
 Netlink replies are hashed unparsed, because parsing a thousand services would take 100 ms. While the ruleset
-generation is still the one that the marker created, the table is not read at all. When many tables change at
-once, each first gets a provisional marker that records the generation instead of the structure. It costs a
-third as much, but any ruleset change in the namespace invalidates it.
+generation is still the one that the marker created, the table is not read at all. An incremental update,
+which every container repeats, includes a provisional marker in its own transaction. That records the
+generation instead of the structure, so any ruleset change in the namespace invalidates it until it is
+finalized.
 
 Uses raw netlink because the replies are hashed as bytes, on a container's start path.
 """
@@ -18,8 +19,8 @@ from __future__ import annotations
 import errno
 import hashlib
 import struct
-from collections.abc import Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, replace
 
 from swarmpy.adapters.linux import netlink
 from swarmpy.adapters.linux.netlink import Netlink, attributes, read_string, string
@@ -68,7 +69,7 @@ def digest(value: object) -> str:
 def read(table: str, maps: Sequence[str], cached: Fingerprint | None = None) -> Fingerprint:
     """Read the fingerprint of an inet table in the calling thread's namespace.
 
-    `maps` names the table's maps and sets. `cached` is the last result of `write` or `write_provisional`. It
+    `maps` names the table's maps and sets. `cached` is the last result of `write` or `update`. It
     is reused if the ruleset generation is unchanged and its marker exists.
     """
     with Netlink(netlink.NETFILTER) as nl:
@@ -106,14 +107,22 @@ def write(
     return Fingerprint(chains, label, env_digest, (*markers, chain), after if after == before + 1 else 0)
 
 
-def write_provisional(table: str, chains: tuple[str, ...], label: str, env_digest: str) -> Fingerprint:
-    """Add a provisional marker, valid until the namespace's next ruleset change."""
+def update(
+    table: str, commands: str, result: Fingerprint, run: Callable[[str], object] = libnftables.run
+) -> Fingerprint:
+    """Run `commands` and add a provisional marker for `result`, in one transaction."""
     with Netlink(netlink.NETFILTER) as nl:
         generation = _generation(nl) + 1
-        chain = f"{_MARKER_PREFIX}{label}_{_PROVISIONAL_TAG}{generation}_{env_digest}"
-        libnftables.run(f"add chain inet {table} {chain}\n")
-        unchanged = _generation(nl) == generation
-    return Fingerprint(chains, label, env_digest, (chain,), generation if unchanged else 0, provisional=True)
+        chain = f"{_MARKER_PREFIX}{result.label}_{_PROVISIONAL_TAG}{generation}_{result.env_digest}"
+        run(f"{commands}add chain inet {table} {chain}\n")
+        if _generation(nl) != generation:
+            generation = 0  # something else has changed the ruleset too
+    return replace(result, markers=(chain,), generation=generation, provisional=True)
+
+
+def finalize(table: str, maps: Sequence[str], current: Fingerprint) -> Fingerprint:
+    """Follow a provisional marker with a full one, unless the ruleset has changed since it was read."""
+    return write(table, maps, current.label, current.env_digest, expected_generation=current.generation)
 
 
 def _generation(nl: Netlink) -> int:
