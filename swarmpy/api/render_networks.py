@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping
+from functools import lru_cache
 from typing import Any
 
 from msgspec import structs
@@ -193,6 +194,7 @@ def attachments(state: ClusterState, items: tuple[Attachment, ...]) -> list[Json
     return result
 
 
+@lru_cache(maxsize=256)  # a list of tasks repeats a few networks many times
 def _network_summary(item: Network) -> Json:
     spec = item.view
     labels = {key: value for key, value in json.loads(item.spec).items() if key == "Labels"}
