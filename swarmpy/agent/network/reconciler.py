@@ -10,6 +10,7 @@ import asyncio
 import logging
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
+from dataclasses import dataclass, field
 from itertools import groupby
 from typing import Protocol
 
@@ -58,6 +59,18 @@ class LinkListener(Protocol):
         """Handle a poll that began at event loop time `started_at`. Both mappings are keyed by network ID."""
 
 
+@dataclass(slots=True)
+class _Pacing:
+    """The throttles for new backends, which every sandbox has to add, and what the current pass postpones."""
+
+    additions: Throttle = field(default_factory=lambda: Throttle(idle_factor=3.0, max_delay=5.0))
+    first_backends: Throttle = field(default_factory=lambda: Throttle(idle_factor=8.0, max_delay=2.0))
+    defer_additions: bool = False
+    defer_first_backends: bool = False
+    backend_removed: bool = False
+    """Whether the leader has removed a backend since the last iteration began."""
+
+
 class NetworkReconciler:
     """Reconciles the node's kernel with the network tables, for the containers in `state`.
 
@@ -99,8 +112,7 @@ class NetworkReconciler:
         self._pending = PendingEndpoints()
         self._preprogram_tasks = set[asyncio.Task[None]]()
         self._ready_sandboxes = frozenset[str]()
-        self._throttle = Throttle(idle_factor=3.0, max_delay=5.0)
-        self._defer_additions = False
+        self._pacing = _Pacing()
         self._link_checks = drift_throttle(30.0)
         self._rule_checks = drift_throttle(5.0)
         self._converged_state: p.NetworkState | None = None
@@ -130,6 +142,7 @@ class NetworkReconciler:
 
     def update_tables(self, message: NetworkUpdates) -> None:
         """Apply table updates from the leader."""
+        backends = local_tables.backend_ids(self.tables)
         if message.full:
             self._received = {}
             self.complete = True
@@ -141,6 +154,8 @@ class NetworkReconciler:
             key: local_tables.keep_endpoints(table, self.tables.get(key), message.awaited)
             for key, table in self._received.items()
         }
+        if not backends <= local_tables.backend_ids(self.tables):
+            self._pacing.backend_removed = True
         self._seq = message.seq
         self._unsaved = True
         self.changed()
@@ -254,8 +269,6 @@ class NetworkReconciler:
         verify_at = clock() + VERIFY_INTERVAL
         while True:
             self._wake.clear()
-            seq = self._seq
-            session = self._session_number
             waiters = self._waiters
             self._waiters = []
             if waiters or self.links.cached is None:
@@ -267,19 +280,11 @@ class NetworkReconciler:
                 ticks = 0
             if waiters:
                 await self._verify(full=True)
-            started = clock()
-            defer_additions = self._defer_additions = not waiters and self._throttle.delay(started) > 0
-            clean = await self._reconcile()
-            if not defer_additions:
-                self._throttle.record_run(started, clock())
+            delay = await self._iterate(may_defer=not waiters)
             for waiter in waiters:
                 if not waiter.done():
                     waiter.set_result(None)
-            if clean and seq and session == self._session_number:
-                self._on_applied(seq)
             await self._save()
-            # Wake up early if this pass may have deferred work.
-            delay = self._throttle.delay(clock()) if clean and self._defer_additions else VERIFY_INTERVAL
             with suppress(TimeoutError):
                 async with asyncio.timeout_at(min(verify_at, clock() + delay)):
                     await self._wake.wait()
@@ -290,6 +295,36 @@ class NetworkReconciler:
                 if ticks % RULES_VERIFY_TICKS == 0 and self._rule_checks.is_due():
                     with self._rule_checks.run():
                         await self._verify(full=False)
+
+    async def _iterate(self, *, may_defer: bool) -> float:
+        """Reconcile and acknowledge the tables. Return the seconds until postponed work may be due."""
+        clock = asyncio.get_running_loop().time
+        started = clock()
+        pacing = self._pacing
+        seq = self._seq
+        session = self._session_number
+        defer_additions = may_defer and not pacing.additions.is_due()
+        # The leader waits for the acknowledgement of a removal, and that covers the first backends too.
+        defer_first = may_defer and not pacing.backend_removed and not pacing.first_backends.is_due()
+        pacing.backend_removed = False
+        pacing.defer_additions = defer_additions
+        pacing.defer_first_backends = defer_first
+        state = self.current_state()
+        lacks_first = (defer_first or state != self._converged_state) and p.lacks_first_backends(state)
+        clean = await self._reconcile(state)
+        if not defer_additions:
+            pacing.additions.record_run(started, clock())
+        if lacks_first and not defer_first:
+            pacing.first_backends.record_run(started, clock())
+        if not clean:
+            return VERIFY_INTERVAL
+        if lacks_first and defer_first:
+            return pacing.first_backends.delay(clock())
+        if seq and session == self._session_number:
+            self._on_applied(seq)
+        if pacing.defer_additions:
+            return pacing.additions.delay(clock())
+        return VERIFY_INTERVAL
 
     async def reconcile_now(self) -> None:
         """Verify and repair everything now. Returns after the pass, even if some actions failed."""
@@ -346,20 +381,21 @@ class NetworkReconciler:
             live_endpoints=live_endpoints,
             security=self._security.state(),
             complete=self.complete,
-            defer_additions=self._defer_additions,
+            defer_additions=self._pacing.defer_additions,
+            defer_first_backends=self._pacing.defer_first_backends,
+            ready=self._ready_sandboxes,
         )
 
     def local_address(self) -> str:
         """Return this node's VTEP address as other nodes know it."""
         return local_tables.local_vtep(self.tables, self._node_id) or self.tunnel_address or self._address
 
-    async def _reconcile(self) -> bool:
+    async def _reconcile(self, state: p.NetworkState) -> bool:
         """Plan and apply actions, and return whether all succeeded.
 
         Updates can arrive faster than they are applied, so work left after `MAX_PASSES` waits for the next
         iteration and does not starve the rest of the loop.
         """
-        state = self.current_state()
         if state == self._converged_state:
             self._inputs_changed = False
             return True
@@ -378,7 +414,8 @@ class NetworkReconciler:
                     concurrency = MAX_CONCURRENT_SANDBOXES if is_balancer else 1
                     for _ in range(concurrency):
                         group.create_task(self._execute(queue, failed))
-            self._defer_additions = True  # leave new non-urgent work to the next iteration
+            self._pacing.defer_additions = True  # leave new non-urgent work to the next iteration
+            self._pacing.defer_first_backends = True
             state = self.current_state()
         else:
             self.wake_up()

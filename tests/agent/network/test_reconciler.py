@@ -374,6 +374,57 @@ def test_burst_of_remote_tasks_is_throttled():
     run_scenario(scenario)
 
 
+def with_started_services(count: int, *serving: str) -> NetworkUpdates:
+    """Return an update with 40 more services, of which the first `count` have a task."""
+    here = table(*serving)
+    services = [ServiceEntry(id=f"s{n}", name=f"s{n}", vips=(f"10.0.1.{200 + n}",)) for n in range(1, 41)]
+    ends = [
+        msgspec.structs.replace(remote_endpoint(100 + n), service_id=f"s{n}") for n in range(1, count + 1)
+    ]
+    more = msgspec.structs.replace(
+        here, endpoints=(*here.endpoints, *ends), services=(*here.services, *services)
+    )
+    return NetworkUpdates(seq=100 + count, full=True, deltas=(compute_delta(None, more),))
+
+
+def test_burst_of_first_backends_is_coalesced_and_not_acknowledged_early():
+    async def scenario(scene: ReconcilerRig) -> None:
+        scene.worker.update_tables(with_started_services(0, "t1"))
+        await scene.worker.reconcile_now()
+        scene.balancer.seconds, scene.balancer.changes = 0.1, 0
+        for count in range(1, 41):
+            scene.worker.update_tables(with_started_services(count, "t1"))
+            await asyncio.sleep(0.15)
+            acknowledged = scene.applied[-1] - 100
+            assert acknowledged >= max(1, count - 8), "the first of a burst does not wait"
+            assert scene.kernel.pick_backend("/ns/t2", f"10.0.1.{200 + acknowledged}")
+            assert scene.worker.is_ready("t2")
+        await asyncio.sleep(1)
+        assert scene.applied[-1] == 140
+        assert scene.balancer.changes <= 2 * 8
+
+    run_scenario(scenario)
+
+
+def test_removal_during_a_burst_is_applied_and_acknowledged_at_once():
+    async def scenario(scene: ReconcilerRig) -> None:
+        scene.worker.update_tables(with_started_services(0, "t1"))
+        await scene.worker.reconcile_now()
+        scene.balancer.seconds = 0.1
+        for update in (
+            with_started_services(1, "t1"),
+            with_started_services(2, "t1"),
+            with_started_services(3),
+        ):
+            scene.worker.update_tables(update)
+            await asyncio.sleep(0.15)
+        assert 102 not in scene.applied
+        assert scene.applied[-1] == 103
+        assert not scene.kernel.pick_backend("/ns/t2", "10.0.1.50")
+
+    run_scenario(scenario)
+
+
 def test_idle_reconciler_sleeps():
     """The throttle's idle period must not be used as the time until the next pass."""
 

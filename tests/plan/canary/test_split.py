@@ -14,7 +14,7 @@ from swarmpy.model.network.tables import before_routes
 from swarmpy.model.objects import Canary
 from swarmpy.model.routes import ALL_REQUESTS, NO_REQUESTS
 from swarmpy.plan.agent.network.dns import Resolver
-from swarmpy.plan.agent.network.local_tables import SandboxTables, desired_mesh, mesh_suffices
+from swarmpy.plan.agent.network.local_tables import Difference, SandboxTables, desired_mesh, mesh_suffices
 from swarmpy.plan.agent.network.probes import exclude_lost_peers
 from swarmpy.plan.network import tables
 from swarmpy.state.changes import Put
@@ -112,5 +112,5 @@ def test_a_new_share_is_never_postponed():
     old, new = split.table(), Split(5).table()
     sandboxes = SandboxTables({new.id: new})
     current = SandboxTables({old.id: old}).table(split.stable.id)
-    assert not sandboxes.suffices(current, sandboxes.table(split.stable.id))
+    assert sandboxes.difference(current, sandboxes.table(split.stable.id)) is Difference.OTHER
     assert not mesh_suffices(*(desired_mesh(table, split.stable.node_id) for table in (old, new)))

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Hashable, Iterable, Mapping, Sequence, Set
 from dataclasses import replace
+from enum import Enum, auto
 from typing import NamedTuple
 
 import msgspec
@@ -160,10 +161,22 @@ def _services(table: NetworkTable) -> tuple[VirtualService, ...]:
     return tuple(virtual_service(entry, vip) for entry in table.services for vip in entry.vips)
 
 
+class Difference(Enum):
+    """How a programmed load balancer differs from the desired one, which decides how long it may wait."""
+
+    MORE_BACKENDS = auto()
+    """It reaches every service, and lacks at most some of their backends."""
+    FIRST_BACKENDS = auto()
+    """It lacks only backends, but all of them for some service."""
+    OTHER = auto()
+    """It has a backend that was removed, or differs in its services or settings."""
+
+
 def mesh_suffices(current: MeshTable, desired: MeshTable) -> bool:
-    """Like `SandboxTables.suffices`, for the routing mesh."""
-    same = replace(current, ports=()) == replace(desired, ports=())
-    return same and _reaches_all(_backends_by_port(current), _backends_by_port(desired))
+    """Return whether `current` reaches every service of `desired`, and lacks at most some backends."""
+    if replace(current, ports=()) != replace(desired, ports=()):
+        return False
+    return _compare(_backends_by_port(current), _backends_by_port(desired)) is Difference.MORE_BACKENDS
 
 
 def _backends_by_port(mesh: MeshTable) -> dict[Hashable, Collection[Hashable]]:
@@ -174,13 +187,23 @@ def _backends_by_port(mesh: MeshTable) -> dict[Hashable, Collection[Hashable]]:
     return found
 
 
-def _reaches_all(
+def _compare(
     current: Mapping[Hashable, Collection[Hashable]], desired: Mapping[Hashable, Collection[Hashable]]
-) -> bool:
-    return current.keys() == desired.keys() and all(
-        bool(current[key]) == bool(backends) and set(current[key]) <= set(backends)
-        for key, backends in desired.items()
-    )
+) -> Difference:
+    if current.keys() != desired.keys():
+        return Difference.OTHER
+    difference = Difference.MORE_BACKENDS
+    for key, backends in desired.items():
+        if not set(current[key]) <= set(backends):
+            return Difference.OTHER
+        if backends and not current[key]:
+            difference = Difference.FIRST_BACKENDS
+    return difference
+
+
+def backend_ids(tables: Mapping[str, NetworkTable]) -> set[str]:
+    """Return the tasks that may get new connections."""
+    return {one.id for table in tables.values() for one in table.endpoints if one.serving or one.canary}
 
 
 def _first_address(version: int, addresses: Iterable[str]) -> str:
@@ -204,7 +227,7 @@ class SandboxTables:
         self._services: dict[tuple[str, ...], tuple[VirtualService, ...]] = {}
         self._routes_cache: dict[tuple[str, bool], tuple[Return, ...]] = {}
         self._attachments: dict[str, list[tuple[NetworkTable, Endpoint]]] | None = None
-        self._suffices_cache: dict[tuple[int, int], bool] = {}
+        self._differences: dict[tuple[int, int], Difference] = {}
 
     def _task_attachments(self, task_id: str) -> list[tuple[NetworkTable, Endpoint]]:
         if self._attachments is None:
@@ -232,20 +255,17 @@ class SandboxTables:
             self._cached_services([table for table, _ in attachments]), address, returns, address6, peers
         )
 
-    def suffices(self, current: SandboxTable, desired: SandboxTable) -> bool:
-        """Return whether `current` differs from `desired` only by lacking some backends.
-
-        It must reach every service and contain no removed backend. `desired` must come from this instance.
-        """
-        if replace(current, services=()) != replace(desired, services=()):
-            return False
+    def difference(self, current: SandboxTable | None, desired: SandboxTable) -> Difference:
+        """Compare a sandbox's table with the desired one, which must come from this instance."""
+        if current is None or replace(current, services=desired.services) != desired:
+            return Difference.OTHER
         cache_key = id(current.services), id(desired.services)  # many containers share these tuples
-        if cache_key not in self._suffices_cache:
-            self._suffices_cache[cache_key] = _reaches_all(
+        if cache_key not in self._differences:
+            self._differences[cache_key] = _compare(
                 {(one.vip, one.canaries, one.percent): one.backends for one in current.services},
                 {(one.vip, one.canaries, one.percent): one.backends for one in desired.services},
             )
-        return self._suffices_cache[cache_key]
+        return self._differences[cache_key]
 
     def _cached_services(self, tables: Sequence[NetworkTable]) -> tuple[VirtualService, ...]:
         network_ids = tuple(table.id for table in tables)

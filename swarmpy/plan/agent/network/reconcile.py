@@ -14,6 +14,7 @@ from swarmpy.model.network.tables import NetworkTable
 from swarmpy.plan.agent.network import firewall
 from swarmpy.plan.agent.network.firewall import SecurityState, SetFirewall, SetIpsec
 from swarmpy.plan.agent.network.local_tables import (
+    Difference,
     SandboxTables,
     desired_link,
     desired_mesh,
@@ -37,6 +38,8 @@ class NetworkState:
     - `reserved_ports`: TCP ports of the node's manager, which the mesh leaves alone.
     - `complete`: the leader has sent all tables, so leftovers of other networks can be removed.
     - `defer_additions`: postpone updates that only add backends to services that are already reachable.
+    - `defer_first_backends`: postpone updates that add a service's first backends to a `ready` sandbox.
+    - `ready`: the last result of `ready_sandboxes`.
     """
 
     node_id: str
@@ -54,6 +57,8 @@ class NetworkState:
     reserved_ports: frozenset[int] = frozenset()
     complete: bool = False
     defer_additions: bool = False
+    defer_first_backends: bool = False
+    ready: frozenset[str] = frozenset()
 
 
 # ---- actions
@@ -165,16 +170,14 @@ def plan(state: NetworkState) -> tuple[Action, ...]:
 
 def ready_sandboxes(state: NetworkState) -> frozenset[str]:
     """Return the paths of the sandboxes that are programmed sufficiently for their containers."""
-    desired = SandboxTables(state.tables)
-    ready = set()
-    for task_id, path in state.sandboxes.items():
-        table = desired.table(task_id)
-        current = state.programmed.get(path)
-        if table is None or current is None:
-            continue
-        if current == table or desired.suffices(current, table):
-            ready.add(path)
-    return frozenset(ready)
+    return frozenset(
+        path for path, _, difference in _compare_sandboxes(state) if difference is not Difference.OTHER
+    )
+
+
+def lacks_first_backends(state: NetworkState) -> bool:
+    """Return whether some sandbox needs an update that `defer_first_backends` postpones."""
+    return any(difference is Difference.FIRST_BACKENDS for _, _, difference in _compare_sandboxes(state))
 
 
 # ---------------------------------------------------------------- diffing
@@ -204,20 +207,33 @@ def _diff_forwarding(
     )
 
 
-def _balancer_actions(state: NetworkState) -> tuple[list[Action], list[Action]]:
-    """Return the urgent load balancer updates, and those that only add backends to reachable services."""
+def _compare_sandboxes(state: NetworkState) -> Iterable[tuple[str, SandboxTable, Difference]]:
+    """Yield each sandbox's path and desired table, and how its programmed table differs."""
     desired = SandboxTables(state.tables)
-    urgent: list[Action] = []
-    later: list[Action] = []
     for task_id, path in sorted(state.sandboxes.items()):
         table = desired.table(task_id)
-        previous = state.programmed.get(path)
-        if table is None or table == previous:
+        if table is None:
             continue
-        suffices = previous is not None and desired.suffices(previous, table)
-        queue = later if suffices else urgent
-        queue.append(ProgramBalancer(path, table, previous))
-    return urgent, [] if state.defer_additions else later
+        difference = desired.difference(state.programmed.get(path), table)
+        if difference is Difference.FIRST_BACKENDS and path not in state.ready:
+            difference = Difference.OTHER  # a new container gets no traffic until it reaches every service
+        yield path, table, difference
+
+
+def _balancer_actions(state: NetworkState) -> tuple[list[Action], list[Action]]:
+    """Return the urgent load balancer updates, and those that only add backends to reachable services."""
+    urgent: list[Action] = []
+    later: list[Action] = []
+    for path, table, difference in _compare_sandboxes(state):
+        action = ProgramBalancer(path, table, state.programmed.get(path))
+        match difference:
+            case Difference.OTHER:
+                urgent.append(action)
+            case Difference.FIRST_BACKENDS if not state.defer_first_backends:
+                urgent.append(action)
+            case Difference.MORE_BACKENDS if not state.defer_additions and table != action.previous:
+                later.append(action)
+    return urgent, later
 
 
 def _mesh_actions(state: NetworkState) -> Iterable[Action]:
