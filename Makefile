@@ -4,10 +4,10 @@
 #   make test-quick     lint and the fast tests; needs neither root nor a Docker Engine
 #   make test           what CI runs: adds the docs, the kernel, the simulator and a real cluster
 #   make test-full      adds the long cases
-#   make test-engines   the Engine contracts and real-cluster cases on newer Docker Engines; newer CLIs, HAProxy and Python
+#   make test-engines   the Engine contracts and real-cluster cases on newer Docker Engines; newer CLIs and HAProxy
 #   make test-vagrant   `vagrant up` with three virtual machines on libvirt
 #   make test-replication  PostgreSQL and Django on replicated volumes, on three nodes with their own kernels
-#   make release-check  every suite that has not yet passed on this tree
+#   make release-check  every suite that has not passed since the product or its own tests changed
 #   make docs           the manual as a site in build/site; fails on a broken link or anchor
 #   make demo           a real cluster on this machine (needs root)
 #   make clean          removes what these made in this folder
@@ -65,8 +65,9 @@ test-vagrant: setup
 	@$(BIN)/python -m tests.vagrant $(TESTFLAGS)
 
 test-replication: EXTRAS = replication
+test-replication: CASES = $(wildcard tests/replication/*_cases.py) tests/replication/cases.py
 test-replication: setup
-	@SEED=$(SEED) $(BIN)/python -m pytest $(TESTFLAGS) -p no:randomly -x -v tests/replication/storage_cases.py tests/replication/site_cases.py tests/replication/cases.py
+	@SEED=$(SEED) $(BIN)/python -m pytest $(TESTFLAGS) -p no:randomly -x -v $(CASES)
 
 release-check: setup
 	@$(BIN)/python -m tests.release_check $(STEPS)

@@ -4,7 +4,8 @@ python -m tests.engines --fetch     unpack Debian 13's, for the fixtures in test
 python -m tests.engines [ARGS]      `make test-engines`: run the Engine contracts and the end-to-end cases of
                                     `make test`, and those marked `engines`, with each Engine first on PATH, the API's
                                     tests with the newest docker CLI, and `tests.haproxies`. ARGS are passed to pytest.
-                                    Then `tests.pythons`.
+
+Debian 13's Engine gets only the marked cases here, because `tests.debian_root` runs `make test` on it.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ import time
 from pathlib import Path
 
 from swarmpy.lab.nodes import IMAGE_STORE_VARIABLE
-from tests import debian, docker_cli, haproxies, pythons
+from tests import debian, docker_cli, haproxies
 
 DEBIAN_13 = "trixie"
 SUITES = (DEBIAN_13, "sid")
@@ -110,14 +111,14 @@ def main(arguments: list[str]) -> int:
             version += " with the containerd image store"
         print(f"\n{version}", flush=True)
         started = time.monotonic()
-        markers = "lab and (engines or not full)"
+        markers = "lab and engines and full" if name == DEBIAN_13 else "lab and (engines or not full)"
         pytest = [sys.executable, "-m", "pytest", "-m", markers, "--ignore=tests/lab", *arguments]
+        pytest.append(f"--environment=-{name}")
         passed = subprocess.run(pytest, env=environment, check=False).returncode == 0
         results.append((version, passed, time.monotonic() - started))
     try:
         results.append(run_newest_cli(arguments))
         results += haproxies.run_contracts(arguments)
-        results += pythons.run_unit_tests()
     except (debian.DownloadError, OSError) as error:
         print(f"A download failed: {error}", file=sys.stderr)
         return 2

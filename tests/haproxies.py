@@ -47,7 +47,14 @@ def run_contracts(arguments: list[str]) -> Iterator[tuple[str, bool, float]]:
             version = f"HAProxy {re.findall(r'[0-9.]+', shown)[0]}"
             print(f"\n{version}", flush=True)
             started = time.monotonic()
-            pytest = [sys.executable, "-m", "pytest", *CONTRACTS, *arguments]
+            pytest = [
+                sys.executable,
+                "-m",
+                "pytest",
+                *CONTRACTS,
+                f"--environment=-haproxy-{name}",
+                *arguments,
+            ]
             done = subprocess.run(pytest, env=os.environ | {VARIABLE: place, "CI": "true"}, check=False)
             yield version, done.returncode == 0, time.monotonic() - started
 

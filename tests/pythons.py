@@ -1,6 +1,8 @@
 """`make test-quick` on the Python versions that are newer than Debian 12's.
 
-python -m tests.pythons     3.12 from this machine, and 3.13 and the newest in roots of Debian 13 and unstable
+python -m tests.pythons     3.12 from this machine, and the newest in a root of Debian unstable
+
+3.13 is tested by `python -m tests.debian_root trixie test`.
 """
 
 from __future__ import annotations
@@ -19,7 +21,11 @@ from tests import debian, debian_root
 
 UNPACKAGED = "3.12"
 """Ubuntu 24.04's. No Debian release has it, and conda's lacks system calls that the daemon needs."""
-SUITES = {"trixie": "Python 3.13 on Debian 13", "sid": "The Python of Debian unstable"}
+UNIT_TESTS = ("--assume-old=lint", "setup", "test-quick", "EXTRAS=quick")
+WITHOUT_PURE_LAYERS = "TESTFLAGS=" + " ".join(
+    f"--ignore=tests/{name}" for name in ("gotemplate", "model", "state", "plan")
+)
+"""These layers use neither asyncio nor the system, so the oldest and the newest Python are enough for them."""
 
 
 def find(version: str) -> Path | None:
@@ -41,13 +47,14 @@ def _with_own_python(version: str) -> int:
         return 2
     with tempfile.TemporaryDirectory(prefix="swarmpy-python-") as place:
         debian_root.copy_project(Path(place))
-        return subprocess.run(["make", "test-quick", f"PYTHON={python}"], cwd=place, check=False).returncode
+        command = ["make", *UNIT_TESTS, f"PYTHON={python}", WITHOUT_PURE_LAYERS]
+        return subprocess.run(command, cwd=place, check=False).returncode
 
 
 def run_unit_tests() -> Iterator[tuple[str, bool, float]]:
     """Yield each Python's name, whether it passed, and the seconds that took. Raises DownloadError."""
     runs: dict[str, Callable[[], int]] = {f"Python {UNPACKAGED}": partial(_with_own_python, UNPACKAGED)}
-    runs |= {name: partial(debian_root.make, suite, ["test-quick"]) for suite, name in SUITES.items()}
+    runs["The Python of Debian unstable"] = partial(debian_root.make, "sid", UNIT_TESTS)
     for name, run in runs.items():
         print(f"\n{name}", flush=True)
         started = time.monotonic()

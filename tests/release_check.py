@@ -1,4 +1,4 @@
-"""`make release-check`: run every suite that has not yet passed on this tree, and print one table.
+"""`make release-check`: run every suite that has not passed since its inputs changed, and print one table.
 
 python -m tests.release_check [STEP...]     the named steps, or all; exits with 0 only if all have passed
 """
@@ -10,68 +10,121 @@ import json
 import os
 import subprocess
 import sys
-import tempfile
 import time
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Mapping
 from pathlib import Path
+from typing import NamedTuple
 
 from tests.conventions import ROOT
+from tests.pythons import WITHOUT_PURE_LAYERS
+from tests.release_inputs import Tree
 
+
+class Step(NamedTuple):
+    """A command, and patterns for its own tests. Its result stands until those or the product change."""
+
+    command: tuple[str, ...]
+    tests: tuple[str, ...]
+    checks_documentation: bool = False
+
+    def fingerprint(self, tree: Tree) -> str:
+        files = tree.fingerprint(tree.matching(self.tests), with_documentation=self.checks_documentation)
+        return " ".join((files, *self.command[1:]))
+
+
+MAKE = ("make", "--no-print-directory")
+PYTHON = (sys.executable, "-m")
+SUITE = ("tests/test_*.py", "tests/*/test_*.py")
 STEPS = {
-    "test-full": ("make", "--no-print-directory", "test-full", "TESTFLAGS=--resume={passed_tests}"),
-    "test-engines": ("make", "--no-print-directory", "test-engines"),
-    "debian13": (sys.executable, "-m", "tests.debian_root", "trixie", "test"),
-    "test-replication": ("make", "--no-print-directory", "test-replication"),
-    "qemu": (sys.executable, "-m", "tests.qemu"),
-    "qemu-debian13": (sys.executable, "-m", "tests.qemu", "--debian13"),
-    # One step for each cluster, so that an interruption loses only that one.
-    **{
-        f"vagrant-{name}": ("make", "--no-print-directory", "test-vagrant", f"TESTFLAGS=-k cases_{name}.py")
-        for name in ("lab", "production", "maintenance")
-    },
+    "test-full": Step(
+        (*MAKE, "test-full", "TESTFLAGS=--resume={passed_tests}"), ("*",), checks_documentation=True
+    ),
+    "test-engines": Step(
+        (*MAKE, "test-engines", "TESTFLAGS=--resume={passed_tests}"), (*SUITE, "tests/engines.py")
+    ),
+    "pythons": Step((*PYTHON, "tests.pythons"), (*SUITE, "tests/pythons.py")),
+    "debian13": Step((*PYTHON, "tests.debian_root", "trixie", "test", WITHOUT_PURE_LAYERS), SUITE),
+    "qemu": Step((*PYTHON, "tests.qemu"), ("tests/qemu/__main__.py",)),
+    "qemu-debian13": Step((*PYTHON, "tests.qemu", "--debian13"), ("tests/qemu/__main__.py",)),
 }
+# Each cluster is a step, so that a failure or an interruption loses only that one.
+for _file in sorted(ROOT.glob("tests/replication/*cases.py")):
+    _path = str(_file.relative_to(ROOT))
+    STEPS[f"replication-{_file.stem.removesuffix('_cases')}"] = Step(
+        (*MAKE, "test-replication", f"CASES={_path}"), (_path,)
+    )
+for _name in ("lab", "production", "maintenance"):
+    STEPS[f"vagrant-{_name}"] = Step(
+        (*MAKE, "test-vagrant", f"TESTFLAGS=-k cases_{_name}.py"),
+        ("tests/vagrant/__main__.py", f"tests/vagrant/cases_{_name}.py"),
+    )
+
 RESULTS = ".release-check"
-"""It has a directory for each tree."""
-NOT_RUN = {"outcome": "not run", "runs": 0, "minutes": 0}
+"""Has a directory for each step, with its result and the tests that have passed."""
+READS_EVERY_FILE = "tests/test_conventions.py"
 
 
-def tree_id(root: Path) -> str:
-    """Return git's hash of the working tree, with uncommitted changes but without ignored files."""
-    with tempfile.TemporaryDirectory() as directory:
-        env = os.environ | {"GIT_INDEX_FILE": f"{directory}/index"}
-        subprocess.run(["git", "add", "--all"], cwd=root, env=env, check=True)
-        return subprocess.check_output(["git", "write-tree"], cwd=root, env=env, text=True).strip()
-
-
-def run(root: Path, steps: Mapping[str, Sequence[str]], only: Collection[str] = ()) -> int:
+def run(root: Path, steps: Mapping[str, Step], only: Collection[str] = ()) -> int:
     """Run the steps, and record each result at once, so that an interrupted check can be resumed."""
-    tree = tree_id(root)
-    path = root / RESULTS / tree / "steps.json"
-    passed_tests = Path(RESULTS, tree, "passed-tests")
-    path.parent.mkdir(parents=True, exist_ok=True)
-    results = json.loads(path.read_text()) if path.exists() else {}
+    tree = Tree(root)
     for name in only or steps:
-        result = results.setdefault(name, dict(NOT_RUN))
+        result = _result(root, name, steps[name].fingerprint(tree))
         if result["outcome"] == "passed":
             continue
-        result.update(outcome="interrupted", runs=result["runs"] + 1)
-        path.write_text(json.dumps(results))
+        directory = root / RESULTS / name
+        directory.mkdir(parents=True, exist_ok=True)
+        _forget_changed_tests(directory, tree)
+        result.update(outcome="interrupted", runs=result["runs"] + 1, commit=_commit(root))
+        (directory / "result.json").write_text(json.dumps(result))
         print(f"release-check: running {name}", flush=True)
         started = time.monotonic()
-        command = [word.format(passed_tests=passed_tests) for word in steps[name]]
+        command = [
+            word.format(passed_tests=Path(RESULTS, name, "passed-tests")) for word in steps[name].command
+        ]
         status = subprocess.run(command, cwd=root, env=os.environ | {"CI": "true"}, check=False).returncode
-        if tree_id(root) != tree:
-            print(f"release-check: files changed during {name}, so its result does not count: run it again")
-            (root / passed_tests).unlink(missing_ok=True)
-            return 1
+        tree = Tree(root)
+        _forget_changed_tests(directory, tree)
+        if steps[name].fingerprint(tree) != result["inputs"]:
+            print(
+                f"release-check: the inputs of {name} changed meanwhile, so it does not count: run it again"
+            )
+            continue
         result["outcome"] = "FAILED" if status else "passed"
         result["minutes"] += round((time.monotonic() - started) / 60)
-        path.write_text(json.dumps(results))
-    rows = {name: results.get(name, NOT_RUN) for name in steps}
-    print(f"\nTree {tree}\n\n| Step | Result | Runs | Minutes |\n|---|---|---|---|")
+        (directory / "result.json").write_text(json.dumps(result))
+    rows = {name: _result(root, name, step.fingerprint(tree)) for name, step in steps.items()}
+    print("\n| Step | Result | Runs | Minutes | Commit |\n|---|---|---|---|---|")
     for name, row in rows.items():
-        print(f"| {name} | {row['outcome']} | {row['runs']} | {row['minutes']} |")
+        print(f"| {name} | {row['outcome']} | {row['runs']} | {row['minutes']} | {row['commit']} |")
     return int(any(row["outcome"] != "passed" for row in rows.values()))
+
+
+def _result(root: Path, name: str, inputs: str) -> dict:
+    """Return a step's last result, marked as outdated unless it had these inputs."""
+    path = root / RESULTS / name / "result.json"
+    if not path.exists():
+        return {"outcome": "not run", "runs": 0, "minutes": 0, "commit": "", "inputs": inputs}
+    result = json.loads(path.read_text())
+    if result["inputs"] != inputs:
+        result.update(outcome="outdated", inputs=inputs)
+    return result
+
+
+def _forget_changed_tests(directory: Path, tree: Tree) -> None:
+    """Keep in the lists for `--resume` only the tests whose inputs are the same as at the last call."""
+    path = directory / "inputs.json"
+    before = json.loads(path.read_text()) if path.exists() else {}
+    now = {file: tree.fingerprint([file], with_documentation=True) for file in tree.matching(SUITE)}
+    unchanged = {file for file in now if before.get(file) == now[file]} - {READS_EVERY_FILE}
+    for passed in directory.glob("passed-tests*"):
+        lines = passed.read_text().splitlines(keepends=True)
+        passed.write_text("".join(line for line in lines if line.partition("::")[0] in unchanged))
+    path.write_text(json.dumps(now))
+
+
+def _commit(root: Path) -> str:
+    command = ["git", "describe", "--always", "--dirty"]
+    return subprocess.run(command, cwd=root, capture_output=True, text=True, check=False).stdout.strip()
 
 
 if __name__ == "__main__":

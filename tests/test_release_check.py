@@ -4,18 +4,36 @@ import subprocess
 
 import pytest
 
-from tests.release_check import RESULTS, run
+from tests.release_check import RESULTS, Step, run
+
+FILES = {
+    "README.md": "",
+    "tests/__init__.py": "",
+    "tests/test_a.py": '"""README.md"""\nfrom tests import helper',
+    "tests/helper.py": 'COMMAND = "python -m tests.program"',
+    "tests/program.py": "",
+    "tests/test_b.py": 'FILES = ["script.py", "README.md"]',
+    "tests/script.py": "",
+    "tests/project/app.py": "",
+}
 
 
 @pytest.fixture
 def root(tmp_path):
     subprocess.run(["git", "init", "-q", tmp_path], check=True)
     (tmp_path / ".gitignore").write_text(f"{RESULTS}\nran\nfixed\n")
+    for name, text in FILES.items():
+        (tmp_path / name).parent.mkdir(exist_ok=True)
+        (tmp_path / name).write_text(text)
     return tmp_path
 
 
-def test_only_steps_that_have_not_passed_on_this_tree_run(root, capsys):
-    steps = {"a": ("sh", "-c", "printf a >>ran"), "b": ("sh", "-c", "printf b >>ran; test -e fixed")}
+def shell(script, *tests, **options):
+    return Step(("sh", "-c", script), tests, **options)
+
+
+def test_only_steps_that_have_not_passed_run(root, capsys):
+    steps = {"a": shell("printf a >>ran"), "b": shell("printf b >>ran; test -e fixed")}
     assert run(root, steps, ["a"]) == 1
     assert "| b | not run |" in capsys.readouterr().out
     assert run(root, steps) == 1
@@ -23,12 +41,43 @@ def test_only_steps_that_have_not_passed_on_this_tree_run(root, capsys):
     (root / "fixed").touch()
     assert (run(root, steps), run(root, steps), (root / "ran").read_text()) == (0, 0, "abb")
     assert "| b | passed | 2 |" in capsys.readouterr().out
-    (root / "source.py").touch()
-    assert (run(root, steps), (root / "ran").read_text()) == (0, "abbab")
 
 
-def test_a_step_does_not_count_if_the_tree_changes_meanwhile(root):
-    assert run(root, {"a": ("touch", "source.py", "{passed_tests}")}) == 1
-    (root / "source.py").unlink()
-    assert run(root, {"a": ("sh", "-c", "test ! -e {passed_tests} && touch ran")}) == 0
-    assert (root / "ran").exists()
+@pytest.mark.parametrize(
+    ("changed", "repeated"),
+    [
+        ("README.md", ""),
+        ("source.py", "ab"),
+        ("tests/conftest.py", "ab"),
+        ("tests/data.txt", "ab"),
+        ("tests/project/app.py", "ab"),
+        ("tests/test_a.py", "a"),
+        ("tests/program.py", "a"),
+        ("tests/script.py", "b"),
+    ],
+)
+def test_a_change_repeats_the_steps_that_it_can_affect(root, changed, repeated):
+    steps = {name: shell(f"printf {name} >>ran", f"tests/test_{name}.py") for name in "ab"}
+    run(root, steps)
+    (root / changed).write_text("changed")
+    assert (run(root, steps), (root / "ran").read_text()) == (0, f"ab{repeated}")
+
+
+@pytest.mark.parametrize(
+    ("changed", "kept"), [("README.md", "a"), ("tests/helper.py", "b"), ("source.py", "")]
+)
+def test_a_passed_test_stands_until_its_own_inputs_change(root, changed, kept):
+    script = "cp {passed_tests} ran; for n in a b; do echo tests/test_$n.py::test; done >{passed_tests}"
+    steps = {"all": shell(script, "*", checks_documentation=True)}
+    run(root, steps)
+    (root / changed).write_text("changed")
+    run(root, steps)
+    assert (root / "ran").read_text().split() == [f"tests/test_{name}.py::test" for name in kept]
+
+
+def test_a_step_does_not_count_if_its_inputs_change_meanwhile(root):
+    change = "touch source.py; echo tests/test_a.py::test >{passed_tests}"
+    steps = {"a": shell(f"if test -e fixed; then cp {{passed_tests}} ran; else {change}; fi")}
+    assert run(root, steps) == 1
+    (root / "source.py").rename(root / "fixed")
+    assert (run(root, steps), (root / "ran").read_text()) == (0, "")

@@ -11,10 +11,14 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption(
         "--resume", type=Path, metavar="FILE", help="skip the tests in FILE, and add those that pass"
     )
+    parser.addoption(
+        "--environment", default="", help="with --resume, a suffix that gives this run a FILE of its own"
+    )
 
 
 def pytest_configure(config: pytest.Config) -> None:
     if path := config.getoption("resume"):
+        path = path.with_name(path.name + config.getoption("environment"))
         config.pluginmanager.register(Resume(path, records=not hasattr(config, "workerinput")))
 
 

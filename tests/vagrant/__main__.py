@@ -15,11 +15,7 @@ from pathlib import Path
 from tests import debian
 from tests.vagrant import box
 
-CASES = (
-    "tests/vagrant/cases_lab.py",
-    "tests/vagrant/cases_production.py",
-    "tests/vagrant/cases_maintenance.py",
-)
+CASES = [f"tests/vagrant/cases_{name}.py" for name in ("lab", "production", "maintenance")]
 KVM_SECONDS = 15
 
 
