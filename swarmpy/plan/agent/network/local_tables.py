@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Hashable, Iterable, Mapping, Sequence, Set
 from dataclasses import replace
 from enum import Enum, auto
+from functools import lru_cache
 from typing import NamedTuple
 
 import msgspec
@@ -138,27 +139,30 @@ class _Split(NamedTuple):
     percent: int = 0
 
 
-def _backends(table: NetworkTable) -> dict[str, _Backends]:
-    shares = {entry.id: entry.canary.percent for entry in table.services if entry.canary}
+def _backends(services: Iterable[ServiceEntry], endpoints: Iterable[Endpoint]) -> dict[str, _Backends]:
+    shares = {entry.id: entry.canary.percent for entry in services if entry.canary}
     found: dict[str, list[Endpoint]] = {}
-    for endpoint in table.endpoints:
+    for endpoint in endpoints:
         if endpoint.serving or (endpoint.canary and shares.get(endpoint.service_id)):
             found.setdefault(endpoint.service_id, []).append(endpoint)
-    return {key: _Backends(endpoints, shares.get(key, 0)) for key, endpoints in found.items()}
+    return {key: _Backends(items, shares.get(key, 0)) for key, items in found.items()}
 
 
 def _same_family(address: str, others: Iterable[str]) -> tuple[str, ...]:
     return tuple(other for other in others if (":" in other) == (":" in address))
 
 
-def _services(table: NetworkTable) -> tuple[VirtualService, ...]:
-    backends = _backends(table)
+@lru_cache(maxsize=16)  # each version of a table is planned several times
+def _services(
+    services: tuple[ServiceEntry, ...], endpoints: tuple[Endpoint, ...]
+) -> tuple[VirtualService, ...]:
+    backends = _backends(services, endpoints)
 
     def virtual_service(entry: ServiceEntry, vip: str) -> VirtualService:
         found = backends.get(entry.id, _Backends())
         return VirtualService(vip, *found.split(lambda one: _same_family(vip, one.addresses)))
 
-    return tuple(virtual_service(entry, vip) for entry in table.services for vip in entry.vips)
+    return tuple(virtual_service(entry, vip) for entry in services for vip in entry.vips)
 
 
 class Difference(Enum):
@@ -270,8 +274,8 @@ class SandboxTables:
     def _cached_services(self, tables: Sequence[NetworkTable]) -> tuple[VirtualService, ...]:
         network_ids = tuple(table.id for table in tables)
         if network_ids not in self._services:
-            found = (service for table in tables for service in _services(table))
-            self._services[network_ids] = tuple(sorted(found))
+            found = (service for table in tables for service in _services(table.services, table.endpoints))
+            self._services[network_ids] = tuple(sorted(found, key=lambda service: service.vip))
         return self._services[network_ids]
 
     def _cached_return_routes(self, table: NetworkTable, *, ipv6: bool) -> tuple[Return, ...]:
@@ -293,7 +297,7 @@ def desired_mesh(
     node = _ingress_node(table, node_id)
     if node is None:
         return None
-    backends = _backends(table)
+    backends = _backends(table.services, table.endpoints)
     ipv6 = bool(_first_address(6, node.addresses))
     udp = {PROBE_PORT, table.port, encrypted_port(table.port)}
     reserved = {"tcp": reserved_ports, "udp": udp}
