@@ -59,6 +59,7 @@ from swarmpy.api.metrics.endpoint import MetricsListener
 from swarmpy.api.server import ApiServer, engine_path
 from swarmpy.cli.format.human import escape_control
 from swarmpy.cli.parser.argparse_errors import DockerStyleParser
+from swarmpy.features.addresses.adapter.dns import DnsClient
 from swarmpy.features.addresses.feature import Addresses
 from swarmpy.features.disks.adapter.resources import ProcResources
 from swarmpy.features.disks.adapter.storage import DockerStorage
@@ -204,7 +205,7 @@ class SystemDependencies:
             Images(images),
             space,
             Routes(HAProxyHost(), AcmeClient()),
-            Addresses(),
+            Addresses(dns=DnsClient()),
             WireGuard(make_tunnels, lambda: has_interface(DEVICE)),
             Users(),
             OneOffs(EngineConsoles(self.task_access, self.engine.client)),

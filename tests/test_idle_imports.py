@@ -21,6 +21,7 @@ print(*sys.modules)
 ON_DEMAND = {
     "acme",
     "apprise",
+    "botocore",
     "docker",
     "lexicon",
     "prometheus_client",

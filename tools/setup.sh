@@ -142,6 +142,7 @@ apt_install() {
             prometheus) as_root systemctl disable --quiet prometheus.service || true ;;
             openssh-server) as_root systemctl disable --quiet ssh.service ssh.socket || true ;;
             bind9) as_root systemctl disable --quiet named.service || true ;;
+            pdns-server) as_root systemctl disable --quiet pdns.service || true ;;
             nginx-light) as_root systemctl disable --quiet nginx.service || true ;;
             esac
         done
@@ -161,6 +162,7 @@ missing_for_test() {
     has ssh || echo openssh-client
     has sshd || echo openssh-server
     has named || echo bind9
+    has pdns_server || printf '%s\n' pdns-server pdns-backend-sqlite3
     has sudo || echo sudo
     has wirefilter || echo vde2
     has tcpdump || echo tcpdump

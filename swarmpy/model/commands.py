@@ -11,6 +11,7 @@ from typing import Literal
 import msgspec
 
 from swarmpy.model import codec
+from swarmpy.model.dns_records import DnsRecords
 from swarmpy.model.lifecycle import NodeState, Role
 from swarmpy.model.network.tunnels import TunnelReport, UnderlaySpec
 from swarmpy.model.objects import (
@@ -855,7 +856,14 @@ class ResumeAddress(Command, frozen=True, kw_only=True, tag="resume-address"):
     id: str
 
 
-AddressCommand = AddAddress | RemoveAddress | ResumeAddress
+class RecordDns(Command, frozen=True, kw_only=True, tag="record-dns"):
+    """From the leader: the status of a DNS name."""
+
+    id: str
+    records: DnsRecords
+
+
+AddressCommand = RecordDns | AddAddress | RemoveAddress | ResumeAddress
 
 
 class ConfigureSnapshots(Command, frozen=True, kw_only=True, tag="configure-snapshots"):

@@ -12,7 +12,7 @@ class DnsRecords(StrictStruct, frozen=True, kw_only=True):
 
     ttl: int = DEFAULT_TTL
     published: tuple[str, ...] | None = None
-    """All addresses that the provider last listed, also other people's. None until it has been asked."""
+    """All addresses that the provider last listed, also other people's. None while the name is new."""
     owned: tuple[str, ...] = ()
     """The addresses that the leader may remove. Each is committed here before it is sent to the provider."""
     withdrawn: dict[str, int] = {}
@@ -21,5 +21,7 @@ class DnsRecords(StrictStruct, frozen=True, kw_only=True):
     """When the answers expire that were given with an earlier, longer TTL."""
     failing: tuple[str, ...] = ()
     """The public addresses of eligible nodes that fail the leader's health check."""
+    unprobed: tuple[str, ...] = ()
+    """Those that are judged by their nodes' states, because the leader reaches no node's health path."""
     error: str = ""
     """Why the last attempt to read or change the records failed."""

@@ -25,6 +25,7 @@ SCENARIOS = (
     "deployments",
     "traffic",
     "git",
+    "dns",
 )
 
 
@@ -90,7 +91,7 @@ def run_seed(
                 faults=faults,
                 sink=sink,
             ).run()
-        elif scenario in ("releases", "canaries", "deployments", "traffic", "git"):
+        elif scenario in ("releases", "canaries", "deployments", "traffic", "git", "dns"):
             outcome = _deployment_scenario(scenario)(
                 seed,
                 managers=managers or 3,
@@ -121,9 +122,10 @@ def first_violation(
 def _deployment_scenario(name: str) -> Callable[..., Any]:
     from swarmpy.sim.scenarios.canaries import CanaryScenario
     from swarmpy.sim.scenarios.deployments import DeploymentScenario
+    from swarmpy.sim.scenarios.dns import DnsScenario
     from swarmpy.sim.scenarios.git import GitScenario
     from swarmpy.sim.scenarios.releases import ReleaseScenario
     from swarmpy.sim.scenarios.traffic import TrafficScenario
 
-    kinds = (ReleaseScenario, CanaryScenario, DeploymentScenario, TrafficScenario, GitScenario)
+    kinds = (ReleaseScenario, CanaryScenario, DeploymentScenario, TrafficScenario, GitScenario, DnsScenario)
     return next(kind for kind in kinds if name == kind.NAME)

@@ -2,6 +2,7 @@
 
 from swarmpy.api.errors import HttpError
 from swarmpy.api.server import ApiServer
+from swarmpy.features.addresses.adapter.dns import DnsClient
 from swarmpy.features.addresses.feature import Addresses
 from swarmpy.features.disks.feature import Disks
 from swarmpy.features.git.feature import Git
@@ -35,7 +36,7 @@ def api_server(local, engine_url, clock=None, listener=LOOPBACK, images=None):
         Images(images),
         Disks(ports=None, blobs=None),
         Routes(host=None, acme=None),
-        Addresses(),
+        Addresses(dns=DnsClient()),
         WireGuard(open_port=None, has_device=bool),
         Users(listener),
         OneOffs(consoles=None),

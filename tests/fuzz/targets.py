@@ -68,6 +68,7 @@ from swarmpy.compose import (
     shortforms,
 )
 from swarmpy.compose.context import Context
+from swarmpy.features.addresses.plan import public_addresses
 from swarmpy.features.git.plan import classic, dockerfile, instructions, path_volumes
 from swarmpy.features.git.plan import settings as git_settings
 from swarmpy.features.images.adapter import overlay2
@@ -1059,6 +1060,15 @@ def acme_settings(text: str) -> None:
 def dns_provider_secrets(text: str) -> None:
     with suppress(ValueError):
         assert read_dns_provider(text.encode(errors="replace")).zones
+
+
+@target(_joined("192.0.2.1", "2001:DB8::", "::ffff:", "1", ",", " ", "%", "none"))
+def public_address_labels(text: str) -> None:
+    try:
+        addresses = public_addresses.parse(text)
+    except ValueError:
+        return
+    assert public_addresses.parse(",".join(addresses) or "none") == addresses
 
 
 @target(st.tuples(st.integers(0, 600), st.binary(min_size=1, max_size=3)))

@@ -139,6 +139,7 @@ CHECKS: dict[str, Callable[[], str]] = {
     "vagrant": _vagrant,
     "traefik": _traefik,
     "bind": lambda: missing_programs(named="bind9"),
+    "powerdns": lambda: missing_programs(pdns_server="pdns-server"),
     "pebble": lambda: missing_programs(pebble="pebble"),
     "postgres": _postgres,
     "applications": _applications,

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 from typing import TYPE_CHECKING
 
 from swarmpy.node.feature import Feature
@@ -10,12 +11,16 @@ from swarmpy.node.feature import Feature
 if TYPE_CHECKING:
     from swarmpy.api.context import ApiContext
     from swarmpy.api.router import Handlers
+    from swarmpy.features.addresses.port.dns import Dns
     from swarmpy.manager.parts import ManagerContext, ManagerPart
     from swarmpy.plan.rules import Rules
 
 
 class Addresses(Feature):
     """Keeps the addresses that visitors use on nodes that can serve them."""
+
+    def __init__(self, *, dns: Dns) -> None:
+        self._dns = dns
 
     @staticmethod
     def rules() -> Rules:
@@ -26,9 +31,11 @@ class Addresses(Feature):
 
     def manager_part(self, manager: ManagerContext) -> ManagerPart:
         """Return the leader's loops."""
+        from swarmpy.features.addresses.leader.dns import maintain_records
+        from swarmpy.manager.leader_loop import LeaderLoop
         from swarmpy.manager.parts import ManagerPart
 
-        return ManagerPart()
+        return ManagerPart(LeaderLoop("DNS records", partial(maintain_records, dns=self._dns)))
 
     def api_handlers(self, api: ApiContext) -> Sequence[Handlers]:
         """Return the handlers for addresses."""
@@ -36,4 +43,4 @@ class Addresses(Feature):
         from swarmpy.features.addresses.api.floating import FloatingAddresses
         from swarmpy.features.addresses.api.handlers import AddressesApi
 
-        return [AddressesApi(api, FloatingAddresses(api), DnsNames(api))]
+        return [AddressesApi(api, FloatingAddresses(api), DnsNames(api, self._dns))]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from typing import Annotated
+from urllib.parse import quote, quote_plus
 
 import msgspec
 
@@ -26,6 +27,14 @@ class DnsProvider(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     def zone_of(self, host: str) -> str:
         """Return the most specific zone that contains `host`, or ""."""
         return max((zone for zone in self.zones if f".{host}".endswith(f".{zone}")), key=len, default="")
+
+    def redact(self, text: str) -> str:
+        """Replace each option's value with its name. Some providers put credentials in URLs."""
+        for key, value in sorted(self.options.items(), key=lambda item: -len(item[1])):
+            if value:
+                for form in (value, quote(value), quote_plus(value)):
+                    text = text.replace(form, f"<{key}>")
+        return text
 
 
 def read_dns_provider(data: bytes) -> DnsProvider:

@@ -189,7 +189,7 @@ class SimDependencies:
             Images(ports=None),
             Disks(ports=None, blobs=None),
             Routes(machine.kernel.proxy, machine.sim.acme),
-            Addresses(),
+            Addresses(dns=machine.sim.dns),
             WireGuard(lambda: machine.tunnel, lambda: machine.tunnel.table is not None),
             Users(),
             OneOffs(SimConsoles(machine.dockerd)),

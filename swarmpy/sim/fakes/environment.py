@@ -11,6 +11,7 @@ from typing import Any
 
 from swarmpy.ports import NetworkPorts, Peer
 from swarmpy.sim.fakes.disk import SimDisk, SimStorage
+from swarmpy.sim.fakes.dns_records import SimDns
 from swarmpy.sim.fakes.dockerd import Dockerd
 from swarmpy.sim.fakes.engine import SimEngine
 from swarmpy.sim.fakes.git import SimGit
@@ -236,6 +237,7 @@ class Simulation:
         self.messenger = SimMessenger()
         self.restic = SimRestic()
         self.git = SimGit()
+        self.dns = SimDns(self.make_rng("dns-provider"))
         self.tunnels: list[SimTunnel] = []
         self.fault_rng = self.make_rng("faults")
         self.machines: dict[str, SimMachine] = {}

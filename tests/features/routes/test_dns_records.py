@@ -1,13 +1,8 @@
 """A DNS provider's refusal is an error: Lexicon's real providers against BIND, and against scripted APIs."""
 
-import base64
 import json
 import logging
-import shutil
-import tempfile
-import time
 from functools import partial
-from pathlib import Path
 
 import dns.message
 import dns.query
@@ -18,21 +13,10 @@ from lexicon._private.discovery import load_provider_module
 from swarmpy.features.routes.adapter.acme.dns_records import set_record
 from swarmpy.features.routes.port.acme import AcmeError
 from swarmpy.model.specs.dns_provider import DnsProvider
-from tests.restic_servers import free_ports, serving
+from tests.dns_servers import SECRET, ZONE, bind
+from tests.restic_servers import free_ports
 
-ZONE = "example.test"
 RECORD = f"_acme-challenge.{ZONE}"
-SECRET = base64.b64encode(b"a secret that only the test uses").decode()
-NAMED_CONF = """
-options {{
-    listen-on port {port} {{ 127.0.0.1; }}; listen-on-v6 {{ none; }};
-    recursion no; notify no; dnssec-validation no; pid-file none; session-keyfile none;
-}};
-controls {{ }};
-key writer {{ algorithm hmac-sha256; secret "{secret}"; }};
-key reader {{ algorithm hmac-sha256; secret "{secret}"; }};
-zone "example.test" {{ type primary; file "zone"; update-policy {{ grant writer zonesub TXT; }}; }};
-"""
 
 
 def query(name, kind):
@@ -42,18 +26,11 @@ def query(name, kind):
 
 @pytest.fixture
 def _bind(monkeypatch):
-    """BIND's AppArmor profile lets it write only in its own directories. Lexicon has no option for a port."""
+    """Lexicon has no option for a port."""
     (port,) = free_ports("127.0.0.1", 1)
     monkeypatch.setattr(dns.query, "tcp", partial(dns.query.tcp, port=port))
-    with tempfile.TemporaryDirectory(dir="/var/cache/bind") as name:
-        directory = Path(name)
-        (directory / "named.conf").write_text(NAMED_CONF.format(port=port, secret=SECRET))
-        (directory / "zone").write_text("$TTL 60\n@ SOA ns root 1 60 60 60 60\n@ NS ns\nns A 127.0.0.1\n")
-        command = [shutil.which("named"), "-g", "-n", "1", "-c", directory / "named.conf"]
-        with serving(command, directory, "127.0.0.1", port):
-            while not query(ZONE, "SOA"):
-                time.sleep(0.05)
-            yield
+    with bind("127.0.0.1", port):
+        yield
 
 
 def ddns(key, zone=ZONE):

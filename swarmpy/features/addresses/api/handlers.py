@@ -51,6 +51,8 @@ class AddressesApi:
         """Check that the cluster may claim an address, and store it."""
         state = await self._context.control().read_state()
         new = body.convert(NewAddress, await body.read_required_object(request))
+        if new.ttl is not None and not new.dns:
+            raise HttpError(400, "only a DNS name has a TTL: add --dns, or leave out --ttl")
         method = self._methods["dns" if new.dns else "floating"]
         with plain_errors():
             address = method.parse(new)

@@ -16,6 +16,7 @@ class NewAddress(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     address: str
     dns: bool = False
+    ttl: int | None = None
     constraints: tuple[str, ...] = ()
 
 

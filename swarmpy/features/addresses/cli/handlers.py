@@ -30,6 +30,7 @@ def add(parsed: ParsedArgs) -> int:
     body = {
         "address": parsed.args[0],
         "dns": parsed.get_bool("dns"),
+        "ttl": parsed.values.get("ttl"),
         "constraints": parsed.get_list("constraint"),
     }
     _follow(client, client.call("POST", PATH, body=body), detach=parsed.get_bool("detach"))

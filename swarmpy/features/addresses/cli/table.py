@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from swarmpy.cli.commands.common_flags import FORMAT
 from swarmpy.cli.parser.definitions import Command, CommandGroup, Flag
-from swarmpy.cli.parser.values import BOOL, LIST
+from swarmpy.cli.parser.values import BOOL, LIST, UINT
 
 _HANDLERS = "swarmpy.features.addresses.cli.handlers"
 _DETACH = Flag("detach", BOOL, "Exit without waiting for the address to lead to a node", short="d")
@@ -23,6 +23,7 @@ GROUP = CommandGroup(
                 Flag("constraint", LIST, "Use only the nodes that satisfy a placement constraint"),
                 _DETACH,
                 Flag("dns", BOOL, "ADDRESS is a DNS name: keep its records on nodes that serve"),
+                Flag("ttl", UINT, "With --dns, the TTL of the records in seconds", default="60"),
             ),
             examples={
                 "Share a free address of the nodes' network": "swarmpy address add 192.0.2.100",

@@ -56,13 +56,18 @@ def _add(_now: int, state: ClusterState, command: c.AddAddress) -> Admitted:
 
 def _remove(_now: int, state: ClusterState, command: c.RemoveAddress) -> Admitted:
     address = require_address(state, command.id)
-    return [Delete("address", address.id, "address removed")], c.Result(id=address.id)
+    warnings: tuple[str, ...] = ()
+    if address.dns and address.dns.published:
+        warnings = (f"the records of {address.name} stay as they are: change or remove them at the provider",)
+    return [Delete("address", address.id, "address removed")], c.Result(id=address.id, warnings=warnings)
 
 
 def _resume(_now: int, state: ClusterState, command: c.ResumeAddress) -> Admitted:
     address = require_address(state, command.id)
     if not address.suspended:
         return [], c.Result(id=address.id)
+    if address.dns:  # the records have had time to change since the backup
+        address = replace(address, dns=replace(address.dns, published=None, withdrawn={}, error=""))
     return [Put(replace(address, suspended=False), "address resumed")], c.Result(id=address.id)
 
 

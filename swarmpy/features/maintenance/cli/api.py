@@ -82,6 +82,15 @@ class Api:
         """Return a row for each copy of each volume."""
         return list(self.get("/swarmpy/v1/volumes")["volumes"])
 
+    def addresses(self) -> list[Json]:
+        """Return the floating addresses and DNS names. A manager before 0.5.0 has none."""
+        try:
+            return list(self.get("/swarmpy/v1/addresses")["addresses"])
+        except ApiError as error:
+            if error.status == 404:
+                return []
+            raise
+
     def replicated_volumes(self) -> set[str]:
         """Return the names of the volumes that have two current copies."""
         return with_two_copies(self.volumes())

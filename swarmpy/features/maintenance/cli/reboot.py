@@ -15,9 +15,10 @@ from swarmpy.cli.format.output import echo, warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.features.maintenance.cli import marks
 from swarmpy.features.maintenance.cli.api import wait_until
+from swarmpy.features.maintenance.cli.dns import await_withdrawal
 from swarmpy.features.maintenance.cli.machine import Machine
 from swarmpy.features.maintenance.cli.rollout import Rollout, rollout
-from swarmpy.features.maintenance.plan import downtime, order, resume
+from swarmpy.features.maintenance.plan import dns, downtime, order, resume
 from swarmpy.features.maintenance.plan.cluster import Cluster, Node
 from swarmpy.features.maintenance.plan.older_replies import departure_reason
 from swarmpy.host import kernels
@@ -149,7 +150,9 @@ def _outages(run: Rollout, cluster: Cluster, node: Node, workload: downtime.Work
         affinity = run.api.get("/swarmpy/v1/status")["cluster"].get("volume_affinity", "preferred")
         downtime.require_safe_data(node, workload, "required" if move_volumes else affinity, anonymous)
     found = downtime.outages(cluster, node, workload, move_volumes=move_volumes)
-    return [f"service {name}, with {node.name}: {reason}" for name, reason in sorted(found.items())]
+    found = {f"service {name}": reason for name, reason in found.items()}
+    found |= dns.outages(run.api.addresses(), node.id)
+    return [f"{name}, with {node.name}: {reason}" for name, reason in sorted(found.items())]
 
 
 def _require_drbd(run: Rollout, node: Node) -> None:
@@ -169,6 +172,7 @@ def _take(run: Rollout, own: str, before: Cluster, node: Node) -> str:
     try:
         is_needed = _prepare(run, before, node)
         if is_needed:
+            await_withdrawal(run, node, partial(_renew_announcement, run, node))
             _announce_reboot(run, node)
     except BaseException:  # also an interrupt, or a failed write to a terminal that is gone
         _call_off(run, node)
@@ -283,6 +287,10 @@ def _why_not_in_sync(run: Rollout, replicated: set[str]) -> str:
     """
     behind = replicated - run.api.replicated_volumes() if replicated else ()
     return f"volume {min(behind)} has only one current copy" if behind else ""
+
+
+def _renew_announcement(run: Rollout, node: Node) -> None:
+    run.api.announce(node.id, run.api.cluster().nodes[node.id].availability, _planned(run, node.availability))
 
 
 def _announce_reboot(run: Rollout, node: Node) -> None:

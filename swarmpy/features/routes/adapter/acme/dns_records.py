@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from urllib.parse import quote, quote_plus
-
 from swarmpy.features.routes.adapter.acme.dns_refusals import change_record, describe, silence_lexicon
 from swarmpy.features.routes.port.acme import AcmeError
 from swarmpy.model.specs.dns_provider import DnsProvider
@@ -40,15 +38,5 @@ def set_record(provider: DnsProvider, host: str, value: str, *, present: bool) -
         finally:
             api.cleanup()
     except Exception as error:  # providers raise anything
-        reason = " ".join(_redact(describe(error), provider).split())[:_MAX_REASON_LENGTH]
+        reason = " ".join(provider.redact(describe(error)).split())[:_MAX_REASON_LENGTH]
         raise AcmeError(f"DNS provider {name} cannot change {record[:-1]}: {reason}") from None
-
-
-def _redact(text: str, provider: DnsProvider) -> str:
-    """Replace each option's value with its name. Some providers put credentials in URLs."""
-    for key, value in sorted(provider.options.items(), key=lambda item: -len(item[1])):
-        if not value:
-            continue
-        for form in (value, quote(value), quote_plus(value)):
-            text = text.replace(form, f"<{key}>")
-    return text
