@@ -48,6 +48,7 @@ nav:
           - docs/how-to/variables.md
           - docs/how-to/routes.md
           - docs/how-to/certificates.md
+          - docs/how-to/dns-records.md
           - docs/how-to/stateful-services.md
           - docs/how-to/replicated-volumes.md
           - docs/how-to/bind-mounts.md
@@ -88,6 +89,7 @@ nav:
           - docs/reference/snapshots.md
           - docs/reference/routes.md
           - docs/reference/certificates.md
+          - docs/reference/dns-records.md
           - docs/reference/update-traffic.md
           - docs/reference/canary-traffic.md
       - Cluster:

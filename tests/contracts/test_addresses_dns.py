@@ -121,7 +121,7 @@ def route53(moto, monkeypatch):
     monkeypatch.setenv("AWS_EC2_METADATA_DISABLED", "true")
     requests.post(f"{moto}/moto-api/reset").raise_for_status()
     keys = {"aws_access_key_id": "access-key", "aws_secret_access_key": SECRET}
-    client = botocore.session.get_session().create_client("route53", endpoint_url=moto, **keys)
+    client = botocore.session.get_session().create_client("route53", "us-east-1", endpoint_url=moto, **keys)
     zone_id = client.create_hosted_zone(Name=ZONE, CallerReference="1")["HostedZone"]["Id"]
 
     def seed(name, kind, *values):

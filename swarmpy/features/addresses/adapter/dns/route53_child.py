@@ -17,8 +17,10 @@ _TYPES = ("A", "AAAA")
 
 def _client(options: dict[str, str]) -> Any:
     """Without keys, botocore finds credentials as it does for DNS-01, such as those of an instance role."""
-    return botocore.session.get_session().create_client(
+    session = botocore.session.get_session()
+    return session.create_client(
         "route53",
+        region_name=session.get_config_variable("region") or "us-east-1",  # that of the global endpoint
         aws_access_key_id=options.get("auth_access_key") or options.get("auth_username"),
         aws_secret_access_key=options.get("auth_access_secret") or options.get("auth_token"),
         config=Config(connect_timeout=5, read_timeout=10, retries={"mode": "standard"}),
@@ -64,6 +66,8 @@ def _batch(name: str, current: Any, change: Any) -> list[Any]:
         raise ConflictError
     values = [{"Value": address} for address in change["new"]]
     created = {"Name": f"{name}.", "Type": change["kind"], "TTL": change["ttl"], "ResourceRecords": values}
+    if (change["new"], change["ttl"]) == (change["old"], current.get("TTL")):  # only tests the permission
+        return [{"Action": "UPSERT", "ResourceRecordSet": current}]
     batch = [{"Action": "CREATE", "ResourceRecordSet": current | created}]
     if current:
         batch.insert(0, {"Action": "DELETE", "ResourceRecordSet": current})
