@@ -68,6 +68,7 @@ from swarmpy.features.disks.port import DiskPorts
 from swarmpy.features.git.adapter import make_ports as make_git_ports
 from swarmpy.features.git.feature import Git
 from swarmpy.features.history.feature import History
+from swarmpy.features.history.port.logs import KeptLogs
 from swarmpy.features.images.adapter.engine import DockerImages
 from swarmpy.features.images.adapter.store import FileBlobStore
 from swarmpy.features.images.feature import Images
@@ -198,19 +199,20 @@ class SystemDependencies:
         blobs = FileBlobStore(self._state_dir / "images")
         disks = DiskPorts(ProcResources(self._state_dir), DockerStorage(self.engine.client))
         images = ImagePorts(blobs, DockerImages(self.engine.client, blobs))
+        proxies = HAProxyHost()
         space = Disks(disks, blobs)
         drbd = DrbdHost(self.engine.client, self._state_dir)
         self.volumes.replacers.append(drbd.replace)
         return [
             Images(images),
             space,
-            Routes(HAProxyHost(), AcmeClient()),
+            Routes(proxies, AcmeClient()),
             Addresses(dns=DnsClient()),
             WireGuard(make_tunnels, lambda: has_interface(DEVICE)),
             Users(),
             OneOffs(EngineConsoles(self.task_access, self.engine.client)),
             Stacks(),
-            History(),
+            History(lambda: self._open_logs(proxies)),
             Snapshots(self.snapshots.restic, self.snapshots.live_volumes, blobs),
             Replication(drbd),
             Notifications(AppriseMessenger(), self.disk),
@@ -219,6 +221,11 @@ class SystemDependencies:
                 images,
             ),
         ]
+
+    def _open_logs(self, proxies: HAProxyHost) -> KeptLogs:
+        from swarmpy.features.history.adapter.logs import FileLogs
+
+        return FileLogs(self._state_dir / "history" / "logs", self.clock, lambda: proxies.current)
 
     def make_mounts(self, node_id: str) -> TmpfsMounts:
         """Create the task mounts on a tmpfs under /run."""

@@ -591,7 +591,7 @@ class PruneImages(Command, frozen=True, kw_only=True, tag="prune-images"):
 
 
 class PurgeHistory(Command, frozen=True, kw_only=True, tag="purge-history"):
-    """Have every node delete a part of the history, including the nodes that are away now."""
+    """Have every node delete a part of its kept logs, including the nodes that are away now."""
 
     purge: HistoryPurge
 
@@ -890,7 +890,7 @@ class IsolateSnapshots(Command, frozen=True, kw_only=True, tag="isolate-snapshot
 
 SnapshotCommand = ConfigureSnapshots | StartSnapshot | RecordSnapshot | IsolateSnapshots
 
-ImageCommand = RecordImage | RecordPlatforms | UntagImage | PruneImages | ExpireImages | PurgeHistory
+ImageCommand = RecordImage | RecordPlatforms | UntagImage | PruneImages | ExpireImages
 
 MoveCommand = MoveVolume | CancelMove | ReportMove
 
@@ -946,6 +946,7 @@ AnyCommand = (
     | RemoveReplicas
     | AdvanceReplicas
     | ImageCommand
+    | PurgeHistory
     | SnapshotCommand
     | CertificateCommand
     | UserCommand

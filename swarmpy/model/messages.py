@@ -17,7 +17,7 @@ from swarmpy.model import codec
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.network.tables import TableDelta
 from swarmpy.model.network.tunnels import TunnelConfig, TunnelReport
-from swarmpy.model.objects import Attachment, NodeDescription, Resource, TaskStatus
+from swarmpy.model.objects import Attachment, HistoryPurge, NodeDescription, Resource, TaskStatus
 from swarmpy.model.specs import LogDriver
 from swarmpy.model.streams.volumes import MarkParams
 
@@ -243,6 +243,26 @@ class RouteCertificates(msgspec.Struct, frozen=True, kw_only=True, tag="route-ce
         return f"RouteCertificates(hosts={sorted(self.pems)})"
 
 
+class RoutedService(msgspec.Struct, frozen=True, kw_only=True):
+    """A service with routes, of which a proxy's access log has only the name."""
+
+    id: str
+    name: str
+    stack: str
+    created_at: int
+
+
+class LogSettings(msgspec.Struct, frozen=True, kw_only=True, tag="log-settings"):
+    """Which logs the node keeps in its history. Sent before the tasks that it applies to."""
+
+    limit: int = 0
+    """In bytes; 0 if the history is off."""
+    purges: tuple[HistoryPurge, ...] = ()
+    excluded: tuple[str, ...] = ()
+    """The IDs of the services that have opted out."""
+    routed: tuple[RoutedService, ...] = ()
+
+
 class NetworkUpdates(msgspec.Struct, frozen=True, kw_only=True, tag="networks"):
     """Changes to the node's network tables. With `full`, they replace all earlier tables.
 
@@ -344,6 +364,7 @@ LeaderMessage = (
     | ClusterUpdate
     | LogsSubscribe
     | LogsUnsubscribe
+    | LogSettings
     | DiagnoseRequest
     | Ping
     | TasksRequest

@@ -107,6 +107,7 @@ _ALL_RULES = (
     # A session reconnects, but a stream's work is lost with it, so it outlasts 15 s of silence.
     Rule("stream.attach", "channel", _NODES, own_node=True, max_pings=13),
     Rule("image.request", "call", _NODES, own_node=True, max_body=1 * KIB, max_reply=1 * KIB),
+    Rule("history.copy", "call", _NODES, own_node=True, max_reply=1 * KIB),
     Rule("net.report", "call", _NODES, own_node=True, max_body=1 * MIB, max_reply=1 * KIB),
     # Managers only.
     Rule("raft", "channel", _MANAGERS, max_body=16 * MIB, max_reply=16 * MIB),

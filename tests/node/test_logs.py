@@ -6,7 +6,7 @@ import asyncio
 from collections import Counter
 
 from swarmpy.api.resources.events import EventHub
-from swarmpy.api.resources.logs import _LogReader
+from swarmpy.api.resources.logs import LogReader
 from swarmpy.ports import LogQuery
 from swarmpy.sim.fakes.containers import Behaviour
 from tests.node.test_broken_log import NAME, ClusterHarness
@@ -27,7 +27,7 @@ class Follower:
 
     async def follow(self) -> None:
         control = self.context.control("m1")
-        reader = _LogReader(control, LogQuery(follow=True), await control.read_state(), lambda _: [NAME])
+        reader = LogReader(control, LogQuery(follow=True), await control.read_state(), lambda _: [NAME])
         async with reader:
             reader.begin(())
             while (frames := await reader.next()) is not None:

@@ -113,10 +113,8 @@ class TaskExecutor:
                     await self._engine.start(action.container_id)
             case Stop():
                 await self._engine.stop(action.container_id, action.grace)
-            case Remove() if action.kept:
-                await self._remove_keeping_volumes(action)
             case Remove():
-                await self._engine.remove(action.container_id)
+                await self._remove(action)
         return ""
 
     async def shipped_paths(self, action: InspectImage) -> frozenset[str]:
@@ -133,7 +131,12 @@ class TaskExecutor:
             logger.warning("cannot inspect an image's volumes: image=%s error=%s", action.image, error)
             return frozenset()
 
-    async def _remove_keeping_volumes(self, action: Remove) -> None:
+    async def _remove(self, action: Remove) -> None:
+        for hook in self._hooks:
+            await hook.before_removal(action)
+        if not action.kept:
+            await self._engine.remove(action.container_id)
+            return
         await self._mark_volumes(action.kept)
         await self._engine.remove(action.container_id, keep_volumes=True)
         for name in action.discarded:

@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping
 from contextlib import AbstractAsyncContextManager, nullcontext
 from typing import Any, Protocol
 
-from swarmpy.plan.agent.tasks.model import Create, Start
+from swarmpy.plan.agent.tasks.model import Create, Remove, Start
 
 Progress = Callable[[str], None]
 """Sets the message of a task that waits for its image."""
@@ -38,6 +38,9 @@ class TaskHooks:
 
     def check_start(self, _action: Start, /) -> None:
         """Raise EngineError if the task's container must not start."""
+
+    async def before_removal(self, _action: Remove, /) -> None:
+        """Take what is needed from a container that is about to be removed. This must be quick."""
 
     def engine_disconnected(self) -> None:
         """Forget what is known about the Engine, which may be restarting."""

@@ -71,7 +71,7 @@ class LogsApi:
         service = lookup.service(state, request.match_info["id"])
         tasks = tuple(task.id for task in state.tasks_of(service.id) if task.node_id)
         tty = service.view.task_template.container.tty
-        reader = _LogReader(
+        reader = LogReader(
             control, query, state, lambda now: [service.id] if service.id in now.services else None
         )
         return await _stream(request, reader, tasks, self._context.clock, tty=tty)
@@ -95,7 +95,7 @@ class LogsApi:
         if unknown := sorted(wanted - {service.name for service in services}):
             raise HttpError(404, f"stack {name} has no service {unknown[0]}")
         tasks = tuple(task.id for key in select(state) or () for task in state.tasks_of(key) if task.node_id)
-        reader = _LogReader(control, query, state, select)
+        reader = LogReader(control, query, state, select)
         return await _stream(request, reader, tasks, self._context.clock, tty=False)
 
     async def task_logs(self, request: web.Request) -> web.StreamResponse:
@@ -104,7 +104,7 @@ class LogsApi:
         control = self._context.control()
         state = await control.read_state()
         task: Task = lookup.task(state, request.match_info["id"])
-        reader = _LogReader(control, query, state, None)
+        reader = LogReader(control, query, state, None)
         return await _stream(request, reader, (task.id,), self._context.clock, tty=task.view.container.tty)
 
 
@@ -129,7 +129,7 @@ def tail_of(request: web.Request) -> int:
     return int(tail) if tail.isascii() and tail.isdigit() and len(tail) < 10 else -1
 
 
-class _LogReader:
+class LogReader:
     """Reads the log frames of tasks, including later tasks of `services` when following.
 
     When following, it also resumes after a lost node recovers.
@@ -152,7 +152,7 @@ class _LogReader:
         """The last problem reported for each task."""
         self._retry_delays: dict[str, float] = {}
 
-    async def __aenter__(self) -> _LogReader:
+    async def __aenter__(self) -> LogReader:
         return self
 
     async def __aexit__(self, *_error: object) -> None:
@@ -250,7 +250,7 @@ class _LogReader:
 
 
 async def _stream(
-    request: web.Request, reader: _LogReader, tasks: tuple[str, ...], clock: Clock, *, tty: bool
+    request: web.Request, reader: LogReader, tasks: tuple[str, ...], clock: Clock, *, tty: bool
 ) -> web.StreamResponse:
     response = web.StreamResponse()
     version = api_version(request)

@@ -40,6 +40,7 @@ ADDED_COMMANDS: dict[str, tuple[str, ...]] = {
     "net": ("swarmpy.features.wireguard.cli.table",),
     "node": ("swarmpy.features.maintenance.cli.table",),
     "stack": ("swarmpy.features.git.cli.table",),
+    "system": ("swarmpy.features.history.cli.table",),
     "volume": ("swarmpy.features.replication.cli.table",),
 }
 """By group, the modules of features whose `COMMANDS` join it."""

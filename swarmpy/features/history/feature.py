@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Sequence
+from functools import cached_property
 from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
@@ -9,13 +11,28 @@ from msgspec.structs import replace
 from swarmpy.node.feature import Feature
 
 if TYPE_CHECKING:
+    from swarmpy.agent.parts import AgentContext, AgentPart
+    from swarmpy.api.context import ApiContext
+    from swarmpy.api.router import Handlers
+    from swarmpy.features.history.port.logs import KeptLogs
+    from swarmpy.manager.parts import ManagerContext, ManagerPart
     from swarmpy.model.objects import Cluster, Node
     from swarmpy.plan.rules import Rules
     from swarmpy.ports import InitRequest
 
 
 class History(Feature):
-    """The history's setting and purges, and the logs that it keeps."""
+    """The history's setting and purges, and the logs that it keeps.
+
+    The simulator has no `open_logs`, because its Engines write no files. Only the rules apply then.
+    """
+
+    def __init__(self, open_logs: Callable[[], KeptLogs] | None = None) -> None:
+        self._open_logs = open_logs
+
+    @cached_property
+    def _logs(self) -> KeptLogs | None:
+        return self._open_logs() if self._open_logs else None
 
     @staticmethod
     def rules() -> Rules:
@@ -24,6 +41,24 @@ class History(Feature):
         from swarmpy.plan.rules import Rules
 
         return Rules(commands=admission.COMMANDS, amendments=(admission.amend,))
+
+    def manager_part(self, manager: ManagerContext) -> ManagerPart | None:
+        """Return the part that stores copies and sends the settings."""
+        from swarmpy.features.history.manager.logs import LogCopies
+
+        return LogCopies(manager, self._logs) if self._logs else None
+
+    def agent_part(self, agent: AgentContext) -> AgentPart | None:
+        """Return the part that records the node's logs."""
+        from swarmpy.features.history.agent.logs import LogRecorder
+
+        return LogRecorder(agent, self._logs) if self._logs else None
+
+    def api_handlers(self, api: ApiContext) -> Sequence[Handlers]:
+        """Return the handlers that search and purge logs."""
+        from swarmpy.features.history.api.logs import KeptLogsApi
+
+        return [KeptLogsApi(api)]
 
     def configure_cluster(self, cluster: Cluster, first: Node, request: InitRequest) -> Cluster:
         """Turn the history on in a new cluster, unless its spec says otherwise."""

@@ -51,7 +51,7 @@ class ApiListener(StrictStruct, frozen=True, kw_only=True):
 
 
 class HistoryPurge(StrictStruct, frozen=True, kw_only=True):
-    """Deletes the history of the stack or service `name`, or all history if that is empty."""
+    """Deletes the kept logs of the stack or service `name`, or all of them if that is empty."""
 
     name: str = ""
     before: int

@@ -56,6 +56,8 @@ ROUTES = {
     ("logs", None): {
         "GET /containers/{id}/logs",
         "GET /services/{id}/logs",
+        "GET /swarmpy/v1/history/logs",
+        "GET /swarmpy/v1/history/requests",
         "GET /swarmpy/v1/routes/logs",
         "GET /swarmpy/v1/stacks/{name}/builds/{number}",
         "GET /tasks/{id}/logs",

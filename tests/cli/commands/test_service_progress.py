@@ -16,10 +16,10 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.cli.commands.service.logs import parse_since
 from swarmpy.cli.commands.service.waiting.progress import ServiceProgress
 from swarmpy.cli.format.progress import ProgressWriter, render_bar
 from swarmpy.cli.parser.definitions import CommandError
+from swarmpy.cli.parser.times import parse_time
 from swarmpy.client.api import Client
 from swarmpy.client.frames import read_frames
 from swarmpy.model.lifecycle import TaskState
@@ -367,11 +367,11 @@ def test_frames_are_reassembled_from_any_chunking() -> None:
 
 
 def test_since() -> None:
-    assert parse_since("1700000000") == "1700000000"
-    assert parse_since("1700000000.5") == "1700000000"
-    assert parse_since("2026-01-02T03:04:05Z") == "1767323045"
-    assert parse_since("2026-01-02T04:04:05.9+01:00") == "1767323045"
+    assert parse_time("1700000000", "since") == 1700000000
+    assert parse_time("1700000000.5", "since") == 1700000000
+    assert parse_time("2026-01-02T03:04:05Z", "since") == 1767323045
+    assert parse_time("2026-01-02T04:04:05.9+01:00", "since") == 1767323045
     before = int(time.time())
-    assert before <= int(parse_since("42m")) + 42 * 60 <= time.time()
+    assert before <= int(parse_time("42m", "since")) + 42 * 60 <= time.time()
     with pytest.raises(CommandError, match="failed to parse value"):
-        parse_since("yesterday")
+        parse_time("yesterday", "since")

@@ -13,7 +13,7 @@ OFF = "none"
 """The flag value that removes the label."""
 
 
-def _label_flag(name: str, metavar: str, help_text: str) -> Flag:
+def _label_flag(name: str, metavar: str, help_text: str, unset: str = "to turn off") -> Flag:
     """Return the flag for the label `name` of `service_labels.LABELS`."""
 
     def validate(text: str) -> str:
@@ -21,7 +21,7 @@ def _label_flag(name: str, metavar: str, help_text: str) -> Flag:
             service_labels.parse(name, text)
         return text
 
-    return Flag(name, FlagType(metavar, validate), f'{help_text} ("{OFF}" to turn off; swarmpy extension)')
+    return Flag(name, FlagType(metavar, validate), f'{help_text} ("{OFF}" {unset}; swarmpy extension)')
 
 
 LABEL_FLAGS: tuple[Flag, ...] = (
@@ -34,6 +34,12 @@ LABEL_FLAGS: tuple[Flag, ...] = (
         "canary", "steps", "Give a new version a share of the traffic first, such as 10% or 5%:2m,25%:5m"
     ),
     _label_flag("leave-volume", "names", "Allow a change that takes the tasks off the data in these volumes"),
+    _label_flag(
+        "log-history",
+        "on|off",
+        "Keep the logs for seven days, also of removed tasks",
+        unset="for the default, on",
+    ),
     _label_flag("replicated-volumes", "sizes", "Keep these volumes on two nodes, such as data=10G"),
     _label_flag("schedule", "cron", 'Run a job on a cron schedule, such as "30 2 * * *" or @hourly'),
     _label_flag("schedule-catch-up", "duration", "How late a missed run may still start (default 1h)"),

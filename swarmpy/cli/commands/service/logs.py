@@ -8,36 +8,23 @@ from __future__ import annotations
 
 import re
 import sys
-import time
 from collections.abc import Iterable, Iterator
-from datetime import datetime
 from typing import Any
 from urllib.parse import unquote_plus
 
+from swarmpy.cli.commands.service.log_search import OUTPUT_PATH, open_search, search_query
 from swarmpy.cli.commands.task_table import NameResolver
 from swarmpy.cli.format.human import escape_control, short_id
+from swarmpy.cli.format.output import warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.client.api import ApiError, Client, path_segment
 from swarmpy.client.frames import STDERR, STDOUT, SYSTEM_ERR, read_frames
-from swarmpy.model.syntax.durations import NANOSECONDS, parse_duration
 
 _ID_KEYS = ("com.docker.swarm.node.id", "com.docker.swarm.service.id", "com.docker.swarm.task.id")
-
-
-def parse_since(text: str) -> str:
-    """Convert --since (a Unix time, relative duration or ISO 8601 timestamp) to whole Unix seconds."""
-    if re.fullmatch(r"\d+(\.\d+)?", text):
-        return text.partition(".")[0]
-    try:
-        return str(int(time.time()) - parse_duration(text) // NANOSECONDS["s"])
-    except ValueError:
-        pass  # not a duration; try a timestamp
-    try:
-        return str(int(datetime.fromisoformat(text).timestamp()))
-    except (ValueError, OverflowError):
-        raise CommandError(
-            f'invalid value for "since": failed to parse value as time or duration: "{text}"'
-        ) from None
+_NAME_KEYS = ("io.swarmpy.node.name", "io.swarmpy.service.name", "io.swarmpy.task.slot")
+"""The details that the history adds, because the objects may be gone."""
+_WARNING = 0
+"""The stream on which the history says what is missing."""
 
 
 def parse_tail(text: str) -> str:
@@ -60,16 +47,25 @@ def logs(parsed: ParsedArgs) -> int:
     client = Client(parsed.host)
     reference = parsed.args[0]
     kind, target = _resolve_target(client, reference)
-    spec = target["Spec"] if kind == "tasks" else target["Spec"]["TaskTemplate"]
-    tty = bool((spec.get("ContainerSpec") or {}).get("TTY"))
+    tty = False
+    width = 1
+    if target:
+        spec = target["Spec"] if kind == "tasks" else target["Spec"]["TaskTemplate"]
+        tty = bool((spec.get("ContainerSpec") or {}).get("TTY"))
+        width = slot_width(kind, target)
     if tty and not parsed.get_bool("raw"):
         raise CommandError("tty service logs only supported with --raw")
+    if found := open_search(client, parsed, OUTPUT_PATH, query | {"ref": reference}):
+        print_frames(client, parsed, found, width)
+        return 0
+    if not target:
+        raise CommandError(f"no such task or service: {reference}")
     chunks = client.stream(f"/{kind}/{target['ID']}/logs", query)
     if tty:
         for chunk in chunks:
             _write(STDOUT, chunk)
         return 0
-    print_frames(client, parsed, chunks, slot_width(kind, target))
+    print_frames(client, parsed, chunks, width)
     return 0
 
 
@@ -82,20 +78,24 @@ def print_frames(client: Client, parsed: ParsedArgs, chunks: Iterable[bytes], wi
         for stream, message in read_frames(output.flush_between(chunks)):
             if stream == SYSTEM_ERR:
                 raise CommandError(f"error from daemon in stream: {message.decode(errors='replace').strip()}")
-            output.add(stream, message if raw else formatter.format_line(message))
+            if stream == _WARNING:
+                output.flush()
+                warn(f"Warning: {message.decode(errors='replace').strip()}")
+            else:
+                output.add(stream, message if raw else formatter.format_line(message))
     finally:
         output.flush()
 
 
 def _resolve_target(client: Client, reference: str) -> tuple[str, dict[str, Any]]:
-    """Resolve `reference` to a service or, failing that, a task."""
+    """Resolve `reference` to a service or, failing that, a task. Both results are empty if it is neither."""
     for kind in ("services", "tasks"):
         try:
             return kind, client.get(f"/{kind}/{path_segment(reference)}")
         except ApiError as error:
             if error.status != 404:
                 raise
-    raise CommandError(f"no such task or service: {reference}")
+    return "", {}
 
 
 def build_query(parsed: ParsedArgs) -> dict[str, str]:
@@ -107,9 +107,7 @@ def build_query(parsed: ParsedArgs) -> dict[str, str]:
         query["follow"] = "1"
     if parsed.get_bool("timestamps"):
         query["timestamps"] = "1"
-    if parsed.get_str("since"):
-        query["since"] = parse_since(parsed.get_str("since"))
-    return query
+    return query | search_query(parsed)
 
 
 def slot_width(kind: str, target: dict[str, Any]) -> int:
@@ -183,24 +181,33 @@ class _LogFormatter:
         ids = [details.pop(key, "") for key in _ID_KEYS]
         if not all(ids):
             return b""
-        prefix = f"{self._build_prefix(*ids)}    | "
+        node, service, slot = (details.pop(key, "") for key in _NAME_KEYS)
+        if not slot:
+            node, service, slot = self._look_up(*ids)
+        elif self._parsed.get_bool("no-resolve"):
+            node, service = ids[:2]
+        prefix = f"{self._build_prefix(node, service, slot, ids[2])}    | "
         if self._parsed.get_bool("details"):
             prefix += ",".join(f"{key}={details[key]}" for key in sorted(details)) + " "
         self._prefixes[encoded] = prefix.encode()
         return self._prefixes[encoded]
 
-    def _build_prefix(self, node: str, service: str, task: str) -> str:
+    def _look_up(self, node: str, service: str, task: str) -> tuple[str, str, str]:
         try:
             slot = self._client.get(f"/tasks/{task}").get("Slot") or 0
         except ApiError as error:
             if error.status != 404:
                 raise
             slot = 0  # the task was reaped while its log was read
-        name = f"{self._names.service(service)}.{slot}"
+        service_name = self._names.service(service)
+        return self._names.node(node), service_name, str(slot)
+
+    def _build_prefix(self, node: str, service: str, slot: str, task: str) -> str:
+        name = f"{service}.{slot}"
         if not self._parsed.get_bool("no-task-ids"):
             name += f".{task if self._parsed.get_bool('no-trunc') else short_id(task)}"
-        padding = " " * max(0, self._slot_width - len(str(slot)))
-        return escape_control(f"{name}@{self._names.node(node)}{padding}")
+        padding = " " * max(0, self._slot_width - len(slot))
+        return escape_control(f"{name}@{node}{padding}")
 
 
 def _parse_details(text: str) -> dict[str, str]:

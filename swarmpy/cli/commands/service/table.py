@@ -10,6 +10,7 @@ from swarmpy.cli.parser.values import BOOL, STRING
 LOGS_FLAGS = (
     Flag("details", BOOL, "Show extra details provided to logs"),
     Flag("follow", BOOL, "Follow log output", short="f"),
+    Flag("grep", STRING, "Show only the lines that contain this exact text (swarmpy extension)"),
     Flag("no-resolve", BOOL, "Do not map IDs to Names in output"),
     Flag("no-task-ids", BOOL, "Do not include task IDs in output"),
     Flag("no-trunc", BOOL, "Do not truncate output"),
@@ -17,10 +18,11 @@ LOGS_FLAGS = (
     Flag(
         "since",
         STRING,
-        'Show logs since timestamp (e.g. "2013-01-02T13:23:37Z") or relative (e.g. "42m" for 42 minutes)',
+        'Show logs since a time ("2013-01-02T13:23:37Z", "02:00") or age ("42m", "2d"), with the history',
     ),
     Flag("tail", STRING, "Number of lines to show from the end of the logs", short="n", default="all"),
     Flag("timestamps", BOOL, "Show timestamps", short="t"),
+    Flag("until", STRING, "Show logs until a time or age, as for --since (swarmpy extension)"),
 )
 
 

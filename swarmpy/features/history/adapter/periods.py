@@ -92,6 +92,10 @@ class PeriodFiles:
         self._disconnect(period)
         self._unlink(period, "db-wal", "db-shm", "db", "damaged")
 
+    def mark_damaged(self, period: int) -> None:
+        """Note damage that SQLite cannot see. The rest of the file stays in use."""
+        self._path(period, "damaged").touch(mode=0o600)
+
     def empty_damaged(self) -> None:
         """Delete the content of the files that were set aside. Their names still tell what is missing."""
         for period in self.damaged():

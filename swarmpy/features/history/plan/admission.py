@@ -15,7 +15,7 @@ from swarmpy.state.changes import Change, Put
 from swarmpy.state.cluster_state import ClusterState
 
 MAX_PURGES = 500
-PURGE_LIFETIME = 100 * 86400 * 10**9
+PURGE_LIFETIME = 8 * 86400 * 10**9
 """A purge is remembered, for nodes that are away, until everything that it covers has expired anyway."""
 
 
@@ -29,7 +29,7 @@ def _purge(_now: int, state: ClusterState, command: PurgeHistory) -> Admitted:
     ]
     if len(kept) >= MAX_PURGES:
         raise FailedPrecondition(
-            f"{MAX_PURGES} names were purged in the last 100 days, which is the limit: purge with --all"
+            f"{MAX_PURGES} names were purged in the last 8 days, which is the limit: purge with --all"
         )
     level = max(cluster.feature_level, levels.HISTORY.level)
     updated = replace(cluster, history_purges=(*kept, new), feature_level=level)

@@ -17,17 +17,19 @@ from swarmpy.features.routes.plan.lookup import route_for
 from swarmpy.features.routes.streams import AccessLog, Line
 from swarmpy.model.errors import NotFound
 from swarmpy.model.objects import Node
-from swarmpy.model.streams.access_log import AccessLogRequest, Selector
+from swarmpy.model.streams.access_log import AccessEntry, AccessLogRequest, Selector
 from swarmpy.plan.allocator.ports import has_routes
 from swarmpy.plan.lookup import references
 from swarmpy.ports import ControlPlane
 from swarmpy.state.cluster_state import ClusterState
 
+NO_ROUTES = "no service has a route: add one with 'swarmpy service update --route-add HOST'"
+
 
 async def stream(request: web.Request, control: ControlPlane) -> web.StreamResponse:
     """Stream the requests to each ?ref=, which names a service or a route, or all requests."""
     state = await control.read_state()
-    selectors = tuple(_selector(state, reference) for reference in request.query.getall("ref", []))
+    selectors = tuple(selector_for(state, reference) for reference in request.query.getall("ref", []))
     if not selectors and restricted_user():  # the state has only that user's services
         selectors = tuple(Selector(service.name) for service in state.services)
     query = AccessLogRequest(
@@ -36,7 +38,7 @@ async def stream(request: web.Request, control: ControlPlane) -> web.StreamRespo
         follow=body.loose_flag(request, "follow"),
     )
     if not has_routes(state):
-        raise HttpError(404, "no service has a route: add one with 'swarmpy service update --route-add HOST'")
+        raise HttpError(404, NO_ROUTES)
 
     async def nodes() -> list[Node]:
         return list((await control.wait_changed(-1)).nodes)
@@ -51,7 +53,8 @@ async def stream(request: web.Request, control: ControlPlane) -> web.StreamRespo
     return response
 
 
-def _selector(state: ClusterState, reference: str) -> Selector:
+def selector_for(state: ClusterState, reference: str) -> Selector:
+    """Return the selector for a service or a route. Raises HttpError."""
     with plain_errors():
         try:
             service = references.service(state, reference)
@@ -65,8 +68,12 @@ def _selector(state: ClusterState, reference: str) -> Selector:
 
 
 def _render(line: Line) -> render.Json:
-    node = {"node": line.node.id, "node_name": line.node.hostname}
-    entry = line.entry
+    return render_entry(line.node.id, line.node.hostname, line.entry)
+
+
+def render_entry(node_id: str, node_name: str, entry: AccessEntry | str) -> render.Json:
+    """Render a node's request, or the reason why its requests are missing."""
+    node = {"node": node_id, "node_name": node_name}
     if isinstance(entry, str):
         return {**node, "error": entry}
     return {

@@ -8,7 +8,8 @@ from collections.abc import Callable
 from typing import Any
 from urllib.parse import urlencode
 
-from swarmpy.cli.commands.service.logs import parse_since, parse_tail
+from swarmpy.cli.commands.service.log_search import REQUESTS_PATH, open_search, search_query
+from swarmpy.cli.commands.service.logs import parse_tail
 from swarmpy.cli.format.human import short_id
 from swarmpy.cli.format.output import echo_lines, echo_verbatim, warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
@@ -29,18 +30,21 @@ def logs(parsed: ParsedArgs) -> int:
     follow = parsed.get_bool("follow")
     status = 0
     query = [("tail", parse_tail(parsed.get_str("tail"))), ("follow", str(int(follow)))]
-    if since := parsed.get_str("since"):
-        query.append(("since", parse_since(since)))
+    query += search_query(parsed).items()
     query += [("ref", reference) for reference in parsed.args]
-    for line in read_lines(Client(parsed.host).stream(f"/swarmpy/v1/routes/logs?{urlencode(query)}", {})):
+    client = Client(parsed.host)
+    chunks = open_search(client, parsed, f"{REQUESTS_PATH}?{urlencode(query)}", {})
+    for line in read_lines(chunks or client.stream(f"/swarmpy/v1/routes/logs?{urlencode(query)}", {})):
         entry = json.loads(line)
-        if "error" in entry:
+        if "warning" in entry:
+            warn(f"Warning: {entry['warning']}")
+        elif "error" in entry:
             warn(f"Warning: the log is incomplete: {entry['error']}")
             status = 1
         else:
             show({name: entry.get(key, "") for name, key in _FIELDS.items()})
             sys.stdout.flush()
-    if follow:
+    if follow and not parsed.get_str("until"):
         raise CommandError("the log ended because the daemon stopped: run the command again with --since")
     return status
 

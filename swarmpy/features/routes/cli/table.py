@@ -26,7 +26,7 @@ GROUP = CommandGroup(
             count=(0, -1),
             completes="service",
             flags=(
-                *(flag for flag in LOGS_FLAGS if flag.name in ("follow", "since", "tail")),
+                *(flag for flag in LOGS_FLAGS if flag.name in ("follow", "grep", "since", "tail", "until")),
                 Flag("format", STRING, "Format output: 'json', or a Go template"),
             ),
             examples={

@@ -3,8 +3,12 @@
 from __future__ import annotations
 
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from swarmpy.features.routes.port.proxy import Proxy
+
+if TYPE_CHECKING:
+    from swarmpy.features.routes.adapter.proxy.proxy import HAProxy
 
 DIRECTORY = Path("/run/swarmpy-routes")
 """The proxy's directory. It is not below /run/swarmpy, which users mount into containers."""
@@ -12,6 +16,9 @@ DIRECTORY = Path("/run/swarmpy-routes")
 
 class HAProxyHost:
     """Implements `ProxyHost`."""
+
+    current: HAProxy | None = None
+    """The proxy that was opened last."""
 
     def in_use(self) -> bool:
         """Return whether the proxy's directory exists."""
@@ -21,4 +28,5 @@ class HAProxyHost:
         """Import and return the proxy."""
         from swarmpy.features.routes.adapter.proxy.proxy import HAProxy
 
-        return HAProxy(DIRECTORY)
+        self.current = HAProxy(DIRECTORY)
+        return self.current

@@ -350,6 +350,12 @@ class HAProxy:
                 return
             await asyncio.sleep(1)
 
+    async def log_lines(self) -> list[str]:
+        """Return the present access log without parsing it. Raises ProxyError."""
+        async with self._lock:  # a reload moves lines from the worker to `_earlier_log`
+            earlier = list(self._earlier_log)
+        return earlier + await runtime.ask(self._worker_socket, _SHOW_LOG)
+
     async def _worker_log(self, *, follow: bool) -> AsyncGenerator[str]:
         """Yield the current worker's log. With `follow`, go on until another worker has replaced it."""
         if not follow:
