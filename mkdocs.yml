@@ -66,6 +66,7 @@ nav:
           - docs/how-to/notifications.md
           - docs/how-to/dashboard.md
           - docs/how-to/drain.md
+          - docs/how-to/log-history.md
           - docs/how-to/disk-space.md
           - docs/how-to/upgrade.md
           - docs/how-to/autolock.md
@@ -123,6 +124,7 @@ nav:
           - docs/design/snapshots.md
           - docs/design/replication.md
           - docs/design/backup.md
+          - docs/design/log-history.md
           - docs/design/disks.md
           - docs/design/security.md
           - docs/design/problems.md

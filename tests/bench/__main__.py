@@ -61,6 +61,7 @@ BENCHES = (
     Bench("replication", 7, "a replicated volume, compared with a plain one and DRBD by hand", trial=("--seconds", "1", *ONCE)),
     Bench("snapshots", 4, "a snapshot of 1 GB of PostgreSQL, compared with restic", trial=("--megabytes", "10", *ONCE)),
     Bench("images", 5, "distributing a 200 MB image, compared with a registry", trial=("--megabytes", "5", *ONCE)),
+    Bench("log_history", 3, "what keeping logs costs", trial=("--seconds", "1", *ONCE)),
     Bench("routes", 4, "routes over TLS, compared with Traefik", trial=("--routes", "5", "--seconds", "1", *ONCE)),
     Bench("cluster", 8, "cluster startup, recovery and traffic failover times"),
     Bench("under_load", 15, "failed requests during cluster changes", trial=("--requests", "500")),

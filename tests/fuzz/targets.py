@@ -53,6 +53,7 @@ from swarmpy.cli.commands.task_access.port_forward import parse_ports
 from swarmpy.cli.format import template as cli_template
 from swarmpy.cli.parser import structured_values, values
 from swarmpy.cli.parser.definitions import CommandError, FlagType
+from swarmpy.cli.parser.times import parse_range
 from swarmpy.client import contexts, http1, tcp
 from swarmpy.client.frames import split_frames
 from swarmpy.client.ssh import address as ssh_address
@@ -71,6 +72,9 @@ from swarmpy.compose.context import Context
 from swarmpy.features.addresses.plan import public_addresses
 from swarmpy.features.git.plan import classic, dockerfile, instructions, path_volumes
 from swarmpy.features.git.plan import settings as git_settings
+from swarmpy.features.history.adapter import chunks as log_chunks
+from swarmpy.features.history.adapter import json_file
+from swarmpy.features.history.plan import request_lines
 from swarmpy.features.images.adapter import overlay2
 from swarmpy.features.images.adapter.archive import unpack
 from swarmpy.features.images.adapter.store import FileBlobStore
@@ -122,6 +126,7 @@ from swarmpy.model.labels import (
     routes,
 )
 from swarmpy.model.labels import cron as schedule
+from swarmpy.model.labels import history as history_labels
 from swarmpy.model.labels.volumes import parse_leave
 from swarmpy.model.network import tunnels
 from swarmpy.model.objects import Blob, Cluster, Repository
@@ -129,6 +134,8 @@ from swarmpy.model.route_probes import GRPC_HEALTH_PATH, Probe
 from swarmpy.model.routes import Backend, CanaryServers, ProxyConfig
 from swarmpy.model.specs import ContainerSpec, compact_json, network_view, node_view, service_view, swarm_view
 from swarmpy.model.specs.dns_provider import read_dns_provider
+from swarmpy.model.streams import kept_logs
+from swarmpy.model.streams.access_log import AccessEntry
 from swarmpy.pki import backup, ca, certs, identity, roots, tokens
 from swarmpy.pki import server_certs as route_pki
 from swarmpy.pki.encryption import PlaintextEncryptor
@@ -1094,6 +1101,44 @@ def disk_settings(text: str) -> None:
         assert disks.parse_threshold(text) in (0, *range(disks.MIN_THRESHOLD, disks.MAX_THRESHOLD + 1))
     with suppress(ValueError):
         assert disks.parse_rotation(text) is (text == "on")
+
+
+@target(st.tuples(*[_joined("0", "2", "99", ":", "d", "h", "-", ".", "GiB", "on", "off", "2026-01-02")] * 2))
+def history_settings_and_times(case: tuple[str, str]) -> None:
+    with suppress(ValueError):
+        assert history_labels.parse_limit(case[0]) >= history_labels.MIN_BYTES or case[0] == "off"
+    with suppress(ValueError):
+        assert history_labels.parse_switch(case[0]) is (case[0] == "on")
+    with suppress(CommandError):
+        since, until = parse_range(*case, now=1.8e9)
+        assert since is None or until is None or since <= until
+
+
+@target(
+    _joined(
+        '{"log":"a\\n","time":"2026-01-02T03:04:05',
+        ".5",
+        'Z"}\n',
+        '{"time":"2026-01-02T03:04:05Z"}\n',
+        "\0",
+        "\n",
+    )
+)
+def kept_log_lines(text: str) -> None:
+    """What is read from an Engine's file survives a chunk, and other data is no chunk."""
+    source = kept_logs.Source(node="n")
+    data = text.encode(errors="surrogatepass")
+    if lines := json_file.parse(data, source.key, 0):
+        assert log_chunks.unpack(log_chunks.pack(source, lines)) == lines
+    with suppress(ValueError):
+        assert not log_chunks.unpack(kept_logs.Chunk(source, 0, 0, 1, data))
+
+
+@target(st.tuples(st.sampled_from(["a.test", "-", "a/b"]), _joined("/", " 200 1B 1ms a.b", " (x)", "*")))
+def kept_requests(case: tuple[str, str]) -> None:
+    """A client's host and path cannot pass for other fields."""
+    entry = AccessEntry(1, "::1", "GET", *case, -1, 2, 3, "shop.v2_web", "t", "the client left")
+    assert request_lines.from_text(1, request_lines.to_text(entry)) == entry
 
 
 @target(st.tuples(st.lists(st.binary(max_size=12) | st.just(b"\2\0\0\0\0\0\0\3")), st.booleans()))

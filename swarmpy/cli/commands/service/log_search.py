@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from itertools import chain
 
+from swarmpy.cli.format.human import escape_control
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.cli.parser.times import parse_range
 from swarmpy.client.api import ApiError, Client
 
 OUTPUT_PATH = "/swarmpy/v1/history/logs"
 REQUESTS_PATH = "/swarmpy/v1/history/requests"
+_CONTROL = re.compile(r"(?!\x1b\[[0-9;]*m|\r\n)[\x00-\x08\x0b-\x1f\x7f-\x9f]")
 
 
 def search_query(parsed: ParsedArgs) -> dict[str, str]:
@@ -45,3 +48,8 @@ def open_search(
     if flags != {"since"}:
         raise CommandError("the daemon is too old for --until and --grep: upgrade it to 0.5.0")
     return None
+
+
+def for_terminal(line: bytes) -> bytes:
+    """Escape the control characters by which a logged text could rewrite the screen. Colours stay."""
+    return _CONTROL.sub(lambda match: escape_control(match[0]), line.decode(errors="replace")).encode()

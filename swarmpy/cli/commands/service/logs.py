@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator
 from typing import Any
 from urllib.parse import unquote_plus
 
-from swarmpy.cli.commands.service.log_search import OUTPUT_PATH, open_search, search_query
+from swarmpy.cli.commands.service.log_search import OUTPUT_PATH, for_terminal, open_search, search_query
 from swarmpy.cli.commands.task_table import NameResolver
 from swarmpy.cli.format.human import escape_control, short_id
 from swarmpy.cli.format.output import warn
@@ -73,6 +73,7 @@ def print_frames(client: Client, parsed: ParsedArgs, chunks: Iterable[bytes], wi
     """Print a framed log stream. `width` is that of the largest slot number. Raises CommandError."""
     formatter = _LogFormatter(client, parsed, width)
     raw = parsed.get_bool("raw")
+    terminals = {STDOUT: sys.stdout.isatty(), STDERR: sys.stderr.isatty()} if search_query(parsed) else {}
     output = _Output()
     try:
         for stream, message in read_frames(output.flush_between(chunks)):
@@ -81,8 +82,12 @@ def print_frames(client: Client, parsed: ParsedArgs, chunks: Iterable[bytes], wi
             if stream == _WARNING:
                 output.flush()
                 warn(f"Warning: {message.decode(errors='replace').strip()}")
+            elif raw:
+                output.add(stream, message)
+            elif terminals.get(stream):
+                output.add(stream, for_terminal(formatter.format_line(message)))
             else:
-                output.add(stream, message if raw else formatter.format_line(message))
+                output.add(stream, formatter.format_line(message))
     finally:
         output.flush()
 

@@ -29,7 +29,7 @@ from swarmpy.state.cluster_state import ClusterState
 
 WARNING = 0
 """The stream of the frames that say what is missing."""
-MAX_CLOCK_LAG = 300 * 10**9
+MAX_CLOCK_LAG = 60 * 10**9
 """Following begins this long before the search did, in case a node's clock is behind."""
 
 

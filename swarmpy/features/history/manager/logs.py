@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterable, Mapping, Sequence
 from weakref import WeakKeyDictionary
 
@@ -20,6 +21,9 @@ from swarmpy.ports import Body, CallHandler, Peer, RemoteError
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.state.table import changed_ids
 from swarmpy.streams.calls import supports
+
+COPY_BYTES_PER_SECOND = 4 << 20
+"""For all nodes together, because the Raft log is on the same disk."""
 
 
 class SettingsFeed(SessionFeed):
@@ -58,6 +62,7 @@ class LogCopies(ManagerPart):
         self._store = manager.store
         self._logs = logs
         self._senders: set[str] = set()
+        self._next_turn = 0.0
 
     def calls(self) -> Mapping[str, CallHandler]:
         """Return the handler of copies."""
@@ -81,6 +86,7 @@ class LogCopies(ManagerPart):
                 for chunk in decoding.convert(body, Copies).chunks
                 if is_own(state, node.id, chunk.source)
             ]
+            await self._wait_for_turn(sum(len(chunk.data) for chunk in chunks))
             await self._logs.add_copies(chunks)
         except msgspec.ValidationError as error:
             raise RemoteError("InvalidArgument", f"malformed copies: {error}") from None
@@ -89,3 +95,9 @@ class LogCopies(ManagerPart):
         finally:
             self._senders.discard(node.id)
         return {}
+
+    async def _wait_for_turn(self, size: int) -> None:
+        now = asyncio.get_running_loop().time()
+        turn = max(now, self._next_turn)
+        self._next_turn = turn + size / COPY_BYTES_PER_SECOND
+        await asyncio.sleep(turn - now)

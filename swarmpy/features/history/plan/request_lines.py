@@ -12,7 +12,8 @@ _TAIL = re.compile(r" (-?\d{1,3}) (\d{1,18})B (\d{1,18})ms ([\w.-]*)\.(\w*)(?: \
 
 def to_text(entry: AccessEntry) -> bytes:
     """Return everything but the time. A tab ends the host if the first slash does not."""
-    separator = "" if entry.path.startswith("/") and "/" not in entry.host else "\t"
+    is_plain = entry.path.startswith("/") and "\t" not in entry.path and "/" not in entry.host
+    separator = "" if is_plain else "\t"
     reason = f" ({entry.reason})" if entry.reason else ""
     return (
         f"{entry.client} {entry.method} {entry.host}{separator}{entry.path} {entry.status} {entry.size}B "

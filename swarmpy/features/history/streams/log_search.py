@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from bisect import bisect_right
 from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Sequence
-from contextlib import AsyncExitStack, aclosing
+from contextlib import AsyncExitStack
 from typing import Self
 
 from msgspec.structs import replace
@@ -261,22 +261,3 @@ def _source_of(state: ClusterState, frame: TaskLogFrame) -> Source:
     if task := state.tasks.get(frame.task_id):
         return replace(source, service_name=task.service_name, slot=task.slot)
     return source
-
-
-async def last_lines(
-    control: ControlPlane, state: ClusterState, user: User | None, task_ids: Iterable[str], count: int
-) -> dict[str, list[str]]:
-    """Return the last lines of tasks by their ID, also of removed ones, as far as they can be reached."""
-    names = tuple(task_ids)
-    found: dict[str, list[str]] = {}
-    if not names:
-        return found
-    existing = list(filter(None, map(state.tasks.get, names)))
-    async with (
-        Search(control, state, user, Query(names=names, tail=count)) as search,
-        aclosing(search.output(existing)) as batches,
-    ):
-        async for lines in batches:
-            for _, key, _, _, text in lines:
-                found.setdefault(search.sources[key].task, []).append(text.decode(errors="replace").rstrip())
-    return found
