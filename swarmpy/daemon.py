@@ -61,6 +61,8 @@ from swarmpy.cli.format.human import escape_control
 from swarmpy.cli.parser.argparse_errors import DockerStyleParser
 from swarmpy.features.addresses.adapter.dns import DnsClient
 from swarmpy.features.addresses.feature import Addresses
+from swarmpy.features.checkpoints.adapter import make_checkpoint_ports
+from swarmpy.features.checkpoints.feature import Checkpoints
 from swarmpy.features.disks.adapter.resources import ProcResources
 from swarmpy.features.disks.adapter.storage import DockerStorage
 from swarmpy.features.disks.feature import Disks
@@ -215,6 +217,7 @@ class SystemDependencies:
             History(lambda: self._open_logs(proxies)),
             Snapshots(self.snapshots.restic, self.snapshots.live_volumes, blobs),
             Replication(drbd),
+            Checkpoints(lambda: make_checkpoint_ports(self.engine.client, self.volumes.replacers)),
             Notifications(AppriseMessenger(), self.disk),
             Git(
                 lambda: make_git_ports(self.engine, self._engine_url, self._state_dir, space.record_build),

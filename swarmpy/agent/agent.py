@@ -237,7 +237,7 @@ class Agent:
             await part.restore()
         self._describe_parts()
         # Start the driver first: the Engine may call it as soon as it restarts a container.
-        await self._reconciler.ports.driver.start(AgentEndpointHandler(self._reconciler))
+        await self._reconciler.ports.driver.start(AgentEndpointHandler(self._reconciler, self._parts))
         await self._ports.mounts.restore()
         self._worker.restore(saved)
         self._session.update_managers(saved.managers)
@@ -346,7 +346,12 @@ class Agent:
             handlers += BindSourceStreams(bind_sources).handlers()
         if access:
             tasks = TaskStreams(
-                access, self._ports.engine, self._ports.mounts, self._node.cluster_id, self._node.node_id
+                access,
+                self._ports.engine,
+                self._ports.mounts,
+                self._node.cluster_id,
+                self._node.node_id,
+                hooks=self._parts,
             )
             handlers += tasks.handlers()
         return handlers

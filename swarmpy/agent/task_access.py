@@ -6,13 +6,14 @@ A manager names an operation, never an Engine path, and only containers of this 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import ExitStack, asynccontextmanager
 from socket import socket
 from typing import TypeVar
 
 import msgspec
 
+from swarmpy.agent.tasks.hooks import TaskHooks
 from swarmpy.model.calls import NodeCall
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument, NotFound, PermissionDenied, Unavailable
 from swarmpy.model.streams import task_access as ts
@@ -55,8 +56,16 @@ class TaskStreams:
     """Serves the task streams of one node."""
 
     def __init__(
-        self, access: TaskAccess, engine: Engine, mounts: TaskMounts, cluster_id: str, node_id: str
+        self,
+        access: TaskAccess,
+        engine: Engine,
+        mounts: TaskMounts,
+        cluster_id: str,
+        node_id: str,
+        *,
+        hooks: Sequence[TaskHooks] = (),
     ) -> None:
+        self._hooks = hooks
         self._access = access
         self._engine = engine
         self._mounts = mounts
@@ -134,6 +143,8 @@ class TaskStreams:
             await _relay(channel, sock, await_input=False)
 
     async def _connect(self, channel: Channel, params: ts.ConnectParams) -> None:
+        for hook in self._hooks:
+            hook.port_forwarded(params.target.task)
         with await self._access.connect(params.target.container, params.port) as sock:
             await _relay(channel, sock, await_input=True)
 

@@ -44,6 +44,7 @@ from swarmpy.model.objects import (
     VolumeMove,
     VolumeRestore,
 )
+from swarmpy.model.streams.checkpoints import Step
 from swarmpy.model.streams.replicas import NodeReport
 from swarmpy.model.streams.volumes import LocalVolume
 
@@ -142,6 +143,8 @@ class UpdateService(Command, frozen=True, kw_only=True, tag="update-service"):
     rollback: str = ""
     skip_canary: bool = False
     """Set for the steps of a stack's rollback, and for a new revision of a secret."""
+    checkpoint: str = ""
+    """The ID of a checkpoint whose data is put back with this update."""
 
 
 UpdateAction = Literal["promote", "abort", "pause", "resume"]
@@ -549,6 +552,16 @@ class ReportRestore(Command, frozen=True, kw_only=True, tag="report-restore"):
     holder: str = ""
 
 
+class AdvanceCheckpoint(Command, frozen=True, kw_only=True, tag="advance-checkpoint"):
+    """Apply what is due for a checkpoint, or the outcome of a step on its node. Only the leader sends it."""
+
+    id: str
+    step: Step | None = None
+    refusal: str = ""
+    error: str = ""
+    """Set if the outcome is unknown."""
+
+
 class ReportSurvey(Command, frozen=True, kw_only=True, tag="report-survey"):
     """Record which nodes have the volumes `names`, asked on behalf of `tasks` at the state's `version`.
 
@@ -945,6 +958,7 @@ AnyCommand = (
     | UseReplica
     | RemoveReplicas
     | AdvanceReplicas
+    | AdvanceCheckpoint
     | ImageCommand
     | PurgeHistory
     | SnapshotCommand

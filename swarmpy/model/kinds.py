@@ -16,6 +16,7 @@ from swarmpy.model.objects import (
     Address,
     Build,
     Certificate,
+    Checkpoint,
     Config,
     Follow,
     Image,
@@ -245,6 +246,15 @@ REPLICATED_VOLUME: Kind[ReplicatedVolume] = Kind(
     plural="replicated_volumes",
 )
 ADDRESS: Kind[Address] = Kind("address", Address, lambda item: item.name, indexes={NAME_INDEX: _by_name})
+CHECKPOINT: Kind[Checkpoint] = Kind(
+    "checkpoint",
+    Checkpoint,
+    lambda item: item.service,
+    indexes={
+        "service": lambda item: () if item.phase == "discarding" else (item.service,),
+        "unexposed": lambda item: ("",) if item.phase == "trial" and not item.reason else (),
+    },
+)
 
 REGISTRY: dict[str, Kind[Any]] = {
     kind.name: kind
@@ -258,6 +268,7 @@ REGISTRY: dict[str, Kind[Any]] = {
         FOLLOW,
         BUILD,
         REPLICATED_VOLUME,
+        CHECKPOINT,
         ADDRESS,
     )
 }

@@ -20,6 +20,7 @@ from swarmpy.model.labels import (
     ROUTES_LABEL,
     autoscale,
     canary,
+    checkpoints,
     cron,
     dependencies,
     replication,
@@ -105,6 +106,7 @@ PAGE_VERSIONS = FeatureGate("routes that give a page the assets of its version",
 EARLIER_FAILURES = FeatureGate("records of the services that were failing before a release", 4)
 ADDRESSES = FeatureGate("floating addresses and DNS names", 4)
 HISTORY = FeatureGate("kept logs, figures and events", 4)
+CHECKPOINTS = FeatureGate("checkpoints of volumes", 4)
 ONE_OFFS = FeatureGate("one-off commands", 4)
 FORWARDED_HOSTS = FeatureGate("routes that pass on X-Forwarded-Host", 4)
 REGISTRY_ERRORS = FeatureGate("records of a followed tag that cannot be looked up", 4)
@@ -120,6 +122,7 @@ LABEL_FEATURES = {
     ROUTES_LABEL: ROUTES,
     autoscale.LABEL: AUTOSCALE,
     canary.LABEL: CANARIES,
+    checkpoints.LABEL: CHECKPOINTS,
     cron.LABEL: SCHEDULES,
     SNAPSHOT_COMMAND_LABEL: SNAPSHOTS,
     dependencies.LABEL: DEPENDENCIES,

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from swarmpy.model.commands import JoinNode, SetRole
 from swarmpy.model.lifecycle import NodeState, Role, TaskState
 from swarmpy.model.network.keys import KeyRing
-from swarmpy.model.objects import Node, NodeStatus
+from swarmpy.model.objects import Checkpoint, CheckpointPhase, Node, NodeStatus
 from swarmpy.model.specs import SECOND, compact_json
 from swarmpy.plan import levels
 from swarmpy.plan.admission import node as nodes
@@ -61,6 +61,7 @@ def restore(
         *replicas.mark_unconfirmed(state),
         *(Put(replace(address, suspended=True)) for address in state.addresses),
         *_abandoned_snapshots(state),
+        *(Put(_outdated_checkpoint(item)) for item in state.checkpoints),
         *(Put(retire(task, now, TaskState.REMOVE)) for task in state.one_off_tasks()),
     ]
     state = state.with_changes(changes, index, now)
@@ -137,6 +138,12 @@ def _abandoned_snapshots(state: ClusterState) -> list[Change]:
     unfinished = [Delete("snapshot", item.id) for item in state.snapshots if not item.ended]
     pending = (item for item in state.snapshots if item.retention == "pending")
     return [*unfinished, *(Put(replace(item, retention="")) for item in pending)]
+
+
+def _outdated_checkpoint(checkpoint: Checkpoint) -> Checkpoint:
+    """Rule out an automatic restore, because clients may have written since the backup."""
+    phase: CheckpointPhase = "kept" if checkpoint.has_copy else "discarding"
+    return replace(checkpoint, phase=phase, reason="the cluster was restored", failure="", failed_version=0)
 
 
 def _catch_up(now: int, ring: KeyRing) -> KeyRing:

@@ -25,6 +25,7 @@ SCENARIOS = (
     "deployments",
     "traffic",
     "git",
+    "checkpoints",
     "dns",
 )
 
@@ -91,7 +92,7 @@ def run_seed(
                 faults=faults,
                 sink=sink,
             ).run()
-        elif scenario in ("releases", "canaries", "deployments", "traffic", "git", "dns"):
+        elif scenario in ("releases", "canaries", "deployments", "traffic", "git", "checkpoints", "dns"):
             outcome = _deployment_scenario(scenario)(
                 seed,
                 managers=managers or 3,
@@ -121,11 +122,20 @@ def first_violation(
 
 def _deployment_scenario(name: str) -> Callable[..., Any]:
     from swarmpy.sim.scenarios.canaries import CanaryScenario
+    from swarmpy.sim.scenarios.checkpoints import CheckpointScenario
     from swarmpy.sim.scenarios.deployments import DeploymentScenario
     from swarmpy.sim.scenarios.dns import DnsScenario
     from swarmpy.sim.scenarios.git import GitScenario
     from swarmpy.sim.scenarios.releases import ReleaseScenario
     from swarmpy.sim.scenarios.traffic import TrafficScenario
 
-    kinds = (ReleaseScenario, CanaryScenario, DeploymentScenario, TrafficScenario, GitScenario, DnsScenario)
+    kinds = (
+        ReleaseScenario,
+        CanaryScenario,
+        DeploymentScenario,
+        TrafficScenario,
+        GitScenario,
+        CheckpointScenario,
+        DnsScenario,
+    )
     return next(kind for kind in kinds if name == kind.NAME)

@@ -184,6 +184,16 @@ async def expect(stream: Stream, key: str) -> None:
         raise Unavailable(f"the node sent an unexpected message instead of {key!r}: check its version")
 
 
+async def copy_ahead(run: Callable[[vs.Pass], Awaitable[None]]) -> None:
+    """Run passes over a volume that is in use, until one is short or there have been enough."""
+    clock = asyncio.get_running_loop().time
+    for _ in range(MAX_PRECOPIES):
+        started = clock()
+        await run(vs.Pass.PRECOPY)
+        if clock() - started < SHORT_PASS_SECONDS:
+            break
+
+
 class _IncrementalCopy:
     """Implements `VolumeCopy` by relaying passes between a `SEND` and a `RECEIVE` stream."""
 
@@ -195,12 +205,7 @@ class _IncrementalCopy:
         self._progress = progress
 
     async def precopy(self) -> None:
-        clock = asyncio.get_running_loop().time
-        for _ in range(MAX_PRECOPIES):
-            started = clock()
-            await self._run(vs.Pass.PRECOPY)
-            if clock() - started < SHORT_PASS_SECONDS:
-                break
+        await copy_ahead(self._run)
 
     async def finish(self) -> None:
         await self._run(vs.Pass.DIFFERENCE)

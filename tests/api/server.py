@@ -4,6 +4,7 @@ from swarmpy.api.errors import HttpError
 from swarmpy.api.server import ApiServer
 from swarmpy.features.addresses.adapter.dns import DnsClient
 from swarmpy.features.addresses.feature import Addresses
+from swarmpy.features.checkpoints.feature import Checkpoints
 from swarmpy.features.disks.feature import Disks
 from swarmpy.features.git.feature import Git
 from swarmpy.features.git.port import GitPorts
@@ -44,6 +45,7 @@ def api_server(local, engine_url, clock=None, listener=LOOPBACK, images=None):
         History(),
         Snapshots(lambda: restic(), live_volumes=None, blobs=None),  # noqa: PLW0108  tests replace it
         Replication(None),
+        Checkpoints(ports=None),
         Notifications(AppriseMessenger(), disk=None),
         Git(lambda: GitPorts(SimGit(), SimGit()), images=None),
     ]

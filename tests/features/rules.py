@@ -3,6 +3,7 @@
 from functools import partial
 
 from swarmpy.features.addresses.feature import Addresses
+from swarmpy.features.checkpoints.feature import Checkpoints
 from swarmpy.features.disks.feature import Disks
 from swarmpy.features.git.feature import Git
 from swarmpy.features.history.feature import History
@@ -30,6 +31,7 @@ FEATURES = [
     History,
     Snapshots,
     Replication,
+    Checkpoints,
     Notifications,
     Git,
 ]

@@ -116,6 +116,7 @@ from swarmpy.model.errors import ClusterError, FailedPrecondition, InvalidArgume
 from swarmpy.model.labels import (
     autoscale,
     canary,
+    checkpoints,
     dependencies,
     devices,
     disks,
@@ -1206,6 +1207,12 @@ def credential_files(text: str) -> None:
 def rebalance_opt_outs(text: str) -> None:
     with suppress(ValueError):
         assert str(rebalance.parse_skip(text)).lower() == text
+
+
+@target(st.one_of(st.sampled_from(["true", "false"]), st.text(max_size=8)))
+def checkpoint_labels(text: str) -> None:
+    with suppress(ValueError):
+        assert str(checkpoints.parse(text)).lower() == text
 
 
 _BUNDLE_ENTRIES = st.builds(

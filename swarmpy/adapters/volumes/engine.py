@@ -41,7 +41,8 @@ the new files and `overwrite`, returns False for a volume that is not its own, a
 
 
 @contextmanager
-def _volume_errors(action: str) -> Iterator[None]:
+def volume_errors(action: str) -> Iterator[None]:
+    """Turn an OSError in the block into a VolumeError that names the action."""
     try:
         yield
     except OSError as error:
@@ -49,7 +50,7 @@ def _volume_errors(action: str) -> Iterator[None]:
 
 
 def _check_room(directory: Path, size: int) -> None:
-    with _volume_errors("access the Engine's volume directory"):
+    with volume_errors("access the Engine's volume directory"):
         free = shutil.disk_usage(directory).free
     if free < size + RESERVED_BYTES:
         raise VolumeError(
@@ -58,7 +59,7 @@ def _check_room(directory: Path, size: int) -> None:
         )
 
 
-async def _create(
+async def create_volume(
     client: DockerClient, name: str, labels: Mapping[str, str], options: Mapping[str, str]
 ) -> Path:
     """Create a local volume unless it exists, and return its directory."""
@@ -106,11 +107,11 @@ class _Staging:
         return await files.disk_usage(self._directory)
 
     async def commit(self, target: ImportParams) -> None:
-        path = await _create(self._client, target.name, target.labels, target.options)
+        path = await create_volume(self._client, target.name, target.labels, target.options)
         for replace in self._replacers:
             if await replace(target.name, self._directory, target.overwrite):
                 return
-        with _volume_errors(f"replace the content of volume {target.name}"):
+        with volume_errors(f"replace the content of volume {target.name}"):
             await asyncio.to_thread(
                 files.replace_directory, self._directory, path, overwrite=target.overwrite
             )
@@ -178,19 +179,19 @@ class EngineVolumes:
 
     async def is_empty(self, volume: LocalVolume) -> bool:
         """Return whether the volume has no files."""
-        with _volume_errors(f"read volume {volume.name}"):
+        with volume_errors(f"read volume {volume.name}"):
             return await asyncio.to_thread(files.is_empty, Path(volume.mountpoint))
 
     async def shipped_paths(self, image: str, paths: tuple[str, ...]) -> frozenset[str]:
         """Return those of `paths` below which the image has a regular file that is not empty."""
-        with _volume_errors(f"read the volumes of image {image}"):
+        with volume_errors(f"read the volumes of image {image}"):
             return await self._image_files.shipped_paths(image, paths)
 
     async def create_folders(self, wanted: VolumeFolders) -> None:
         """Create the volume's missing folders, unless its data is outside the Engine's directory."""
         volume = await self._client.request("GET", f"/volumes/{quote(wanted.volume, safe='')}")
         if _is_on_disk(volume):
-            with _volume_errors(f"create the folders of volume {wanted.volume}"):
+            with volume_errors(f"create the folders of volume {wanted.volume}"):
                 await asyncio.to_thread(folders.create, volume["Mountpoint"], wanted)
 
     async def read_mark(self, volume: LocalVolume) -> Mark | None:
@@ -203,7 +204,7 @@ class EngineVolumes:
         """Store a mark with the volume, unless a plugin provides that."""
         volume = await self._client.request("GET", f"/volumes/{quote(name, safe='')}")
         if volume["Driver"] == "local":
-            with _volume_errors(f"mark volume {name}"):
+            with volume_errors(f"mark volume {name}"):
                 await asyncio.to_thread(marks.write, Path(volume["Mountpoint"]), mark)
 
     async def remove(self, name: str) -> None:
@@ -228,7 +229,7 @@ class EngineVolumes:
         name = f"swarmpy-staging-{secrets.token_hex(8)}"
         self._staging.add(name)
         try:
-            directory = await _create(self._client, name, {STAGING_LABEL: ""}, {})
+            directory = await create_volume(self._client, name, {STAGING_LABEL: ""}, {})
             _check_room(directory, size)
             yield _Staging(self._client, directory, self.replacers)
         finally:

@@ -132,6 +132,20 @@ def has_content(directory: Path) -> bool:
         )
 
 
+def write_durably(path: Path, content: bytes) -> None:
+    """Replace a small file, atomically and durably. Blocks, and raises OSError."""
+    with path.with_suffix(".new").open("wb") as file:
+        file.write(content)
+        file.flush()
+        os.fsync(file.fileno())
+    path.with_suffix(".new").replace(path)
+    directory = os.open(path.parent, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        os.fsync(directory)
+    finally:
+        os.close(directory)
+
+
 def replace_directory(source: Path, target: Path, *, overwrite: bool) -> None:
     """Move `source` to `target`, atomically and durably. Blocks, and raises OSError.
 

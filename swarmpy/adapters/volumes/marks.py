@@ -6,12 +6,12 @@ the volume. All functions block.
 
 from __future__ import annotations
 
-import os
 import threading
 from pathlib import Path
 
 import msgspec
 
+from swarmpy.adapters.volumes import files
 from swarmpy.model import decoding
 from swarmpy.model.streams.volumes import Mark
 
@@ -33,13 +33,4 @@ def write(mountpoint: Path, mark: Mark) -> None:
     with _lock:
         if (old := read(mountpoint)) is not None and old.at > mark.at:
             return
-        with path.with_suffix(".new").open("wb") as file:
-            file.write(msgspec.json.encode(mark))
-            file.flush()
-            os.fsync(file.fileno())
-        path.with_suffix(".new").replace(path)
-        directory = os.open(path.parent, os.O_RDONLY | os.O_DIRECTORY)
-        try:
-            os.fsync(directory)
-        finally:
-            os.close(directory)
+        files.write_durably(path, msgspec.json.encode(mark))

@@ -42,5 +42,11 @@ class TaskHooks:
     async def before_removal(self, _action: Remove, /) -> None:
         """Take what is needed from a container that is about to be removed. This must be quick."""
 
+    def sandbox_joined(self, _task_id: str, _path: str, /) -> None:
+        """Take note of where the network namespace of a starting container is about to be mounted."""
+
+    def port_forwarded(self, _task_id: str, /) -> None:
+        """Take note that a user is about to be connected to a port of the task."""
+
     def engine_disconnected(self) -> None:
         """Forget what is known about the Engine, which may be restarting."""

@@ -30,7 +30,7 @@ from swarmpy.plan.orchestrator.progress import (
 )
 from swarmpy.plan.orchestrator.slots import service_slots
 from swarmpy.plan.volume_lifecycle.image_volumes import deployment_warnings
-from swarmpy.plan.volumes import conversions
+from swarmpy.plan.volumes import checkpoints, conversions
 from swarmpy.state.cluster_state import ClusterState
 
 
@@ -64,6 +64,8 @@ class ProgressApi:
             pending = await propagation.status(now, self._context.control(), state, found, version)
             return render.json_response({"services": [], "propagation": pending})
         statuses = [_progress(now, state, item) | _conversion(now, state, item) for item in found]
+        for status, service in zip(statuses, found, strict=True):
+            status.update(_checkpoint(state, service))
         if query.conflicts:  # only on request, because it is too slow to poll for large port ranges
             for status, service in zip(statuses, found, strict=True):
                 status["conflicts"] = host_conflicts.service_warnings(state, None, service)
@@ -101,6 +103,16 @@ def _conversion(now: int, state: ClusterState, service: Service) -> render.Json:
         "pending": summary if conversion.stalled else "",
         "starting": summary,
     }
+
+
+def _checkpoint(state: ClusterState, service: Service) -> render.Json:
+    """Return the fields that a checkpoint adds. While it is put back, clients have no reason to give up."""
+    fields: render.Json = {}
+    if note := checkpoints.progress_note(state, service):
+        fields["checkpoint"] = note
+    if checkpoints.is_at_work(state, service):
+        fields |= {"converged": False, "gave_up": False, "pending": ""}
+    return fields
 
 
 def _progress(now: int, state: ClusterState, service: Service) -> render.Json:

@@ -33,6 +33,7 @@ from swarmpy.pki.probe_key import derive_probe_key
 from swarmpy.plan.admission.tasks import split_report
 from swarmpy.plan.cluster import ca_rotation
 from swarmpy.plan.cluster import disk_settings as disks
+from swarmpy.plan.volumes import checkpoints
 from swarmpy.ports import Body, Channel, Clock, RemoteError, ReplicatedLog, TransportError
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.state.table import changed_ids
@@ -124,7 +125,8 @@ class Dispatcher:
             changed += (before.standalone_containers.get(key), after.standalone_containers.get(key))
         workloads = [item for item in changed if item is not None]
         nodes = {workload.node_id for workload in workloads} | changed_ids(before.nodes, after.nodes)
-        for service_id in changed_ids(before.services, after.services):
+        services = checkpoints.changed_services(before, after)
+        for service_id in services.union(changed_ids(before.services, after.services)):
             nodes.update(task.node_id for task in (after.task_map_of(service_id) or {}).values())
         for node_id in sorted(nodes & self._sessions.keys()):  # sorted for determinism
             self._sessions[node_id].dirty.set()

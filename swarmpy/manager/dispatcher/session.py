@@ -17,7 +17,7 @@ from swarmpy.model.specs import ServiceSpec, endpoint_view, template_view
 from swarmpy.plan import levels
 from swarmpy.plan.cluster import disk_settings as disks
 from swarmpy.plan.dependencies.holds import is_awaited
-from swarmpy.plan.volumes import replicas
+from swarmpy.plan.volumes import checkpoints, replicas
 from swarmpy.plan.volumes.missing import expected_volumes
 from swarmpy.plan.volumes.shared import guarded_volumes
 from swarmpy.plan.volumes.survey import start_marks
@@ -52,7 +52,7 @@ def build_assignment(task: Task, service: Service | None, state: ClusterState) -
         node_id=task.node_id,
         template=task.template,
         endpoint=task.endpoint,
-        desired=TaskState.RUNNING if task.kept else task.desired,
+        desired=_desired_state(state, task),
         auth=task.auth,
         service_labels=_labels_for(state.nodes.get(task.node_id), own.view) if own else {},
         state=task.status.state,
@@ -69,6 +69,13 @@ def build_assignment(task: Task, service: Service | None, state: ClusterState) -
         awaited=service is not None and task.status.state < TaskState.RUNNING and is_awaited(state, service),
         expected_answers=_expected_answers(state, service, task),
     )
+
+
+def _desired_state(state: ClusterState, task: Task) -> TaskState:
+    """Return the state that the node is told to bring the task to."""
+    if task.kept:
+        return TaskState.RUNNING
+    return TaskState.READY if checkpoints.delays_start(state, task) else task.desired
 
 
 def _expected_answers(
@@ -154,6 +161,8 @@ class Session:
             if task.status.state >= TaskState.ASSIGNED:
                 service = state.services.get(task.source_id)
                 entry = self.assignment_cache.get(key)
+                if entry is not None and entry[2].desired is not _desired_state(state, task):
+                    entry = None
                 if entry is None or entry[0] is not task or entry[1] is not service:
                     entry = (task, service, build_assignment(task, service, state))
                 cache[key] = entry

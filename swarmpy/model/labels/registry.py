@@ -18,6 +18,7 @@ _FLAGS = {"routes": "route"}
 LABELS: dict[str, tuple[str, tuple[str, ...]]] = {
     "autoscale": ("swarmpy.model.labels.autoscale:parse", ("replicated",)),
     "canary": ("swarmpy.model.labels.canary:parse", ("replicated",)),
+    "checkpoint": ("swarmpy.model.labels.checkpoints:parse", ("replicated",)),
     "depends-on": ("swarmpy.model.labels.dependencies:parse", ()),
     "leave-volume": ("swarmpy.model.labels.volumes:parse_leave", ()),
     "log-history": ("swarmpy.model.labels.history:parse_switch", ()),

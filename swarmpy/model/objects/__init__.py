@@ -14,6 +14,7 @@ from typing import get_args
 from swarmpy.model.objects.addresses import Address
 from swarmpy.model.objects.base import Object
 from swarmpy.model.objects.certificates import AcmeAccount, Certificate, InternalCA, OrderFailure
+from swarmpy.model.objects.checkpoints import Checkpoint, CheckpointPhase
 from swarmpy.model.objects.cluster import ApiListener, Cluster, HistoryPurge, RevokedNode, RootRotation
 from swarmpy.model.objects.files import Config, Secret, StoredFile
 from swarmpy.model.objects.git import (
@@ -123,6 +124,8 @@ __all__ = [
     "CanaryAction",
     "CanaryDecision",
     "Certificate",
+    "Checkpoint",
+    "CheckpointPhase",
     "Cluster",
     "Config",
     "Credential",
@@ -218,6 +221,7 @@ AnyObject = (
     | Follow
     | Build
     | ReplicatedVolume
+    | Checkpoint
     | Address
 )
 KINDS: dict[str, type[AnyObject]] = {kind.__struct_config__.tag: kind for kind in get_args(AnyObject)}

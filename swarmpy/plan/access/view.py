@@ -19,7 +19,17 @@ from swarmpy.model.images import repository_of
 from swarmpy.model.kinds import REGISTRY, SERVICE
 from swarmpy.model.labels import NAMESPACE_LABEL, ROUTES_LABEL
 from swarmpy.model.lifecycle import holds_resources
-from swarmpy.model.objects import Cluster, Config, Image, ReleaseSpec, Service, Task, TaskStatus, User
+from swarmpy.model.objects import (
+    Checkpoint,
+    Cluster,
+    Config,
+    Image,
+    ReleaseSpec,
+    Service,
+    Task,
+    TaskStatus,
+    User,
+)
 from swarmpy.model.specs import compact_json, parse_spec
 from swarmpy.plan.access.ownership import owners, specs_of, stack_of
 from swarmpy.state.changes import Put
@@ -119,6 +129,7 @@ SELECTORS: dict[str, Selector | None] = {
     ),
     "image": Visibility.images,
     "certificate": Visibility.certificates,
+    "checkpoint": _by_stack("checkpoint"),
     "release": _by_stack("release"),
     "release-spec": _by_stack("release-spec"),
     "grant": lambda seen: filter(None, map(seen.state.grants.get, seen.stacks)),
@@ -165,6 +176,8 @@ def _redacted(item: Any) -> Any:
             return replace(item, spec=spec, previous_spec=previous, held=held, canary=canary)
         case Task():
             return replace(item, template=redact_spec(item.template))
+        case Checkpoint():
+            return replace(item, spec=redact_spec(item.spec))
         case Config():
             return replace(item, data=b"")
         case ReleaseSpec(kind="service"):

@@ -16,7 +16,7 @@ from swarmpy.plan.orchestrator import progress
 from swarmpy.plan.orchestrator.failures import Failing, find_failing
 from swarmpy.plan.orchestrator.slots import service_slots
 from swarmpy.plan.releases import history, specs
-from swarmpy.plan.volumes import conversions
+from swarmpy.plan.volumes import checkpoints, conversions
 from swarmpy.state.cluster_state import ClusterState
 
 
@@ -77,6 +77,8 @@ def _judge_service(
         return Verdict("failed", canary_notes.summary(service, canary))
     if update is not None and update.by_user:
         return Verdict("running", update.message)
+    if checkpoints.is_at_work(state, service):
+        return Verdict("running", "its task is stopped")
     phase = update.state if update else ""
     counts = progress.compute_progress(state, service)
     failing = find_failing(now, state, service, service_slots(state, service))

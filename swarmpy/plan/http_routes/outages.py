@@ -16,6 +16,7 @@ from swarmpy.plan.orchestrator.update_failures import (
     rollback_command,
 )
 from swarmpy.plan.releases import history
+from swarmpy.plan.volumes import checkpoints
 from swarmpy.state.cluster_state import ClusterState
 
 MAX_ADDRESSES = 3
@@ -61,6 +62,9 @@ def _advice(state: ClusterState, service: Service) -> str:
     update = service.update
     if not service.view.is_global and not service.view.replicas:
         return f"run 'swarmpy service scale {service.name}=1'"
+    checkpoint = checkpoints.awaiting_repair(state, service)
+    if checkpoint is not None and checkpoint.image == checkpoints.image_of(service.spec):
+        return f"if this version cannot read the migrated data, {checkpoints.restore_advice(checkpoint)}"
     if (
         update is not None
         and update.state == PAUSED

@@ -21,6 +21,7 @@ from swarmpy.plan.orchestrator.update_index import PLACEMENT_TIMEOUT, UpdateInde
 from swarmpy.plan.orchestrator.update_pull import PullTasks
 from swarmpy.plan.scheduler.volumes import needs_stop_first
 from swarmpy.plan.types import EMPTY_PLAN, Plan, earliest
+from swarmpy.plan.volumes import checkpoints
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.cluster_state import ClusterState
 
@@ -40,6 +41,8 @@ def reconcile_update(
     active = update_failures.is_updating(service)
     if not active and slot_index.versions.keys() <= {service.spec_version}:
         slot_index.update_index = slot_index.update_pending = None
+        return EMPTY_PLAN
+    if checkpoints.delays_update(state, service):
         return EMPTY_PLAN
     if slot_index.update_index is None or slot_index.update_pending is None:
         slot_index.update_index, slot_index.update_pending = UpdateIndex(), set(slot_index.slots)

@@ -11,13 +11,14 @@ from swarmpy.model.errors import ClusterError, FailedPrecondition
 from swarmpy.model.kinds import REGISTRY, template_references
 from swarmpy.model.labels import NAMESPACE_LABEL, dependencies
 from swarmpy.model.lifecycle import TaskState
-from swarmpy.model.objects import Service, Task, UpdateStatus
+from swarmpy.model.objects import Checkpoint, Service, Task, UpdateStatus
 from swarmpy.model.specs import UpdateConfig, service_view
 from swarmpy.model.status_text import MESSAGE_MAY_HAVE_MIGRATED, MESSAGE_ROLLED_BACK
 from swarmpy.plan.allocator import ports
 from swarmpy.plan.orchestrator.autoscale_policy import adopt_spec
 from swarmpy.plan.orchestrator.update_index import UpdateIndex
 from swarmpy.plan.types import EMPTY_PLAN, Plan
+from swarmpy.plan.volumes import checkpoints
 from swarmpy.plan.volumes.affinity import exclusive_volumes, has_one_replica
 from swarmpy.state.changes import Put
 from swarmpy.state.cluster_state import ClusterState
@@ -54,30 +55,53 @@ def apply_failure_action(
     return fail_update(now, state, service, f"due to failure or early termination of task {failed[0]}")
 
 
-def fail_update(now: int, state: ClusterState, service: Service, reason: str) -> Plan:
-    """Apply the failure action to an update or rollback in progress. `reason` follows "update paused"."""
+def fail_update(
+    now: int, state: ClusterState, service: Service, reason: str, *, restored: bool = False
+) -> Plan:
+    """Apply the failure action to an update or rollback in progress. `reason` follows "update paused".
+
+    If a checkpoint may undo what the new image wrote, the action waits for that, and is then applied again.
+    `restored` says that the data is back.
+    """
     status = service.update
     if status is None or not is_updating(service):
         return EMPTY_PLAN
     config = service.view.rollback if status.state == ROLLBACK_STARTED else service.view.update
     if config.failure_action == "continue":
         return EMPTY_PLAN
+    checkpoint = checkpoints.awaiting_repair(state, service)
+    advice = ""
+    if checkpoint is not None:
+        advice = f"; if the data was migrated, {checkpoints.restore_advice(checkpoint)}"
     if status.state == ROLLBACK_STARTED:
-        return _pause(service, status, ROLLBACK_PAUSED, f"rollback paused {reason}")
+        return _pause(service, status, ROLLBACK_PAUSED, f"rollback paused {reason}{advice}")
     if config.failure_action != "rollback":
-        return _pause(service, status, PAUSED, f"update paused {reason}")
-    if not service.view.sets_failure_action and (source := _migrated_mount(state, service)):
+        return _pause(service, status, PAUSED, f"update paused {reason}{advice}")
+    if checkpoint is not None and _may_be_undone(checkpoint, service):
+        failed = replace(checkpoint, failure=reason, failed_version=service.spec_version)
+        return Plan((Put(failed, f"update failed {reason}"),))
+    if restored:
+        reason += "; its data was put back too"
+    elif not service.view.sets_failure_action and (source := _migrated_mount(state, service)):
         if not _is_in_atomic_release(state, service):  # which rolls the whole stack back
             reason += (
                 f"; {MESSAGE_MAY_HAVE_MIGRATED} {source}: if the previous version can still read that data, "
                 f"run '{rollback_command(service)}'"
             )
-        return _pause(service, status, PAUSED, f"update paused {reason}")
+            if checkpoint is not None:
+                advice = f"; otherwise {checkpoints.restore_advice(checkpoint)}"
+        return _pause(service, status, PAUSED, f"update paused {reason}{advice}")
     try:
-        rolled_back = _roll_back(now, state, service, f"{MESSAGE_ROLLED_BACK} {reason}")
+        rolled_back = _roll_back(now, state, service, f"{MESSAGE_ROLLED_BACK} {reason}{advice}")
     except ClusterError as error:
         return _pause(service, status, PAUSED, f"update paused {reason}; it cannot be rolled back: {error}")
     return Plan((Put(rolled_back, f"{MESSAGE_ROLLED_BACK} {reason}"),), now)
+
+
+def _may_be_undone(checkpoint: Checkpoint, service: Service) -> bool:
+    """Return whether no access to the new version is known, and a rollback leads to the copy's image."""
+    is_unexposed = checkpoint.phase == "trial" and not checkpoint.reason
+    return is_unexposed and checkpoints.image_of(service.previous_spec) == checkpoint.image
 
 
 def rollback_command(service: Service) -> str:

@@ -27,6 +27,7 @@ from swarmpy.plan.orchestrator.update_failures import PAUSED, ROLLBACK_PAUSED
 from swarmpy.plan.scheduler import capacity
 from swarmpy.plan.scheduler.filters import task_requirements
 from swarmpy.plan.types import Plan
+from swarmpy.plan.volumes import checkpoints
 from swarmpy.plan.volumes.homes import home_node_id
 from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.cluster_state import ClusterState
@@ -123,7 +124,8 @@ def finish_pulls(now: int, state: ClusterState, service: Service, slot_index: Sl
         if older and (paused or pull.spec_version != service.spec_version):
             changes.append(Delete("task", pull.id, "its update is paused or superseded"))
         elif not older or pull.status.state is TaskState.READY:
-            changes += _hand_over(now, state, service, slot)
+            if not (older and checkpoints.delays_stop(state, service)):
+                changes += _hand_over(now, state, service, slot)
         elif pull.node_id and pull.status.state < TaskState.ASSIGNED and not _fits(state, pull, pull.node_id):
             unbound = new_task(now, state, service, slot, origin="pull", replaces=pull.replaces)
             retry = PullTasks(state, service).instead_of(unbound, older[-1], slot)

@@ -3,7 +3,7 @@
 An object that needs no changes is skipped until a dependency changes or one of its timers expires:
 
 - a slot depends on its tasks, their nodes and the cluster object;
-- a service depends on its object and its slots;
+- a service depends on its object, its slots and its checkpoint;
 - a node depends on its object and, unless it is ready, on its tasks;
 - a pending task with named volumes depends on them, their nodes, its service and the cluster object.
 
@@ -32,6 +32,7 @@ from swarmpy.plan.scheduler.node_set import NodeSet
 from swarmpy.plan.scheduler.pending import PendingTasks
 from swarmpy.plan.types import TaskChange, TaskChanges, earliest
 from swarmpy.plan.volume_lifecycle.records import is_unrecorded
+from swarmpy.plan.volumes import checkpoints
 from swarmpy.plan.volumes.kept import unmounted_volumes
 from swarmpy.plan.volumes.mounts import is_moving
 from swarmpy.state.changes import Change, Put
@@ -190,6 +191,8 @@ class PlannerCache:
             self.node_set.pending = PendingTasks(summarize_networks(state), state.unassigned_tasks())
         self.node_set.pending.with_volumes.sync(old, state)
         self._sync_moves(old, state)
+        for service_id in sorted(checkpoints.changed_services(old, state)):
+            self._mark_dirty(service_id, self.services[service_id], ())
         yield from self._sync_nodes(state, nodes)
         if old.cluster is not state.cluster:
             self._mark_nodes_dirty(state.nodes.rows)

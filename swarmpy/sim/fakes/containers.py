@@ -100,6 +100,8 @@ class Container:
     """Output lines, as (time, stream, line)."""
     volumes: int = 0
     """Number of anonymous volumes."""
+    connections: int = 0
+    """How many it has accepted from outside, where a scenario counts them."""
     start_time: float = 0.0
     """Virtual time at which it started."""
     listens_at: float = math.inf

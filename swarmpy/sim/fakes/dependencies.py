@@ -13,6 +13,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from swarmpy.adapters.raft import RaftLog, RaftSettings
 from swarmpy.features.addresses.feature import Addresses
+from swarmpy.features.checkpoints.feature import Checkpoints
 from swarmpy.features.disks.feature import Disks
 from swarmpy.features.git.feature import Git
 from swarmpy.features.git.port import GitPorts
@@ -48,6 +49,7 @@ from swarmpy.ports import (
     TransportError,
 )
 from swarmpy.sim.fakes.channel import SimChannel, fail_future
+from swarmpy.sim.fakes.checkpoints import checkpoint_ports
 from swarmpy.sim.fakes.environment import SimMachine
 from swarmpy.sim.fakes.mounts import SimMounts
 from swarmpy.sim.fakes.oneoff import SimConsoles
@@ -197,6 +199,7 @@ class SimDependencies:
             History(),
             Snapshots(lambda: self.restic, lambda: self.live_volumes, blobs=None),
             Replication(machine.replicas),
+            Checkpoints(lambda: checkpoint_ports(machine.volumes, machine.dockerd)),
             Notifications(machine.sim.messenger, self.disk),
             Git(lambda: GitPorts(machine.sim.git, machine.sim.git), images=None),
         ]

@@ -12,6 +12,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 
+from swarmpy.features.checkpoints.port import CopyRecord
 from swarmpy.model.streams.volumes import ImportParams, LocalVolume, Mark, Pass, VolumeContainer
 from swarmpy.plan.agent.tasks.container import TASK_LABEL
 from swarmpy.plan.agent.tasks.mounts import VolumeFolders
@@ -48,6 +49,10 @@ class VolumeStorage:
     options: dict[str, dict[str, str]] = field(default_factory=dict)
     marks: dict[str, Mark] = field(default_factory=dict)
     staging: list[_Staging] = field(default_factory=list)
+    copies: dict[str, bytes] = field(default_factory=dict)
+    copy_records: dict[str, CopyRecord] = field(default_factory=dict)
+    exchanges: dict[str, int] = field(default_factory=dict)
+    """These three belong to checkpoints.py."""
     free_bytes: int = 1 << 40
     has_rsync: bool = True
 
@@ -173,6 +178,8 @@ class SimVolumes:
             raise EngineError(f"get {name}: no such volume", missing=True)
         self._storage.labels.pop(name, None)
         self._storage.marks.pop(name, None)
+        self._storage.copies.pop(name, None)
+        self._storage.copy_records.pop(name, None)
         self._storage.options.pop(name, None)
 
     async def archive(self, volume: LocalVolume) -> AsyncGenerator[bytes, None]:

@@ -22,7 +22,7 @@ from swarmpy.plan.declaration import CommandTable, Declaration
 from swarmpy.plan.orchestrator import lost_nodes
 from swarmpy.plan.orchestrator.slots import with_state
 from swarmpy.plan.scheduler import filters
-from swarmpy.sim.mutants import features, membership, network, replication, updates, volumes
+from swarmpy.sim.mutants import checkpoints, features, membership, network, replication, updates, volumes
 from swarmpy.sim.mutants.base import BUGS, Patch, bug
 from swarmpy.state.cluster_state import ClusterState
 
@@ -132,6 +132,7 @@ def _speaks_for_nodes() -> list[Patch]:
 ALL_BUGS = BUGS
 """The bugs of all scenarios."""
 BUG_MODULES = (
+    checkpoints.__name__,
     features.__name__,
     membership.__name__,
     network.__name__,

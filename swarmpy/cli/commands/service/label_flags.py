@@ -49,6 +49,7 @@ LABEL_FLAGS: tuple[Flag, ...] = (
     ),
     _label_flag("schedule-suspend", "true|false", "Start no scheduled runs while true"),
     _label_flag("schedule-timezone", "zone", "IANA time zone of the schedule (default UTC)"),
+    _label_flag("checkpoint", "true|false", "Copy the volumes of a routed service before a new image runs"),
     _label_flag("skip-rebalance", "true|false", "Keep `service rebalance` from moving the tasks"),
     _label_flag(
         "snapshot-command",

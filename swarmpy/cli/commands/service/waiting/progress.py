@@ -195,6 +195,7 @@ class ServiceProgress:
         if not (template.get("ContainerSpec") or {}).get("Mounts"):
             return False
         status = read_status(client, service["ID"])
+        self.outcome.checkpoint(status)
         conversion = status.get("conversion")
         if conversion is None:
             if self._had_conversion:

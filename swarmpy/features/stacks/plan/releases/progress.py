@@ -10,6 +10,7 @@ from swarmpy.plan.diagnostics.explain import task_report
 from swarmpy.plan.diagnostics.release_outcome import Verdict
 from swarmpy.plan.orchestrator import failures
 from swarmpy.plan.orchestrator.slots import service_slots
+from swarmpy.plan.volumes import checkpoints
 from swarmpy.state.cluster_state import ClusterState
 
 
@@ -18,7 +19,7 @@ def describe(state: ClusterState, name: str, verdict: Verdict) -> str:
     service = state.service_named(name)
     if verdict.state != "running" or service is None or service.held:
         return verdict.text
-    cause = next(_task_waits(state, service), "")
+    cause = checkpoints.progress_note(state, service) or next(_task_waits(state, service), "")
     return f"{verdict.text}; {cause}" if cause else verdict.text
 
 

@@ -1,0 +1,1 @@
+"""`swarmpy service restore`."""

@@ -1,0 +1,1 @@
+"""When a checkpoint is taken, put back and given up."""

@@ -1,0 +1,54 @@
+"""The ways to a new version's data that show in the cluster state. The node watches all others.
+
+They are recorded in the Raft entry that opens them, so no change of leader and no removal of a task can hide
+one. A checkpoint with such a `reason` is never put back unasked.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+
+from msgspec.structs import replace
+
+from swarmpy.model.ids import volume_id
+from swarmpy.model.lifecycle import TaskState
+from swarmpy.model.objects import Checkpoint, Task, Volume
+from swarmpy.plan.volumes.mounts import task_volumes
+from swarmpy.state.changes import Change, Delete, Put
+from swarmpy.state.cluster_state import ClusterState
+
+
+def record(state: ClusterState, changes: Iterable[Change]) -> Iterator[Change]:
+    """Yield the checkpoints whose data a command's `changes` expose, each with the reason."""
+    for _, checkpoint in sorted(state.indexes["checkpoint", "unexposed"].get("", {}).items()):
+        reasons = (_exposure(state, checkpoint, change) for change in changes)
+        if reason := next(filter(None, reasons), ""):
+            yield Put(replace(checkpoint, reason=reason), reason)
+
+
+def _exposure(state: ClusterState, checkpoint: Checkpoint, change: Change) -> str:
+    if isinstance(change, Delete):
+        records = [("volume", volume_id(name, checkpoint.node_id)) for name in checkpoint.volumes]
+        return "the data has left its node" if change.key in records else ""
+    item = change.item
+    if isinstance(item, Volume) and item.name in checkpoint.volumes and item.hold is not None:
+        return f"the volume was held for {item.hold.reason or 'another operation'}"
+    if isinstance(item, Task) and item.service_name == checkpoint.service and not item.one_off:
+        return of_task(state, checkpoint, item)
+    return ""
+
+
+def of_task(state: ClusterState, checkpoint: Checkpoint, task: Task) -> str:
+    """Return how clients may reach a task of the service in a way that its node does not watch, or ""."""
+    if task.only_pulls or task.view.container.image == checkpoint.image:
+        return ""
+    if task.status.state is TaskState.RUNNING:
+        return "the new version was given traffic"
+    if task.node_id != checkpoint.node_id:
+        return "the new version ran on another node"
+    written = [name for name, one in task_volumes(state, task, task.node_id).items() if one.writable]
+    written += [one.source for one in task.view.container.mounts if one.type == "bind" and not one.read_only]
+    for source in written:
+        if source not in checkpoint.volumes:  # it may hold a socket, or the other half of the migration
+            return f"the new version also writes to {source}, which has no copy"
+    return ""

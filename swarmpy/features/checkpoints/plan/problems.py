@@ -1,0 +1,69 @@
+"""What notifications, `doctor` and `explain` say about checkpoints."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import replace
+
+from swarmpy.model.labels.checkpoints import LABEL
+from swarmpy.model.objects import Checkpoint, Service
+from swarmpy.plan.orchestrator.update import PAUSED_STATES
+from swarmpy.plan.problem_types import Facts, Problem
+from swarmpy.plan.volumes import checkpoints
+from swarmpy.state.cluster_state import ClusterState
+
+
+def checkpoint_problems(facts: Facts) -> Iterator[Problem]:
+    """Yield the restores, the updates without a copy, and the failures that a person has to undo."""
+    for checkpoint in facts.state.checkpoints:
+        service = facts.state.service_named(checkpoint.service)
+        if service is not None and (problem := _problem(checkpoint, service)):
+            is_latest = checkpoint is checkpoints.of_service(facts.state, service.name)
+            yield replace(problem, superseded=not is_latest)
+
+
+def _problem(checkpoint: Checkpoint, service: Service) -> Problem | None:
+    detail = checkpoints.describe(checkpoint)
+    occurred_at = 0
+    if checkpoint.phase == "restored" and not checkpoint.requested:
+        names = " ".join(name + checkpoint.suffix for name in checkpoint.volumes)
+        label = "Data put back after a failed update"
+        fix = f"once you need nothing that the failed version wrote, run 'swarmpy volume rm --force {names}'"
+        occurred_at = checkpoint.since
+    elif checkpoint.phase == "skipped":
+        label = "Updated without a checkpoint"
+        fix = f"remove the cause before the next update, or set the label {LABEL}=false"
+        occurred_at = checkpoint.since
+    elif checkpoint.phase == "restoring" and checkpoint.reason:
+        label = "Data cannot be put back"
+        fix = f"remove the cause, or give the copy up with the label {LABEL}=false"
+    elif checkpoint.phase == "kept" and not checkpoint.served_at and _has_failed(checkpoint, service):
+        label = "Data may have been migrated"
+        detail = f"the copy of {checkpoints.subject(checkpoint)} was not put back: {checkpoint.reason}"
+        fix = f"deploy a version that can read the data, or {checkpoints.restore_advice(checkpoint)}"
+    else:
+        return None
+    return Problem(
+        kind="checkpoint",
+        subject=f"{checkpoint.id}/{checkpoint.phase}",
+        name=service.name,
+        severity="warning",
+        label=label,
+        detail=detail,
+        fix=fix,
+        link=f"services/{service.id}",
+        stack=checkpoint.stack,
+        occurred_at=occurred_at,
+    )
+
+
+def _has_failed(checkpoint: Checkpoint, service: Service) -> bool:
+    update = service.update
+    is_paused = update is not None and update.state in PAUSED_STATES and not update.by_user
+    return is_paused or checkpoints.image_of(service.spec) == checkpoint.image
+
+
+def service_notes(_now: int, state: ClusterState, service: Service) -> Iterator[str]:
+    """Yield the state of the service's checkpoint."""
+    if checkpoint := checkpoints.of_service(state, service.name):
+        yield checkpoints.describe(checkpoint)

@@ -1,0 +1,60 @@
+"""Which volumes of a service get a checkpoint, and the record with which one begins."""
+
+from __future__ import annotations
+
+from swarmpy.model import ids
+from swarmpy.model.labels import NAMESPACE_LABEL
+from swarmpy.model.labels.checkpoints import LABEL
+from swarmpy.model.objects import Checkpoint, Service, Volume
+from swarmpy.plan.orchestrator.slots import new_task
+from swarmpy.plan.volumes.affinity import exclusive_volumes, has_one_replica, sharers
+from swarmpy.plan.volumes.checkpoints import image_of
+from swarmpy.plan.volumes.mounts import is_plain, task_volumes
+from swarmpy.state.cluster_state import ClusterState
+
+
+def is_turned_off(service: Service) -> bool:
+    """Return whether the service's label asks for no checkpoints."""
+    return service.requested.view.labels.get(LABEL) == "false"
+
+
+def own_volumes(state: ClusterState, service: Service) -> list[Volume]:
+    """Return the volumes with data that only the one task of a routed service uses. They are on one node."""
+    if not service.view.routes or not has_one_replica(service):
+        return []
+    slots = [task.slot for task in state.tasks_of(service.id) if not task.is_canary]
+    task = new_task(state.at, state, service, min(slots, default=1), origin="checkpoint")
+    if service.update_order != "stop-first" and not exclusive_volumes(state, service, task):
+        return []
+    found = []
+    for name, mounted in sorted(task_volumes(state, task, "", service).items()):
+        has_sharer = any(other.id != service.id for other, _ in sharers(state.services).get(name, ()))
+        if mounted.writable and not has_sharer and name not in service.shared_names:
+            found += [item for item in state.volumes_named(name) if _has_data_of(item, service)]
+    return found if len({item.node_id for item in found}) == 1 else []
+
+
+def _has_data_of(volume: Volume, service: Service) -> bool:
+    return is_plain(volume) and any(user.service == service.name for user in volume.users)
+
+
+def begin(now: int, state: ClusterState, service: Service, spec: str) -> Checkpoint | None:
+    """Return a new checkpoint of data that belongs to `spec`, or None if the service needs none."""
+    wanted = service.requested
+    if is_turned_off(service) or image_of(wanted.spec) == image_of(spec):
+        return None
+    volumes = own_volumes(state, wanted)
+    if not volumes:
+        return None
+    number = max([now, *(item.number + 1 for item in state.checkpoints)])
+    return Checkpoint(
+        id=ids.derive_id("checkpoint", service.id, number),
+        service=service.name,
+        stack=wanted.view.labels.get(NAMESPACE_LABEL, ""),
+        node_id=volumes[0].node_id,
+        volumes=tuple(item.name for item in volumes),
+        number=number,
+        spec=spec,
+        image=image_of(spec),
+        since=now,
+    )

@@ -1,0 +1,51 @@
+"""The copy of a service's volumes from before a new image; see docs/design/checkpoints.md."""
+
+from __future__ import annotations
+
+from typing import Literal
+
+from swarmpy.model.objects.base import Object
+
+CheckpointPhase = Literal[
+    "copying", "ready", "trial", "kept", "restoring", "restored", "skipped", "discarding"
+]
+
+
+class Checkpoint(Object, frozen=True, kw_only=True, tag="checkpoint"):
+    """One copy of each of `volumes`, on their node. Times are cluster time in ns."""
+
+    service: str
+    """A name, so that the copy is found again after the service is removed and created again."""
+    stack: str = ""
+    node_id: str
+    volumes: tuple[str, ...]
+    number: int
+    """Identifies the copies on the node. A later checkpoint has a higher number."""
+    spec: str
+    image: str
+    """The version of the service that the copied data belongs to."""
+    phase: CheckpointPhase = "copying"
+    since: int = 0
+    """When the phase began."""
+    taken_at: int = 0
+    served_at: int = 0
+    """When a version was first seen to serve after the copy was taken, or 0."""
+    reason: str = ""
+    """Why it was skipped, why it is not put back unasked, or what holds up its restore."""
+    failure: str = ""
+    failed_version: int = 0
+    """Why the update to this `spec_version` failed, while its failure action waits for the restore."""
+    requested: bool = False
+    """Whether a user asked for the latest restore."""
+    suffix: str = ""
+    """Follows a volume's name in the name of the volume that gets the data which a restore replaces."""
+
+    @property
+    def is_pending(self) -> bool:
+        """Whether the copy has yet to be completed."""
+        return self.phase in ("copying", "ready")
+
+    @property
+    def has_copy(self) -> bool:
+        """Whether there is a complete copy that could be put back."""
+        return self.phase in ("trial", "kept")

@@ -1,0 +1,133 @@
+"""What updates wait for while a checkpoint is taken or put back, and what users are told about it."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime
+
+from swarmpy.model.lifecycle import TaskState
+from swarmpy.model.objects import Checkpoint, Service, Task
+from swarmpy.model.specs import SECOND, service_view
+from swarmpy.plan.nodes.status import is_reachable
+from swarmpy.state.cluster_state import ClusterState
+from swarmpy.state.table import changed_ids
+
+
+def of_service(state: ClusterState, name: str) -> Checkpoint | None:
+    """Return the latest checkpoint of the service `name`, unless it has been given up."""
+    found = state.indexes["checkpoint", "service"].get(name)
+    if not found:
+        return None
+    latest: Checkpoint = max(found.values(), key=lambda item: item.number)
+    return latest
+
+
+def changed_services(old: ClusterState, new: ClusterState) -> set[str]:
+    """Return the IDs of the services whose checkpoints differ between two states."""
+    found = set()
+    for key in changed_ids(old.checkpoints, new.checkpoints):
+        checkpoint = new.checkpoints.get(key) or old.checkpoints.get(key)
+        if checkpoint and (service := new.service_named(checkpoint.service)):
+            found.add(service.id)
+    return found
+
+
+def image_of(spec: str) -> str:
+    """Return the image in a service's spec (JSON), which may be empty."""
+    return service_view(spec or "{}").task_template.container.image
+
+
+def delays_start(state: ClusterState, task: Task) -> bool:
+    """Return whether the task's node must not be told to start it yet.
+
+    A new image waits until the copy is complete. The old image waits until it is known which data it gets.
+    """
+    if task.status.state > TaskState.READY or task.desired > TaskState.RUNNING or task.one_off:
+        return False
+    checkpoint = of_service(state, task.service_name)
+    if checkpoint is None:
+        return False
+    is_old = task.view.container.image == checkpoint.image
+    if checkpoint.phase == "trial":
+        return is_old
+    return checkpoint.phase == "restoring" or (checkpoint.is_pending and not is_old)
+
+
+def delays_stop(state: ClusterState, service: Service) -> bool:
+    """Return whether the old task goes on serving, because its volumes are being copied ahead."""
+    checkpoint = of_service(state, service.name)
+    return checkpoint is not None and checkpoint.phase == "copying"
+
+
+def delays_update(state: ClusterState, service: Service) -> bool:
+    """Return whether the service's update stands still until a restore has been carried out or refused."""
+    checkpoint = of_service(state, service.name)
+    return checkpoint is not None and (checkpoint.phase == "restoring" or bool(checkpoint.failure))
+
+
+def is_at_work(state: ClusterState, service: Service) -> bool:
+    """Return whether a restore delays the update and is making progress, so that it is worth waiting for."""
+    checkpoint = of_service(state, service.name)
+    if checkpoint is None or checkpoint.reason:
+        return False
+    return delays_update(state, service) and is_reachable(state.nodes.get(checkpoint.node_id))
+
+
+def subject(checkpoint: Checkpoint, suffix: str = "") -> str:
+    """Name the volumes, as in "volume shop_data"."""
+    noun = "volume" if len(checkpoint.volumes) == 1 else "volumes"
+    return f"{noun} {', '.join(name + suffix for name in checkpoint.volumes)}"
+
+
+def time_of(checkpoint: Checkpoint) -> str:
+    """Return when the copy was taken."""
+    return f"{datetime.fromtimestamp(checkpoint.taken_at // SECOND, UTC):%Y-%m-%d %H:%M:%S} UTC"
+
+
+def restore_advice(checkpoint: Checkpoint) -> str:
+    """Return the command that brings back image and data, and what it loses."""
+    return (
+        f"run 'swarmpy service restore {checkpoint.service}' to return to the image and the data of "
+        f"{time_of(checkpoint)}, without what was written since"
+    )
+
+
+def awaiting_repair(state: ClusterState, service: Service) -> Checkpoint | None:
+    """Return the service's checkpoint if it has a copy, and no version has served since that was taken."""
+    checkpoint = of_service(state, service.name)
+    if checkpoint is None or not checkpoint.has_copy or checkpoint.served_at:
+        return None
+    return checkpoint
+
+
+def describe(checkpoint: Checkpoint) -> str:
+    """Say what is being done with the volumes, or what came of it."""
+    volumes = subject(checkpoint)
+    match checkpoint.phase:
+        case "copying" | "ready":
+            return f"copying {volumes} before the new image runs"
+        case "skipped":
+            return f"the new image runs without a copy of {volumes}, because {checkpoint.reason}"
+        case "restoring" if checkpoint.reason:
+            return f"the copy of {volumes} cannot be put back yet: {checkpoint.reason}"
+        case "restoring" if checkpoint.requested:
+            return f"putting back the copy of {volumes}"
+        case "restoring":
+            return f"putting back the copy of {volumes}, unless a client has reached the new version"
+        case "restored":
+            return (
+                f"the data of {time_of(checkpoint)} is back in {volumes}, and what it replaced is kept in "
+                f"{subject(checkpoint, checkpoint.suffix)}"
+            )
+    return f"a copy of {volumes} is kept: {restore_advice(checkpoint)}"
+
+
+def progress_note(state: ClusterState, service: Service) -> str:
+    """Return what someone who waits for the service's update should know about its checkpoint, or ""."""
+    checkpoint = of_service(state, service.name)
+    if checkpoint is None or checkpoint.has_copy:
+        return ""
+    if checkpoint.phase in ("skipped", "restored"):
+        update = service.update
+        if update is None or update.completed_at or checkpoint.since < update.started_at:
+            return ""
+    return describe(checkpoint)

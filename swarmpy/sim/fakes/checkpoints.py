@@ -1,0 +1,117 @@
+"""Simulated ports of checkpoints. Every operation takes time, so that a crash can come between any two."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from swarmpy.features.checkpoints.port import CheckpointPorts, CopyRecord
+from swarmpy.model.streams.volumes import LocalVolume, Pass
+from swarmpy.ports import VolumeError
+from swarmpy.sim.fakes.dockerd import Dockerd
+from swarmpy.sim.fakes.volumes import VolumeStorage
+
+LATENCY = 0.1
+"""Seconds that a change on disk takes."""
+
+
+@dataclass(frozen=True, slots=True)
+class SimCopies:
+    """Implements `Copies`."""
+
+    storage: VolumeStorage
+
+    async def read(self, volume: LocalVolume) -> CopyRecord | None:
+        """Return the record of the volume's copy."""
+        return self.storage.copy_records.get(volume.name)
+
+    async def write(self, volume: LocalVolume, record: CopyRecord) -> None:
+        """Replace the record."""
+        await asyncio.sleep(LATENCY)
+        self.storage.copy_records[volume.name] = record
+
+    async def forget(self, volume: LocalVolume) -> None:
+        """Delete the record."""
+        self.storage.copy_records.pop(volume.name, None)
+
+    async def check_room(self, volumes: Sequence[LocalVolume], threshold: int) -> None:
+        """Fail unless the copies fit."""
+        if sum(volume.size or 0 for volume in volumes) > self.storage.free_bytes * threshold // 100:
+            raise VolumeError("the node's disk has no room for it")
+
+    async def update(self, volume: LocalVolume, kind: Pass) -> None:
+        """Copy the content. An interrupted pass leaves half of it."""
+        content = self.storage.content[volume.name]
+        self.storage.copies[volume.name] = content[: len(content) // 2]
+        await asyncio.sleep(LATENCY)
+        self.storage.copies[volume.name] = content
+
+    async def identity(self, volume: LocalVolume) -> int:
+        """Return how often the volume's content was exchanged."""
+        return self.storage.exchanges.get(volume.name, 0)
+
+    async def put_back(self, volume: LocalVolume, aside: str) -> None:
+        """Exchange the content and the copy."""
+        await asyncio.sleep(LATENCY)
+        storage = self.storage
+        name = volume.name
+        storage.content[name], storage.copies[name] = storage.copies[name], storage.content[name]
+        storage.exchanges[name] = await self.identity(volume) + 1
+
+    async def set_aside(self, volume: LocalVolume, aside: str) -> None:
+        """Make a volume of the replaced content."""
+        await asyncio.sleep(LATENCY)
+        if volume.name in self.storage.copies:
+            self.storage.content[aside] = self.storage.copies.pop(volume.name)
+
+    async def remove(self, volume: LocalVolume) -> None:
+        """Delete the copy."""
+        self.storage.copies.pop(volume.name, None)
+
+
+class SimMonitor:
+    """Implements `AccessMonitor` with the connections that simulated containers count."""
+
+    def __init__(self, dockerd: Dockerd, volumes: tuple[str, ...]) -> None:
+        self._dockerd = dockerd
+        self._volumes = set(volumes)
+        self._incarnation = dockerd.incarnation
+        self._earlier_starts = len(dockerd.starts)
+        self._containers = dict(dockerd.containers)
+        self._expected: set[str] = set()
+
+    def expect(self, container_id: str) -> None:
+        """Note a container of the new version."""
+        self._expected.add(container_id)
+        self._containers |= self._dockerd.containers
+
+    def add_sandbox(self, path: str) -> None:
+        """Do nothing, because a simulated container keeps its count."""
+
+    async def check(self, *, final: bool) -> str:
+        """Return how a client may have reached the data, or ""."""
+        if self._dockerd.incarnation != self._incarnation:
+            return "the Engine has restarted"
+        self._containers |= self._dockerd.containers
+        for _, key, _ in self._dockerd.starts[self._earlier_starts :]:
+            container = self._containers.get(key)
+            if container is None or self._volumes.isdisjoint(container.written_volumes):
+                continue
+            if key not in self._expected:
+                return "another container has mounted the volume"
+            if container.connections:
+                return "a client has connected to the new version"
+        return ""
+
+    async def close(self) -> None:
+        """Do nothing."""
+
+
+def checkpoint_ports(storage: VolumeStorage, dockerd: Dockerd) -> CheckpointPorts:
+    """Return the ports of one machine."""
+
+    async def monitor(volumes: tuple[str, ...]) -> SimMonitor:
+        return SimMonitor(dockerd, volumes)
+
+    return CheckpointPorts(SimCopies(storage), monitor)

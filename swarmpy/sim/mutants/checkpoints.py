@@ -1,0 +1,36 @@
+"""Planted bugs that put back the wrong data, which the checkpoints scenario exposes."""
+
+from __future__ import annotations
+
+from swarmpy.features.checkpoints.agent.steps import StepRunner
+from swarmpy.features.checkpoints.agent.trial import Trial
+from swarmpy.model.streams.volumes import LocalVolume, Pass
+from swarmpy.sim.fakes.checkpoints import SimCopies
+from swarmpy.sim.mutants.base import Patch, bug
+
+
+@bug("restored-over-write", "a task that was never ready counts as never reached", scenario="checkpoints")
+def _restored_over_write() -> list[Patch]:
+    async def check(_trial: Trial, *, final: bool) -> str:
+        return ""
+
+    return [(Trial, "check", check)]
+
+
+@bug("restore-forgotten", "a node forgets which volumes it has put back", scenario="checkpoints")
+def _restore_forgotten() -> list[Patch]:
+    async def is_back(*_: object) -> bool:
+        return False
+
+    return [(StepRunner, "_is_back", is_back)]
+
+
+@bug("checkpoint-too-early", "a copy lacks the old task's last writes", scenario="checkpoints")
+def _too_early() -> list[Patch]:
+    original = SimCopies.update
+
+    async def update(copies: SimCopies, volume: LocalVolume, kind: Pass) -> None:
+        if kind is Pass.PRECOPY:
+            await original(copies, volume, kind)
+
+    return [(SimCopies, "update", update)]
