@@ -153,6 +153,7 @@ apt_install() {
 missing_for_test() {
     missing_packages
     has shellcheck || echo shellcheck
+    has npm || echo npm # downloads Vite
     perl -MLocale::TextDomain -MModule::Find -MProc::ProcessTable -MSort::Naturally -MTerm::ReadKey -e 1 2>/dev/null ||
         printf '%s\n' lib{intl,module-find,proc-processtable,sort-naturally,term-readkey}-perl # for needrestart
     compgen -G '/usr/lib/postgresql/*/bin/postgres' >/dev/null || echo postgresql
@@ -346,6 +347,7 @@ fetch_debian13_engine() {
 # Debian's packages are unpacked into images in a cache, and not installed.
 build_application_images() {
     .venv/bin/python -m tests.applications.base_images || warn "the tests of real applications will be skipped"
+    .venv/bin/python -m tests.applications.packaged || warn "the tests of Isso and Vite will try again"
 }
 
 fetch_stock_kernel() {

@@ -12,10 +12,11 @@ When a database is unreachable, they answer 503 and name its service in `X-Unava
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+import shutil
+from dataclasses import dataclass, replace
 from pathlib import Path
 
-from tests.applications import base_images
+from tests.applications import base_images, packaged
 from tests.applications.base_images import BaseImage
 
 PROJECTS = Path(__file__).parent / "projects"
@@ -58,6 +59,18 @@ class Application:
     single_writer: bool = False
     has_worker: bool = False
     """Whether a second service turns each note into /previews/KEY."""
+    package: packaged.Package | None = None
+    page: str = ""
+    """A page with a hashed script, which the client loads too."""
+    extends: str = ""
+    setup: tuple[Edit, ...] = ()
+    """The project whose files it has as well, and the edits to those."""
+
+    def copy_to(self, directory: Path) -> None:
+        for name in filter(None, (self.extends, self.name)):
+            shutil.copytree(PROJECTS / name, directory, dirs_exist_ok=True)
+        for edit in self.setup:
+            edit.apply(directory)
 
 
 _DJANGO_MIGRATION = """\
@@ -128,4 +141,43 @@ PHP = Application(
     databases=("db",),
 )
 
+_RENAME = 'execute("ALTER TABLE comments RENAME COLUMN text TO body")\n'
+"""After this, Isso can neither read nor write a comment, so the previous release needs its data back."""
+
+ISSO = Application(
+    "isso",
+    base_images.PYTHON,
+    migration=(
+        Edit(
+            "site_app.py",
+            "# Migrations\n",
+            'execute("CREATE INDEX IF NOT EXISTS added_1 ON comments (tid)")\n',
+        ),
+    ),
+    crash=Edit("site_app.py", "# Migrations\n", f"{_RENAME}import payments\n"),
+    errors=Edit("site_app.py", "# Migrations\n", f"{_RENAME}handle = lambda _: Response(status=500)\n"),
+    write_errors=Edit("site_app.py", '"POST":\n', "        return Response(status=500)\n"),
+    slow_start=Edit("site_app.py", "# Migrations\n", f"time.sleep({SLOW_START_SECONDS})\n"),
+    live="events",
+    single_writer=True,
+    package=packaged.ISSO,
+)
+
+VITE = replace(
+    NODE,
+    name="vite",
+    package=packaged.VITE,
+    page="/site/",
+    extends="node",
+    setup=(
+        Edit(
+            "server.js",
+            "async (request, response) => {\n",
+            '  if (request.url.startsWith("/site/")) return require("./site")(request, response, release);\n',
+        ),
+    ),
+)
+
 ALL = (DJANGO, NODE, PHP)
+PACKAGED = (ISSO, VITE)
+"""These are released by `git push`."""

@@ -9,6 +9,7 @@ import asyncio
 import itertools
 import json
 import random
+import re
 import ssl
 import subprocess
 import sys
@@ -47,6 +48,7 @@ class Exchange:
     failed: bool = True
     closed_release: str = ""
     """For /live: the release that the previous connection went to."""
+    cookies: str = ""
 
     def __str__(self) -> str:
         at = time.strftime("%T", time.gmtime(self.started)) + f"{self.started % 1:.2f}"[1:]
@@ -76,9 +78,9 @@ class Client:
 
 
 @contextmanager
-def running(lab: Lab, ca_file: Path, live: str) -> Iterator[Client]:
+def running(lab: Lab, ca_file: Path, live: str, page: str = "") -> Iterator[Client]:
     addresses = json.dumps({node.name: node.address for node in lab.members})
-    program = [sys.executable, __file__, str(ca_file), live, addresses, str(timeout_scale())]
+    program = [sys.executable, __file__, str(ca_file), live, addresses, str(timeout_scale()), page]
     command = labs.node_command(lab, lab.node(CLIENT), program)
     pipe = subprocess.PIPE
     with subprocess.Popen(command, stdin=pipe, stdout=pipe, text=True, env=nodes.environment(lab)) as process:
@@ -93,11 +95,13 @@ class _User:
         self._acknowledged: list[str] = []
         self._exchanges: list[asyncio.Future[Exchange]] = []
 
-    async def browse(self, interval: float) -> None:
+    async def browse(self, interval: float, page: str) -> None:
         for number in itertools.count():
             self._start(self._write(f"note-{number}"))
             if self._acknowledged:
                 self._start(self._read(self._random.choice(self._acknowledged)))
+            if page:
+                self._start(self._load(page))
             await asyncio.sleep(interval)
 
     async def stay_connected(self, live: str) -> None:
@@ -154,15 +158,30 @@ class _User:
         exchange.failed |= exchange.body != text_of(key)
         return exchange
 
-    async def _send(self, method: str, path: str, node: str, body: str | None = None) -> Exchange:
+    async def _load(self, path: str) -> Exchange:
+        """Load a page and then its script, which must be that of the page's release."""
+        page = await self._send("GET", path, self._any_node(), Accept="text/html")
+        if page.failed:
+            return page
+        [source] = re.findall(r'src="([^"]+)"', page.body)
+        browser = {"Cookie": page.cookies, "Sec-Fetch-Dest": "script"}
+        script = await self._send("GET", source, self._any_node(), **browser)
+        script.failed |= page.release not in script.body
+        return script
+
+    async def _send(
+        self, method: str, path: str, node: str, body: str | None = None, **headers: str
+    ) -> Exchange:
         exchange = Exchange(f"{method} {path}", node, time.time())
         url = f"https://{self._addresses[node]}{path}"
-        headers = {"Connection": "close"} if self._random.random() < 0.2 else {}
+        if self._random.random() < 0.2:
+            headers["Connection"] = "close"
         try:
             async with self._session.request(
                 method, url, data=body, headers=headers, server_hostname=HOST
             ) as response:
                 exchange.body = await response.text()
+                exchange.cookies = "; ".join(f"{one.key}={one.value}" for one in response.cookies.values())
                 _note_answer(exchange, response)
                 exchange.failed = response.status != 200
         except (aiohttp.ClientError, OSError) as error:
@@ -207,14 +226,14 @@ def _ended(exchange: Exchange) -> Exchange:
     return exchange
 
 
-async def _main(ca_file: str, live: str, addresses: str, scale: str) -> None:
+async def _main(ca_file: str, live: str, addresses: str, scale: str, page: str) -> None:
     connector = aiohttp.TCPConnector(ssl=ssl.create_default_context(cafile=ca_file), limit=0)
     timeout = aiohttp.ClientTimeout(total=TIMEOUT * float(scale))
     async with aiohttp.ClientSession(connector=connector, timeout=timeout, headers={"Host": HOST}) as session:
         session._retry_connection = False  # aiohttp would repeat a GET whose connection breaks
         user = _User(session, json.loads(addresses))
         async with asyncio.TaskGroup() as group:
-            work = (user.browse(INTERVAL * float(scale)), user.stay_connected(live))
+            work = (user.browse(INTERVAL * float(scale), page), user.stay_connected(live))
             tasks = [group.create_task(one) for one in work]
             while line := await asyncio.to_thread(sys.stdin.readline):
                 name, *arguments = json.loads(line)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import re
-import shutil
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -15,7 +14,7 @@ import pytest
 
 from tests import postgres
 from tests.applications import base_images, client
-from tests.applications.catalog import PROJECTS, Application, Edit
+from tests.applications.catalog import Application, Edit
 from tests.applications.client import Exchange
 from tests.e2e.cluster import Cluster, wait_until
 
@@ -72,6 +71,9 @@ class Step:
 
 
 class Deployment:
+    is_atomic = False
+    """Whether every failed release is rolled back."""
+
     def __init__(self, cluster: Cluster, application: Application, project: Path) -> None:
         self.cluster = cluster
         self.application = application
@@ -182,7 +184,7 @@ class Deployment:
         answers = self.client.get("/")
         self.steps[-1].exchanges += answers
         time.sleep(1)
-        answers += [one for one in self.collect() if one.started > since]
+        answers += [one for one in self.collect() if one.started > since and not one.request.endswith(".js")]
         if others := [str(one) for one in answers if one.release != self.good_releases[-1]]:
             pytest.fail("\n".join([f"only {self.good_releases[-1]} should answer:", *others[:8]]))
 
@@ -223,7 +225,7 @@ class Deployment:
 def deployed(cluster: Cluster, application: Application, directory: Path) -> Iterator[Deployment]:
     """Deploy a copy of the project, and run the client from the moment that the command has succeeded."""
     deployment = Deployment(cluster, application, directory / application.name)
-    shutil.copytree(PROJECTS / application.name, deployment.project)
+    application.copy_to(deployment.project)
     provide_images(cluster, application, directory)
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("POSTGRES_PASSWORD", "choose-one")

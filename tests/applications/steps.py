@@ -96,8 +96,11 @@ def _release_that_never_serves(deployment: Deployment, edit: Edit) -> str:
     """Unless they must make room on a volume, the good tasks and their connections are left alone."""
     before, single_writer = deployment.tasks(), _is_single_writer(deployment)
     output = deployment.release_bad(edit)
-    _recover(deployment, output)
-    if not single_writer:
+    assert re.search("rolled back|rollback completed", output)
+    deployment.assert_serves()
+    if single_writer:
+        assert "its data was put back too" in output
+    else:
         assert deployment.tasks() == before
         closed = {one.closed_release for one in deployment.steps[-1].exchanges}
         assert deployment.good_releases[-1] not in closed, "a connection to the good release was closed"
@@ -105,8 +108,10 @@ def _release_that_never_serves(deployment: Deployment, edit: Edit) -> str:
 
 
 def _recover(deployment: Deployment, output: str) -> None:
-    """A failed release has removed itself. A single writer's is paused, and the command that it names ends it."""
-    if _is_single_writer(deployment):
+    """A release that served has removed itself. A single writer's is paused, and names the command to run."""
+    if _is_single_writer(deployment) and deployment.is_atomic:
+        assert f"swarmpy service restore {WEB}" in output
+    elif _is_single_writer(deployment):
         assert "paused" in output
         advice = re.search(rf"swarmpy ((?:stack|service) rollback (?:--\S+ (?:\d+ )?)*{STACK}\w*)", output)
         assert advice, "the output names no command"

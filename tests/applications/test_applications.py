@@ -80,7 +80,7 @@ def test_no_request_fails(
 
 
 def test_no_bad_release_succeeds_after_a_paused_one(three_nodes: Cluster, tmp_path: Path) -> None:
-    """The site is down from the first release on, because a single writer is not rolled back unasked."""
+    """The site is down from the first release on, because a single writer without a checkpoint pauses."""
 
     def answers_with_errors() -> bool:
         return bool(deployment.tasks()) and all(one.status == 500 for one in deployment.client.get("/"))
@@ -88,6 +88,8 @@ def test_no_bad_release_succeeds_after_a_paused_one(three_nodes: Cluster, tmp_pa
     application = catalog.NODE
     three_nodes.swarmpy("swarm", "update", "--task-history-limit", "1")
     with deployed(three_nodes, application, tmp_path) as deployment:
+        label = "    deploy:\n      labels: {io.swarmpy.checkpoint: 'false'}\n"
+        deployment.edit(catalog.Edit("compose.yaml", "  web:\n", label))
         assert "paused" in deployment.release_bad(application.crash)
         assert "status 500" in deployment.release_bad(application.errors)
         wait_until(answers_with_errors, 90, "the paused release has been restarted")

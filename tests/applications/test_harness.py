@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shutil
 from pathlib import Path
 
 import pytest
@@ -34,9 +33,11 @@ def test_an_error_is_judged_by_who_answered(
     assert step.failures() == ([] if allowed else [exchange])
 
 
-@pytest.mark.parametrize("application", catalog.ALL, ids=lambda application: application.name)
+@pytest.mark.parametrize(
+    "application", catalog.ALL + catalog.PACKAGED, ids=lambda application: application.name
+)
 def test_every_edit_fits_its_project(application: catalog.Application, tmp_path: Path) -> None:
-    shutil.copytree(catalog.PROJECTS / application.name, tmp_path, dirs_exist_ok=True)
+    application.copy_to(tmp_path)
     faults = (application.crash, application.errors, application.write_errors, application.slow_start)
     for edit in (*application.migration, *faults):
         edit.apply(tmp_path)

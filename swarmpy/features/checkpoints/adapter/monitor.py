@@ -71,7 +71,8 @@ class EngineMonitor:
             found = await self._check_sandboxes() or await self._check_events()
         except (EngineError, NetworkError, OSError) as error:
             return f"{GAP} ({error})"
-        if not found and final and self._unwatched_starts > 0:
+        has_gap = self._unwatched_starts > 0 or self._openings.keys() != self._sandboxes.keys()
+        if not found and final and has_gap:
             return GAP
         return found
 

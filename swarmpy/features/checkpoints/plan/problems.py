@@ -67,3 +67,5 @@ def service_notes(_now: int, state: ClusterState, service: Service) -> Iterator[
     """Yield the state of the service's checkpoint."""
     if checkpoint := checkpoints.of_service(state, service.name):
         yield checkpoints.describe(checkpoint)
+        if checkpoint.phase == "kept" and not checkpoint.served_at:
+            yield f"the copy is not put back unasked, because {checkpoint.reason}"

@@ -1,0 +1,3 @@
+import release from "../RELEASE?raw";
+
+document.body.append(`Release ${release}`);
