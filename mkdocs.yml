@@ -54,6 +54,7 @@ nav:
           - docs/how-to/bind-mounts.md
           - docs/how-to/start-order.md
           - docs/how-to/roll-back.md
+          - docs/how-to/failed-migration.md
           - docs/how-to/canary.md
           - docs/how-to/scheduled-jobs.md
           - docs/how-to/autoscale.md
@@ -123,6 +124,7 @@ nav:
           - docs/design/git.md
           - docs/design/snapshots.md
           - docs/design/replication.md
+          - docs/design/checkpoints.md
           - docs/design/backup.md
           - docs/design/log-history.md
           - docs/design/disks.md
