@@ -237,7 +237,8 @@ class Agent:
             await part.restore()
         self._describe_parts()
         # Start the driver first: the Engine may call it as soon as it restarts a container.
-        await self._reconciler.ports.driver.start(AgentEndpointHandler(self._reconciler, self._parts))
+        on_join = [part.sandbox_joined for part in self._parts]
+        await self._reconciler.ports.driver.start(AgentEndpointHandler(self._reconciler, on_join))
         await self._ports.mounts.restore()
         self._worker.restore(saved)
         self._session.update_managers(saved.managers)

@@ -6,10 +6,9 @@ between calls is what one container start requires.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from swarmpy.agent.network.reconciler import NetworkReconciler
-from swarmpy.agent.tasks.hooks import TaskHooks
 from swarmpy.model.network.dataplane import VethPort
 from swarmpy.plan.agent.network.endpoints import OPTION_PREFIX
 from swarmpy.plan.agent.network.local_tables import on_link_subnets
@@ -22,8 +21,11 @@ MAX_DETACHED_ENDPOINTS = 1000
 class AgentEndpointHandler:
     """Implements `ports.EndpointHandler` on top of the network reconciler."""
 
-    def __init__(self, reconciler: NetworkReconciler, hooks: Sequence[TaskHooks] = ()) -> None:
-        self._hooks = hooks
+    def __init__(
+        self, reconciler: NetworkReconciler, on_join: Sequence[Callable[[str, str], None]] = ()
+    ) -> None:
+        self._on_join = on_join
+        """Each gets the ID of a joining task, and the path of its network namespace."""
         self._reconciler = reconciler
         self._networks: dict[str, str] = {}
         self._detached: dict[str, None] = {}
@@ -52,8 +54,8 @@ class AgentEndpointHandler:
         )
         async with self._reconciler.links.lock(network_id):
             link = await self._reconciler.links.add_veth(veth)
-        for hook in self._hooks:
-            hook.sandbox_joined(task_id, endpoint.sandbox)
+        for notify in self._on_join:
+            notify(task_id, endpoint.sandbox)
         self._reconciler.endpoint_joined(task_id, endpoint.endpoint_id, endpoint.sandbox)
         prefix = endpoint.options.get(OPTION_PREFIX + "prefix", "eth")
         isolated = endpoint.options.get(OPTION_PREFIX + "isolated") == "1"
