@@ -14,7 +14,6 @@ from swarmpy.agent.session import Session
 from swarmpy.agent.tasks.hooks import TaskHooks
 from swarmpy.model.messages import LeaderMessage
 from swarmpy.model.objects import NodeDescription
-from swarmpy.plan.agent.network import partition
 from swarmpy.plan.template import NodeContext
 from swarmpy.ports import Disk, Engine, Entropy, NodeClock, RpcTransport, Volumes
 from swarmpy.ports.metrics import NodeMetrics
@@ -43,12 +42,6 @@ class AgentContext:
     session: Session
     network: NetworkReconciler
     peers: PeerMonitor
-
-    def is_cut_off(self) -> bool:
-        """Return whether the node has lost most others, and with them something that its tasks need."""
-        return not self.session.connected and partition.is_cut_off(
-            self.network.tables, self.peers.silent, has_frozen_volume=self.state.has_frozen_volume
-        )
 
 
 class AgentPart(TaskHooks):

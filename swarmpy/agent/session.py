@@ -36,6 +36,8 @@ MIN_RECONNECT_DELAY, MAX_RECONNECT_DELAY = 0.1, 2.0
 """Bounds in seconds of the reconnect delay, which doubles and has jitter."""
 MAX_MISSED_HEARTBEATS = 3.0
 """Heartbeat periods without a message from the leader before the session is abandoned."""
+LATE_REPLY = 1.0
+"""Seconds after which the reply to a heartbeat is overdue."""
 DIAL_TIMEOUT = 2.0
 """Seconds allowed for opening a session."""
 ADDRESS_POLL_INTERVAL, ADDRESS_STABLE_POLLS = 0.5, 3
@@ -149,6 +151,12 @@ class Session:
     def has_unacked_statuses(self) -> bool:
         """Whether the leader has yet to commit a reported status."""
         return bool(self._pending)
+
+    @property
+    def is_responsive(self) -> bool:
+        """Whether a leader answers heartbeats. In a partition, this turns false long before `connected`."""
+        silence = asyncio.get_running_loop().time() - self._last_received
+        return self.connected and silence <= self._heartbeat_period + LATE_REPLY
 
     def report_applied(self, seq: int, busy: tuple[str, ...] = ()) -> None:
         """Report that this session's network tables up to `seq` are in effect; see `m.Applied`."""

@@ -95,4 +95,13 @@ class ProxyConfig:
     lost: frozenset[str] = frozenset()
     """The addresses of the tasks on nodes that this one no longer reaches."""
     cut_off: bool = False
-    """Whether it does the same as while `draining`, because it is on the minority side of a partition."""
+    """Whether it does the same as while `draining`, because it is cut off from something that tasks need."""
+    refusing: bool = False
+    """Whether it refuses connections, so that clients try another node."""
+
+    @property
+    def refused_ports(self) -> frozenset[int]:
+        """The ports on which connections are refused."""
+        if not self.refusing:
+            return frozenset()
+        return frozenset((self.settings.http_port, self.settings.https_port))

@@ -78,8 +78,8 @@ class Fake:
     def __init__(self) -> None:
         self.proxy, self.entered, self.release = SimProxy(), asyncio.Event(), asyncio.Event()
 
-    async def apply(self, routes):
-        return await self.proxy.apply("", config(routes))
+    async def apply(self, routes, node=None):
+        return await self.proxy.apply("", config(routes, node=node))
 
     async def websocket(self) -> asyncio.Task:
         opened = asyncio.create_task(self.proxy.stream("a.test"))
@@ -87,10 +87,11 @@ class Fake:
         return opened
 
     async def get(self, host: str, path: str = "/") -> Reply:
-        if not self.proxy.is_running():
-            return Reply(0)
         asyncio.get_running_loop().call_soon(self.entered.set)
-        entry = await self.proxy.request(host, path, 0.3 if path == "/slow" else 0)
+        try:
+            entry = await self.proxy.request(host, path, 0.3 if path == "/slow" else 0)
+        except ConnectionError:
+            return Reply(0)
         return Reply(entry.status, seen={"task": entry.task_id})
 
     async def answers(self, count: int, *, preview: bool = False) -> list[str | int]:

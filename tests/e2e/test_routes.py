@@ -90,22 +90,6 @@ def test_the_proxy_outlives_faults(cluster: Cluster) -> None:
     assert all(get(cluster, node, port=8080).endswith("200") for node in ("m1", "m2", "w1"))
 
 
-@pytest.mark.full
-@pytest.mark.destructive
-def test_the_health_path_fails_on_a_node_that_is_cut_off(cluster: Cluster) -> None:
-    def health(node: str) -> str:
-        return get(cluster, node, HEALTH_PATH)
-
-    cluster.swarmpy(
-        "service", "create", "--name", "shop", "--route", ROUTE, "--constraint", "node.hostname==w2", WEB_1
-    )
-    wait_served(cluster)
-    with cluster.cut_off("w1"):
-        wait_until(lambda: health("w1") == "unavailable503", 30, "its health path fails")
-        assert health("m1") == "ok200"
-    wait_until(lambda: health("w1") == "ok200", 60, "its health path passes")
-
-
 def assert_no_request_fails(cluster: Cluster, name: str, operation: Callable[[], object]) -> None:
     """Send requests to m1 from the start of an operation until another task answers."""
     [before] = cluster.tasks("shop")

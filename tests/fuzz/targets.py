@@ -1526,6 +1526,7 @@ def proxy_replies(line: str) -> None:
         proxy_runtime.parse_workers,
         proxy_runtime.parse_servers,
         proxy_sessions.parse_sessions,
+        proxy_sessions.parse_routed,
         proxy_sessions.parse_marks,
     ):
         assert len(parse([line])) <= 1

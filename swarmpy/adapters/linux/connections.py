@@ -44,15 +44,25 @@ def abort(addresses: Collection[str], *, through_vips: bool = True) -> int:
         sockets = list(_dump(diag))
         translated = conntrack.connections_to(peers) if sockets and through_vips else set()
         doomed = [one for one in sockets if one.ends.target in peers or one.ends in translated]
-        try:
-            diag.execute(
-                [one.destroy for one in doomed], "abort connections", ignore=(errno.ENOENT, errno.ESTALE)
-            )
-        except NetlinkError as error:
-            if error.errno != errno.EOPNOTSUPP:  # a kernel without CONFIG_INET_DIAG_DESTROY
-                raise
-            _disconnect({one.inode for one in doomed})
+        _destroy(diag, doomed)
     return sum(1 for one in doomed if one.inode)  # a closed socket that lingers has none
+
+
+def abort_accepted(ports: Collection[int]) -> None:
+    """Abort the connections to these ports of the calling thread's namespace. Raises NetworkError."""
+    with Netlink(netlink.SOCK_DIAG) as diag:
+        _destroy(diag, [one for one in _dump(diag) if one.ends.source_port in ports])
+
+
+def _destroy(diag: Netlink, doomed: Collection[_Socket]) -> None:
+    try:
+        diag.execute(
+            [one.destroy for one in doomed], "abort connections", ignore=(errno.ENOENT, errno.ESTALE)
+        )
+    except NetlinkError as error:
+        if error.errno != errno.EOPNOTSUPP:  # a kernel without CONFIG_INET_DIAG_DESTROY
+            raise
+        _disconnect({one.inode for one in doomed})
 
 
 def _disconnect(inodes: set[int]) -> None:

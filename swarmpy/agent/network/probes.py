@@ -84,6 +84,12 @@ class PeerMonitor:
         return tuple(sorted(self._detector.lost))
 
     @property
+    def responsive(self) -> frozenset[str]:
+        """The addresses of the peers that have replied, and have not been `silent` since."""
+        replied = frozenset(key for key, peer in self._detector.peers.items() if peer.last_reply > -inf)
+        return replied - self.silent
+
+    @property
     def is_bound(self) -> bool:
         """Whether the probe port is bound."""
         return self._bound is not None

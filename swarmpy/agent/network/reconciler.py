@@ -127,6 +127,7 @@ class NetworkReconciler:
         self.probe_key = b""
         self._lost_peers = frozenset[str]()
         self._cut_off_peers = frozenset[str]()
+        self._partitioned_peers = frozenset[str]()
         self._persist_probe_key = True
         self._effective_tables: dict[str, NetworkTable] | None = None
         self._saved_upstreams: dict[str, tuple[str, ...]] = {}
@@ -192,10 +193,15 @@ class NetworkReconciler:
             self._cut_off_peers = addresses
             self.changed()
 
+    def set_partitioned_peers(self, addresses: frozenset[str]) -> None:
+        """Treat the peers beyond a partition as lost. Probes declare no loss unless another peer replies."""
+        self._partitioned_peers = addresses
+        self.changed()
+
     @property
     def lost_peers(self) -> frozenset[str]:
         """The addresses of the nodes that this one does not reach."""
-        return self._lost_peers | self._cut_off_peers
+        return self._lost_peers | self._cut_off_peers | self._partitioned_peers
 
     @property
     def effective_tables(self) -> dict[str, NetworkTable]:

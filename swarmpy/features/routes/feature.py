@@ -41,9 +41,7 @@ class Routes(Feature):
         """Return the part that drives the proxy."""
         from swarmpy.features.routes.agent.proxy import RouteProxy
 
-        return RouteProxy(
-            agent.node_id, self._host, agent.network, agent.session.report_applied, agent.is_cut_off
-        )
+        return RouteProxy(agent, self._host)
 
     async def stop_leftovers(self) -> None:
         """Stop the proxy, if there is one."""

@@ -6,6 +6,7 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
+from swarmpy.agent.local_state import LocalState
 from swarmpy.features.routes.agent.proxy import RouteProxy
 from swarmpy.model.network.tables import Endpoint, NetworkTable, RouteSettings, ServiceEntry
 from swarmpy.model.routes import Certificates
@@ -30,20 +31,27 @@ def table(*tasks):
 class Node:
     def __init__(self):
         self.proxy, self.acks = SimProxy(), []
-        self.is_cut_off = False
         self.source = SimpleNamespace(
+            tables={},
             effective_tables={},
             complete=False,
             lost_peers=frozenset(),
+            set_partitioned_peers=lambda peers: setattr(self.source, "lost_peers", peers),
             links=SimpleNamespace(cached={"in": None}),
             ports=SimpleNamespace(overlay=SimpleNamespace(namespace=str)),
         )
-        self.routes = RouteProxy(
-            "n", self.proxy, self.source, lambda *ack: self.acks.append(ack), lambda: self.is_cut_off
+        self.agent = SimpleNamespace(
+            node_id="n",
+            network=self.source,
+            state=LocalState(),
+            peers=SimpleNamespace(responsive=frozenset()),
+            session=SimpleNamespace(is_responsive=True, report_applied=lambda *ack: self.acks.append(ack)),
         )
+        self.routes = RouteProxy(self.agent, self.proxy)
 
     async def receive(self, seq, new):
-        self.source.effective_tables, self.source.complete = {"in": new}, True
+        self.source.tables = self.source.effective_tables = {"in": new}
+        self.source.complete = True
         self.routes.changed()
         self.routes.tables_applied(seq)
         await asyncio.sleep(0.1)
@@ -68,13 +76,6 @@ async def test_the_proxy_runs_only_while_there_are_routes_and_is_restarted(node)
     assert ((await node.proxy.request("a.test")).task_id, node.proxy.certificates) == ("t1", certificates)
     await node.receive(3, replace(table(), routing=None))
     assert (node.proxy.is_running(), node.acks[-1]) == (False, (3, ()))
-
-
-async def test_the_proxy_follows_a_partition_without_a_new_table(node):
-    await node.receive(1, table("t1"))
-    for node.is_cut_off in (True, False):
-        await asyncio.sleep(1)
-        assert node.proxy.config.cut_off is node.is_cut_off
 
 
 async def test_a_removed_task_is_reported_until_its_last_request_ends(node):

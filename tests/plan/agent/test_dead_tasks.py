@@ -1,10 +1,9 @@
-"""Which remote containers count as dead, and when a node counts as cut off."""
+"""Which remote containers count as dead."""
 
 import pytest
 
 from swarmpy.model.network.tables import Endpoint, NetworkTable
 from swarmpy.plan.agent.network.dead_tasks import judge
-from swarmpy.plan.agent.network.partition import is_cut_off
 from swarmpy.plan.agent.network.probes import SILENCE_TIMEOUT, DetectorState, Peer
 
 
@@ -51,20 +50,6 @@ def test_dead_addresses(steps, dead):
         suspects, addresses = judge(table(*endpoints), set(silent), suspects)
         found.append(addresses)
     assert found == [set()] * (len(steps) - 1) + [dead]
-
-
-@pytest.mark.parametrize(
-    ("silent", "database", "frozen", "expected"),
-    [
-        ("bc", "b", False, True),
-        ("bc", "a", True, True),
-        ("bc", "a", False, False),
-        ("b", "b", True, False),
-    ],
-)
-def test_cut_off(silent, database, frozen, expected):
-    tables = {"n": table(task("db", database), *(task(f"web-{node}", node, service="web") for node in "abc"))}
-    assert is_cut_off(tables, set(silent), has_frozen_volume=frozen) is expected
 
 
 def test_only_a_peer_that_has_replied_is_silent_and_stalls_do_not_count():

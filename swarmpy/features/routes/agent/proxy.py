@@ -10,11 +10,11 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
+from functools import cached_property
 from typing import TYPE_CHECKING
 
-from swarmpy.agent.network.reconciler import NetworkReconciler
 from swarmpy.agent.network.task_proxy import TaskProxy
-from swarmpy.agent.parts import AgentPart
+from swarmpy.agent.parts import AgentContext, AgentPart
 from swarmpy.agent.poll_interval import drift_throttle
 from swarmpy.features.routes.agent import access_log
 from swarmpy.features.routes.agent.certificates import CertificateCache
@@ -29,6 +29,7 @@ from swarmpy.model.streams.access_log import READ as ACCESS_LOG
 from swarmpy.streams.calls import Handler, answer, handle
 
 if TYPE_CHECKING:
+    from swarmpy.features.routes.agent.partition import PartitionDetector
     from swarmpy.model.routes import Certificates, ProxyConfig
 
 logger = logging.getLogger(__name__)
@@ -42,21 +43,13 @@ COUNT_TIMEOUT = 2.0
 
 
 class RouteProxy(AgentPart):
-    """Drives the proxy. `on_applied` gets the arguments of `Session.report_applied`."""
+    """Drives the proxy of `host`, and acknowledges the tables that it has applied."""
 
-    def __init__(
-        self,
-        node_id: str,
-        host: ProxyHost,
-        network: NetworkReconciler,
-        on_applied: Callable[[int, tuple[str, ...]], None],
-        is_cut_off: Callable[[], bool],
-    ) -> None:
-        self._node_id = node_id
+    def __init__(self, agent: AgentContext, host: ProxyHost) -> None:
+        self._agent = agent
         self._host = host
-        self._network = network
-        self._on_applied = on_applied
-        self._is_cut_off = is_cut_off
+        self._network = agent.network
+        self._on_applied = agent.session.report_applied
         self.proxy: Proxy | None = None
         """None while the node has no routes."""
         self.problems: tuple[str, ...] = ()
@@ -66,7 +59,7 @@ class RouteProxy(AgentPart):
         """Set after the next pass."""
         self._cache = CertificateCache()
         self._certificates: Certificates | None = None
-        self._planned: tuple[NetworkTable, tuple[frozenset[str], bool], ProxyConfig] | None = None
+        self._planned: tuple[NetworkTable, frozenset[str], ProxyConfig] | None = None
         self._counted: Mapping[str, traffic.Versions] = {}
         self._history = TaskHistory()
         self._seq = self._session_number = 0
@@ -128,6 +121,8 @@ class RouteProxy(AgentPart):
             self._wake.clear()
             if self.proxy is None and self._table() is not None:
                 self.proxy = self._host.open()
+            if self.proxy is not None:
+                await self._partition.check(self.proxy, self._table())
             started = clock()
             waiters = self._waiters
             self._waiters = []
@@ -135,7 +130,9 @@ class RouteProxy(AgentPart):
                 await self._reconcile(self.proxy)
             for waiter in waiters:
                 waiter.set()
-            if is_check:  # a pass with changes takes longer, and is followed by draining
+            # A pass with changes takes longer, and is followed by draining. Without a leader, a partition
+            # may cause those in any pass.
+            if is_check and self._agent.session.is_responsive:
                 self._throttle.record_run(started, clock())
             if self.proxy is not None and self._history.is_due(clock()):
                 self._history.checkpoint(clock(), await self._count_tasks(self.proxy))
@@ -167,6 +164,7 @@ class RouteProxy(AgentPart):
                 )
                 busy = await proxy.busy_tasks()
             elif self._network.complete:
+                await self._partition.check(proxy, None)
                 await proxy.stop()
                 self.proxy = None
                 self._planned = None
@@ -186,11 +184,15 @@ class RouteProxy(AgentPart):
         from swarmpy.features.routes.plan.proxy import proxy_config
 
         lost = self._network.lost_peers
-        cut_off = self._is_cut_off()
-        if self._planned is None or self._planned[0] is not table or self._planned[1] != (lost, cut_off):
-            config = proxy_config(table, self._certificates, self._node_id, lost, cut_off=cut_off)
-            self._planned = table, (lost, cut_off), config
-        return self._planned[2]
+        if self._planned is None or self._planned[0] is not table or self._planned[1] != lost:
+            self._planned = table, lost, proxy_config(table, self._certificates, self._agent.node_id, lost)
+        return self._partition.restrict(self._planned[2])
+
+    @cached_property
+    def _partition(self) -> PartitionDetector:
+        from swarmpy.features.routes.agent.partition import PartitionDetector
+
+        return PartitionDetector(self._agent)
 
     def _report(self, *problems: str) -> None:
         for problem in sorted(set(problems) - set(self.problems)):

@@ -16,8 +16,6 @@ def proxy_config(
     certificates: Certificates | None,
     node_id: str = "",
     lost_peers: Set[str] = frozenset(),
-    *,
-    cut_off: bool = False,
 ) -> ProxyConfig:
     """Return a node's configuration for a table that has `routing`. `lost_peers` are underlay addresses.
 
@@ -49,9 +47,7 @@ def proxy_config(
     )
     settings = Settings(*(getattr(table.routing, field) for field in Settings._fields))
     lost = frozenset(one.addresses[0] for one in table.endpoints if one.vtep in lost_peers and one.addresses)
-    return ProxyConfig(
-        settings, tuple(backends), certificates, node_id in table.routing.draining, lost, cut_off
-    )
+    return ProxyConfig(settings, tuple(backends), certificates, node_id in table.routing.draining, lost)
 
 
 def _with_versions(backend: Backend, endpoints: list[Endpoint], lost_peers: Set[str]) -> Backend:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Mapping
+from collections.abc import AsyncGenerator, Collection, Mapping
 from typing import TYPE_CHECKING, Protocol
 
 if TYPE_CHECKING:
@@ -36,7 +36,13 @@ class Proxy(Protocol):
         `hold_timeout`, and its removed servers' streams are ended. So are the connections to a task that has
         just been lost. A host without a certificate gets an untrusted one. Returns the hosts whose
         certificates were left out as unusable, each with the reason.
+
+        With `config.refusing`, new connections are refused at once, and a later call resets the open ones and
+        drops their held requests. The refusal ends by itself if the calls stop.
         """
+
+    async def probe(self, namespace: str, addresses: Collection[str], timeout: float) -> frozenset[str]:
+        """Return the addresses whose kernels answer from that namespace within `timeout` seconds."""
 
     def is_running(self) -> bool:
         """Return whether there is a process, even if it does not answer. Does not raise."""

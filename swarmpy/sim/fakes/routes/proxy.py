@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from bisect import bisect_left
 from collections import Counter
-from collections.abc import AsyncGenerator, Mapping
+from collections.abc import AsyncGenerator, Collection, Mapping
 
 from swarmpy.features.routes.port.proxy import ProxyError
 from swarmpy.model.labels.routes import best_host
@@ -37,6 +37,8 @@ class SimProxy:
         """What tasks answer instead of 200, by task ID."""
         self.hanging: set[str] = set()
         """The IDs of the tasks that never answer."""
+        self.unreachable: set[str] = set()
+        """The addresses that answer no probe."""
         self._in_progress: list[AccessEntry] = []
         self._streams: list[AccessEntry] = []
         self._log: list[AccessEntry] = []
@@ -62,6 +64,12 @@ class SimProxy:
             raise ProxyError(self.error)
         self.config, self.certificates = config, config.certificates or self.certificates
         return {}
+
+    async def probe(self, namespace: str, addresses: Collection[str], timeout: float) -> frozenset[str]:
+        """See `Proxy.probe`."""
+        if self.unreachable.intersection(addresses):
+            await asyncio.sleep(timeout)
+        return frozenset(addresses) - self.unreachable
 
     async def busy_tasks(self) -> frozenset[str]:
         """See `Proxy.busy_tasks`."""
@@ -120,6 +128,8 @@ class SimProxy:
         clock = asyncio.get_running_loop().time
         began = clock()
         while backend := self._match(host, path):
+            if self.config and self.config.refusing:
+                raise ConnectionResetError
             task_id, is_canary = self._pick(backend, preview=preview)
             if task_id or clock() >= began + backend.route.hold_timeout:
                 return backend, task_id, is_canary
@@ -154,8 +164,8 @@ class SimProxy:
     async def request(
         self, host: str, path: str = "/", seconds: float = 0.0, *, preview: bool = False
     ) -> AccessEntry:
-        """Serve a client's request that takes `seconds`. Raises ConnectionRefusedError without a process."""
-        if self.config is None:
+        """Serve a client's request that takes `seconds`. Raises ConnectionError if it gets no answer."""
+        if self.config is None or self.config.refusing:
             raise ConnectionRefusedError
         began = int(asyncio.get_running_loop().time() * 1e9)
         backend, task_id, is_canary = await self._hold(host, path, preview=preview)

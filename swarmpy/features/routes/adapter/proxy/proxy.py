@@ -12,16 +12,24 @@ import asyncio
 import logging
 import os
 from collections import Counter, deque
-from collections.abc import AsyncGenerator, Callable, Mapping
+from collections.abc import AsyncGenerator, Callable, Collection, Mapping
 from contextlib import aclosing, suppress
 from pathlib import Path
 from typing import TypeVar
 
-from swarmpy.features.routes.adapter.proxy import access_log, backends, certificates, runtime, versions
+from swarmpy.features.routes.adapter.proxy import (
+    access_log,
+    backends,
+    certificates,
+    reachability,
+    runtime,
+    versions,
+)
 from swarmpy.features.routes.adapter.proxy import config as files
 from swarmpy.features.routes.adapter.proxy.counters import RequestTotals
 from swarmpy.features.routes.adapter.proxy.lost_tasks import abort_connections
 from swarmpy.features.routes.adapter.proxy.process import MasterProcess
+from swarmpy.features.routes.adapter.proxy.refusal import Refusal
 from swarmpy.features.routes.adapter.proxy.servers import read_servers
 from swarmpy.features.routes.adapter.proxy.sessions import Sessions
 from swarmpy.features.routes.adapter.proxy.syntax import word
@@ -61,6 +69,7 @@ class HAProxy:
         """By worker, the servers that are no longer wanted but still have connections."""
         self._sessions = Sessions(self._process.socket)
         self._lost = frozenset[str]()
+        self._refusal = Refusal()
         self._silent_since: float | None = None
         self._totals = RequestTotals(directory)
         self._earlier_log = deque[str](maxlen=KEPT_LOG_LINES)
@@ -70,6 +79,8 @@ class HAProxy:
     async def apply(self, namespace: str, config: ProxyConfig) -> Mapping[str, str]:
         """See `Proxy.apply`."""
         async with self._lock:
+            if self._refusal.needs_update(config.refused_ports):
+                await _in_thread(lambda: self._refusal.update(namespace, config.refused_ports))
             running = self._process.runs_in(namespace)
             if not running or self._written is None or self._written[0] != config:
                 self._written = await _in_thread(lambda: self._write(config))
@@ -88,7 +99,24 @@ class HAProxy:
             if just_lost := config.lost - self._lost:
                 await _in_thread(lambda: abort_connections(namespace, just_lost))
             self._lost = config.lost
+            if config.refusing:
+                await self._dismiss_clients()
             return stored.unusable
+
+    async def _dismiss_clients(self) -> None:
+        """Reset the connections from before a refusal, once that is due.
+
+        Their clients may repeat a held request on another node. HAProxy 3 does not notice that they have
+        left, and would pass it on too if the partition ended, so the sessions are ended as well.
+        """
+        if self._refusal.is_reset_due(has_busy_tasks=bool(await self.busy_tasks())):
+            await _in_thread(self._refusal.reset_clients)
+            for pid in await self._workers():
+                await self._sessions.end_all(pid)
+
+    async def probe(self, namespace: str, addresses: Collection[str], timeout: float) -> frozenset[str]:
+        """See `Proxy.probe`."""
+        return await asyncio.to_thread(reachability.probe, namespace, addresses, timeout)
 
     def _write(self, config: ProxyConfig) -> tuple[ProxyConfig, str, certificates.StoredCertificates]:
         process = self._process
@@ -209,6 +237,7 @@ class HAProxy:
             self._synced = None
             self._retired = {}
             self._earlier_log.clear()
+            await _in_thread(self._refusal.lift)
             await _in_thread(self._process.remove)
             self._totals = RequestTotals(self._process.directory)
 

@@ -13,6 +13,7 @@ from swarmpy.features.routes.adapter.proxy.backends import ENDLESS, UNBOUNDED
 from swarmpy.model.routes import STREAM_GRACE, ProxyConfig
 
 _SESSION = re.compile(r"(0x[0-9a-f]+): .* be=(\S+:\S+) srv=(\S+\.\d+) ", re.ASCII)
+_ROUTED = re.compile(r"(0x[0-9a-f]+): .* be=\S+:\S+ ", re.ASCII)
 
 
 class Session(NamedTuple):
@@ -26,6 +27,11 @@ def parse_sessions(lines: Sequence[str]) -> list[Session]:
     """Parse `show sess`."""
     matches = filter(None, map(_SESSION.match, lines))
     return [Session(match[1], (match[2], match[3])) for match in matches]
+
+
+def parse_routed(lines: Sequence[str]) -> list[str]:
+    """Parse `show sess` into the IDs of the requests to routes, including those that wait for a task."""
+    return [match[1] for match in map(_ROUTED.match, lines) if match]
 
 
 def parse_marks(lines: Sequence[str]) -> dict[str, int]:
@@ -51,6 +57,11 @@ class Sessions:
     async def read(self, pid: int) -> list[Session]:
         """Return a worker's sessions."""
         return parse_sessions(await runtime.ask_worker(self._master, pid, ["show sess"]))
+
+    async def end_all(self, pid: int) -> None:
+        """End a worker's requests to routes, without an answer."""
+        routed = parse_routed(await runtime.ask_worker(self._master, pid, ["show sess"]))
+        await runtime.ask_worker(self._master, pid, [f"shutdown session {one}" for one in routed])
 
     async def end_streams(self, config: ProxyConfig, retired: Mapping[int, set[runtime.ServerKey]]) -> None:
         """End the streams of routes without a task. `retired` has each worker's unwanted servers."""
