@@ -7,7 +7,7 @@ import time
 from collections.abc import Generator, Sequence
 from typing import TypeVar
 
-from swarmpy.api import lookup
+from swarmpy.api import host_names, lookup
 from swarmpy.api.render import Json
 from swarmpy.api.summary import problem_row
 from swarmpy.model import decoding
@@ -47,10 +47,13 @@ async def report(control: ControlPlane, clock: Clock, rules: Rules, without: Seq
     if nodes:
         problems = await _in_slices(survival.without(facts, nodes))
     else:
-        answers, problems = await asyncio.gather(
-            _ask_nodes(control, clock, state), _in_slices(examine(facts, cache, rules))
+        answers, problems, dns_risks = await asyncio.gather(
+            _ask_nodes(control, clock, state),
+            _in_slices(examine(facts, cache, rules)),
+            _check_dns(state, rules),
         )
         problems += host_problems(state, answers)
+        problems += dns_risks
     return {
         "healthy": all(problem.severity != "critical" for problem in problems),
         "findings": [problem_row(problem) for problem in worst_first(problems)],
@@ -79,6 +82,12 @@ async def _in_slices(steps: Generator[None, None, T]) -> T:
             await asyncio.sleep(0)
             since = time.monotonic()
     return work.result
+
+
+async def _check_dns(state: ClusterState, rules: Rules) -> list[Problem]:
+    names = [name for check in rules.dns_checks for name in check.names(state)]
+    answers = await host_names.resolve_all(names)
+    return [risk for check in rules.dns_checks for risk in check.risks(state, answers)]
 
 
 async def _ask_nodes(control: ControlPlane, clock: Clock, state: ClusterState) -> Answers:

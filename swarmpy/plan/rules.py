@@ -9,10 +9,11 @@ from typing import Any, NamedTuple
 
 from swarmpy.model.audit import Caller
 from swarmpy.model.commands import AnyCommand
+from swarmpy.model.network.resolution import Resolution
 from swarmpy.model.objects import Service
 from swarmpy.plan.declaration import Admitted, CommandTable, Declaration
 from swarmpy.plan.explanation import Explanation
-from swarmpy.plan.problem_types import Source
+from swarmpy.plan.problem_types import Problem, Source
 from swarmpy.state.cluster_state import ClusterState
 
 Recorder = Callable[[int, ClusterState, AnyCommand, Admitted, Caller | None], Admitted]
@@ -42,6 +43,14 @@ class VolumeField:
     """By volume name and node ID, given the wall-clock time (ns), the state and whether an admin asks."""
 
 
+@dataclass(frozen=True, slots=True)
+class DnsCheck:
+    """Risks that depend on public DNS. `risks` gets the answers for `names`, except those that never came."""
+
+    names: Callable[[ClusterState], Iterable[str]]
+    risks: Callable[[ClusterState, Mapping[str, Resolution]], Iterable[Problem]]
+
+
 @dataclass(frozen=True, kw_only=True)
 class Rules:
     """Declarations and pure functions. Each field is a tuple, whose items apply in order."""
@@ -63,6 +72,7 @@ class Rules:
     """What is wrong now. These run several times a second, so they must not visit every task."""
     risks: tuple[Source, ...] = ()
     """What could go wrong, for `doctor --cluster`."""
+    dns_checks: tuple[DnsCheck, ...] = ()
     volume_fields: tuple[VolumeField, ...] = ()
 
     @cached_property

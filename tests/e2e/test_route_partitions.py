@@ -37,12 +37,13 @@ DETECTION_SECONDS = 10
 
 @pytest.fixture
 def cluster() -> Iterator[Cluster]:
-    """Three managers, to whose addresses the client resolves shop.test. Its only task is on m2."""
+    """Three managers, to whose addresses the client and m1 resolve shop.test. Its only task is on m2."""
     name = f"partitions-{os.getpid()}"
     made = Cluster(labs.up(name, print, managers=3, workers=0, owned=True))
     try:
         hosts = "".join(f"{node.address} shop.test\n" for node in made.lab.members)
-        made.exec_on("c1", "sh", "-c", f"echo multi on >/etc/host.conf; printf '{hosts}' >>/etc/hosts")
+        for node in ("c1", "m1"):
+            made.exec_on(node, "sh", "-c", f"echo multi on >/etc/host.conf; printf '{hosts}' >>/etc/hosts")
         made.create("shop", "--route", "shop.test,tls=internal", "--constraint", "node.hostname==m2")
         for node in made.managers:
             wait_until(lambda node=node: curl(made, f"https://{node}/").endswith("200"), 60, f"{node} serves")
@@ -132,17 +133,19 @@ def the_refusal_survives_a_restart_but_not_a_dead_daemon(cluster: Cluster) -> No
 
 
 def a_local_task_is_served_while_it_runs(cluster: Cluster) -> None:
-    options = ["--name", "blog", "--mode", "global", "--route", "shop.test/blog,tls=internal,hold-timeout=0"]
+    route = "shop.test/blog,tls=internal,strip-path=true,hold-timeout=0"  # HAProxy checks none of its tasks
+    options = ["--name", "blog", "--mode", "global", "--route", route]
     cluster.swarmpy("service", "create", *options, WEB_1, node="m2")
     cluster.wait_running("blog", 3, via="m2")
     with cluster.cut_off("m1"):
         wait_health(cluster, "unavailable503", "its health path fails")
-        assert all(curl(cluster, "https://m1/blog").endswith("200") for _ in range(6))
+        assert [curl(cluster, "https://m1/blog")[-3:] for _ in range(6)] == ["200"] * 6
         cluster.engine("kill", *cluster.container_ids("blog", "m1"), node="m1")
         wait_health(cluster, REFUSED, "it refuses once its task has died")
 
 
 def test_a_node_that_is_cut_off_traps_no_visitor(cluster: Cluster, tmp_path: Path) -> None:
+    assert "DNS points straight to m1, m2, m3," in cluster.swarmpy("doctor", "--cluster", check=False).stdout
     with browser_tab(cluster, tmp_path) as page:
         visitors_move_to_the_next_address(cluster, page)
     the_refusal_survives_a_restart_but_not_a_dead_daemon(cluster)

@@ -2,10 +2,29 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Mapping
+
 from swarmpy.features.addresses.plan import admission, dns_admission, dns_problems, public_addresses
-from swarmpy.plan.rules import Rules
+from swarmpy.model.network.resolution import Resolution
+from swarmpy.plan.problem_types import Problem
+from swarmpy.plan.rules import DnsCheck, Rules
+from swarmpy.state.cluster_state import ClusterState
+
+
+def _names_to_resolve(state: ClusterState) -> Iterable[str]:
+    from swarmpy.features.addresses.plan.direct_hosts import hosts_by_name
+
+    return hosts_by_name(state)
+
+
+def _dns_risks(state: ClusterState, answers: Mapping[str, Resolution]) -> Iterable[Problem]:
+    from swarmpy.features.addresses.plan.direct_hosts import direct_host_risks
+
+    return direct_host_risks(state, answers)
+
 
 RULES = Rules(
+    dns_checks=(DnsCheck(_names_to_resolve, _dns_risks),),
     commands=(*admission.COMMANDS, *dns_admission.COMMANDS),
     amendments=(public_addresses.check_label,),
     problems=(dns_problems.dns_problems,),
