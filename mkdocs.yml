@@ -47,6 +47,7 @@ nav:
           - docs/how-to/deploy-on-push.md
           - docs/how-to/variables.md
           - docs/how-to/routes.md
+          - docs/how-to/load-balancer.md
           - docs/how-to/certificates.md
           - docs/how-to/dns-records.md
           - docs/how-to/stateful-services.md
