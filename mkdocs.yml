@@ -49,6 +49,7 @@ nav:
           - docs/how-to/routes.md
           - docs/how-to/load-balancer.md
           - docs/how-to/certificates.md
+          - docs/how-to/floating-address.md
           - docs/how-to/dns-records.md
           - docs/how-to/stateful-services.md
           - docs/how-to/replicated-volumes.md
@@ -121,6 +122,7 @@ nav:
           - docs/design/networking.md
           - docs/design/wireguard.md
           - docs/design/routes.md
+          - docs/design/addresses.md
           - docs/design/images.md
           - docs/design/git.md
           - docs/design/snapshots.md

@@ -130,6 +130,7 @@ missing_packages() {
     has rclone || echo rclone
     has ssh || echo openssh-client
     has haproxy || echo haproxy
+    has keepalived || echo keepalived # its own service does not start without a configuration
     if ! grep -qs '/wireguard\.ko' "/lib/modules/$(uname -r)"/modules.dep "/lib/modules/$(uname -r)"/modules.builtin; then
         [ -d /sys/module/wireguard ] || has wireguard-go || echo wireguard-go
     fi

@@ -60,6 +60,7 @@ from swarmpy.api.server import ApiServer, engine_path
 from swarmpy.cli.format.human import escape_control
 from swarmpy.cli.parser.argparse_errors import DockerStyleParser
 from swarmpy.features.addresses.adapter.dns import DnsClient
+from swarmpy.features.addresses.adapter.vrrp.host import KeepalivedHost
 from swarmpy.features.addresses.feature import Addresses
 from swarmpy.features.checkpoints.adapter import make_checkpoint_ports
 from swarmpy.features.checkpoints.feature import Checkpoints
@@ -209,7 +210,7 @@ class SystemDependencies:
             Images(images),
             space,
             Routes(proxies, AcmeClient()),
-            Addresses(dns=DnsClient()),
+            Addresses(dns=DnsClient(), vrrp=KeepalivedHost()),
             WireGuard(make_tunnels, lambda: has_interface(DEVICE)),
             Users(),
             OneOffs(EngineConsoles(self.task_access, self.engine.client)),
@@ -239,8 +240,9 @@ class SystemDependencies:
         remove_all_mounts()
 
     def interfaces(self) -> Sequence[Interface]:
-        """List the host's addresses using netlink."""
-        return [Interface(name, address) for name, address in interfaces()]
+        """List the host's own addresses. A floating one must never become the address of a node."""
+        floating = KeepalivedHost().in_use()
+        return [Interface(name, address) for name, address in interfaces() if address not in floating]
 
     def has_address(self, address: str) -> bool:
         """Return whether the IP address is local."""

@@ -23,19 +23,19 @@ VARIABLE = "SWARMPY_TEST_HAPROXY"
 CONTRACTS = sorted(map(str, Path(__file__).parent.glob("contracts/test_route*.py")))
 
 
-def unpack(name: str, directory: Path) -> None:
-    """Make `directory`/haproxy run a suite's program with that suite's C library. Raises DownloadError."""
+def unpack(name: str, directory: Path, program: str = "haproxy") -> None:
+    """Make `directory`/`program` run a suite's build with that suite's C library. Raises DownloadError."""
     directory.chmod(0o755)  # the proxy runs unprivileged
     with debian.suite(name) as suite:
-        for package in ("haproxy", *suite.libraries("haproxy")):
+        for package in (program, *suite.libraries(program)):
             subprocess.run(
                 ["dpkg-deb", "--extract", suite.download(package, directory), directory], check=True
             )
     loader = next(directory.glob("usr/lib/*-linux-gnu/ld-linux*"))
     # The master executes its own argv[0] for a reload.
-    command = f'{loader} --library-path {loader.parent} --argv0 "$0" {directory}/usr/sbin/haproxy'
-    (directory / "haproxy").write_text(f'#!/bin/sh\nexec {command} "$@"\n')
-    (directory / "haproxy").chmod(0o755)
+    command = f'{loader} --library-path {loader.parent} --argv0 "$0" {directory}/usr/sbin/{program}'
+    (directory / program).write_text(f'#!/bin/sh\nexec {command} "$@"\n')
+    (directory / program).chmod(0o755)
 
 
 def run_contracts(arguments: list[str]) -> Iterator[tuple[str, bool, float]]:

@@ -47,6 +47,8 @@ ON_DEMAND = {
     "swarmpy.model.routes",
     "swarmpy.plan.access.commands",
     "swarmpy.plan.admission.admit",
+    "swarmpy.features.addresses.adapter.vrrp.instance",
+    "swarmpy.features.addresses.agent.member",
     "swarmpy.features.notifications.plan",
     "swarmpy.features.replication.adapter.drbd",
     "swarmpy.features.replication.adapter.replicas",

@@ -276,6 +276,8 @@ class Agent:
             return False
         self.description = replace(self.description, problem=MESSAGE_SHUTTING_DOWN)
         self._session.report_description()
+        for part in self._parts:
+            await part.hand_over()
         have_stopped = await shutdown.stop_tasks(self._worker, self._session)
         for part in self._parts:
             await part.shut_down()
@@ -317,6 +319,8 @@ class Agent:
         for task in self._tasks:
             if task.get_name() == "session" and task is not asyncio.current_task():
                 task.cancel()
+        for part in self._parts:
+            await part.hand_over()
         self._worker.release_all()
         try:
             async with asyncio.timeout(WIPE_TIMEOUT):
@@ -434,7 +438,7 @@ class Agent:
         return ports | set(map(encrypted_port, ports))
 
     def _on_host_usage(self) -> None:
-        self.description = replace(self.description, host=self._host.reported)
+        self.description = self._with_parts(replace(self.description, host=self._host.reported))
         if self._session_started:
             self._session.report_description()
 
@@ -459,11 +463,10 @@ class Agent:
             if local:  # in a thread: reading links blocks while the kernel is removing many
                 mtu = await asyncio.to_thread(self._reconciler.ports.overlay.underlay_mtu, local)
         return replace(
-            self._with_parts(description),
+            self._with_parts(replace(description, host=self._host.reported)),
             mtu=mtu,
             features=tuple(sorted(self._features)),
             stalled=self._stall_reason,
-            host=self._host.reported,
         )
 
     async def _record_baseline(self) -> None:

@@ -86,6 +86,9 @@ class AgentPart(TaskHooks):
         """Return the node's measurements with this part's added."""
         return metrics
 
+    async def hand_over(self) -> None:
+        """Send visitors to other nodes, before a shutdown or a leave stops anything that serves them."""
+
     async def shut_down(self) -> None:
         """Prepare for the host's shutdown, once the tasks have stopped."""
 

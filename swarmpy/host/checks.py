@@ -56,6 +56,7 @@ class Observed:
     git: bool = True
     ssh: bool = True
     haproxy: bool = True
+    keepalived: bool = True
     wireguard: bool = True
     """Whether the kernel has WireGuard, or wireguard-go is installed."""
     drbd_utils: bool = True
@@ -103,6 +104,7 @@ def findings(seen: Observed) -> list[Finding]:
         _restic,
         _git,
         _haproxy,
+        _keepalived,
         _wireguard,
         _drbd,
         _builder,
@@ -156,6 +158,7 @@ def _updates(seen: Observed) -> Iterator[Finding]:
         "run `swarmpy swarm unlock` on each manager before you restart the next."
     )
     fixes = {
+        "keepalived": "Run `swarmpy node reboot NODE`, which first moves its floating addresses.",
         "haproxy": "The daemon reloads it within a minute. If not, `journalctl -u swarmpy` says why.",
         "wireguard-go": "Run `swarmpy node reboot NODE`, since the tunnel is down while it restarts.",
     }
@@ -251,6 +254,12 @@ def _haproxy(seen: Observed) -> Iterator[Finding]:
     if not seen.haproxy:
         message = f"{haproxy.REQUIREMENT} is not installed, so this node cannot serve routes"
         yield Finding("haproxy", "warning", message, "Install the package haproxy.")
+
+
+def _keepalived(seen: Observed) -> Iterator[Finding]:
+    if not seen.keepalived:
+        message = "keepalived is not installed, so this node cannot hold a floating address"
+        yield Finding("keepalived", "warning", message, "Install the package keepalived.")
 
 
 def _wireguard(seen: Observed) -> Iterator[Finding]:

@@ -1,6 +1,6 @@
-"""Demo of a lab cluster: routing mesh, rolling update, node failures, recovery, stacks and HTTPS.
+"""Demo of a lab cluster: routing mesh, rolling update, node failures, a floating address, stacks and HTTPS.
 
-python -m swarmpy.lab.demo [--down]      needs root; takes about two minutes
+python -m swarmpy.lab.demo [--down]      needs root; takes about three minutes
 """
 
 from __future__ import annotations
@@ -128,9 +128,37 @@ def _run_demo(lab: Lab) -> None:
         labs.start(lab, lab.node(name), "node")
     _wait_for("all nodes are Ready", lambda: _all_ready(lab, other))
     _run_and_print(lab, other, "node", "ls")
+    _demo_floating_address(lab, other)
     if SAMPLES.exists():  # only in a source checkout
         _demo_stack(lab, other)
         _demo_https(lab, other)
+
+
+def _demo_floating_address(lab: Lab, manager: str) -> None:
+    """Show that one address keeps serving when the node that holds it loses power."""
+    address = lab.floating_address
+
+    def find_holder() -> str:
+        return "".join(row["Nodes"] for row in _list_rows(lab, manager, "address", "ls").values())
+
+    def print_answer() -> bool:
+        answer = _curl(lab, "--connect-timeout", "0.5", f"http://{address}:{PORT}/")
+        if answer:
+            print(f"          {address}:{PORT}  ->  {answer}", flush=True)
+        return bool(answer)
+
+    _log("giving the workers a floating address, which is all that visitors need to know")
+    _run_and_print(lab, manager, "address", "add", "--constraint", "node.role==worker", address)
+    _wait_for(f"{address} answers", print_answer)
+    holder = find_holder()
+    _log(f"simulating a power failure of its holder, {holder} (kill -9)")
+    labs.kill(lab, lab.node(holder), "node")
+    _wait_for(f"{address} answers again", print_answer)
+    _wait_for("the cluster lists the new holder", lambda: holder not in find_holder())
+    _log(f"restarting {holder}; the address stays where it is")
+    labs.start(lab, lab.node(holder), "node")
+    _wait_for("all nodes are Ready", lambda: _all_ready(lab, manager))
+    _run_and_print(lab, manager, "address", "ls")
 
 
 def _demo_stack(lab: Lab, manager: str) -> None:
@@ -248,7 +276,7 @@ The cluster is still running. Things to try:
   eval $({exe} lab env m1 --name {lab.name})         # connect to manager m1
   {exe} service scale web=8
   {exe} service update --image {IMAGE} web
-  {exe} lab exec --name {lab.name} {CLIENT} -- busybox wget -qO- http://{lab.node("m1").address}:{PORT}/
+  {exe} lab exec --name {lab.name} {CLIENT} -- busybox wget -qO- http://{lab.floating_address}:{PORT}/
   {exe} explain web
   DOCKER_HOST=$SWARMPY_HOST docker node ls            # the docker CLI works too
   {exe} lab kill m2 --name {lab.name}                # see also: lab start, lab partition, lab heal

@@ -8,6 +8,7 @@ ROOT/NAME. It uses 10.99.N.0/24 and the unique local prefix fd99:0:0:N::/64, wit
     .200 to .249  public addresses that NAT routers change to
     .250          registry r1
     .251          external client c1
+    .252          free for a floating address
     .254          the switch, which is every node's default gateway and has no uplink
 
 A node behind NAT leaves its address .H to its router, and has 192.168.H.2 itself.
@@ -127,6 +128,11 @@ class Lab:
     def registry(self) -> str:
         """HOST:PORT of the unauthenticated registry, as seen from the nodes."""
         return f"{self.node(REGISTRY).address}:{REGISTRY_PORT}"
+
+    @property
+    def floating_address(self) -> str:
+        """An IPv4 address of the lab's network that no machine has."""
+        return f"10.99.{self.subnet}.252"
 
     @property
     def cgroup(self) -> str:

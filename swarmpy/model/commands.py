@@ -13,6 +13,7 @@ import msgspec
 from swarmpy.model import codec
 from swarmpy.model.dns_records import DnsRecords
 from swarmpy.model.lifecycle import NodeState, Role
+from swarmpy.model.network.floating import FloatingReport
 from swarmpy.model.network.tunnels import TunnelReport, UnderlaySpec
 from swarmpy.model.objects import (
     Address,
@@ -876,7 +877,13 @@ class RecordDns(Command, frozen=True, kw_only=True, tag="record-dns"):
     records: DnsRecords
 
 
-AddressCommand = RecordDns | AddAddress | RemoveAddress | ResumeAddress
+class ReportFloating(Command, frozen=True, kw_only=True, tag="report-floating"):
+    """Record what the nodes, by ID, report about their floating addresses. Only the leader sends it."""
+
+    reports: dict[str, FloatingReport]
+
+
+AddressCommand = AddAddress | RemoveAddress | ResumeAddress | ReportFloating | RecordDns
 
 
 class ConfigureSnapshots(Command, frozen=True, kw_only=True, tag="configure-snapshots"):

@@ -15,6 +15,7 @@ import msgspec
 
 from swarmpy.model import codec
 from swarmpy.model.lifecycle import TaskState
+from swarmpy.model.network.floating import FloatingAssignments, FloatingReport
 from swarmpy.model.network.tables import TableDelta
 from swarmpy.model.network.tunnels import TunnelConfig, TunnelReport
 from swarmpy.model.objects import Attachment, HistoryPurge, NodeDescription, Resource, TaskStatus
@@ -353,12 +354,15 @@ class Goodbye(msgspec.Struct, frozen=True, kw_only=True, tag="goodbye"):
     removed: bool = False
 
 
-AgentMessage = Heartbeat | Applied | StatusBatch | DescriptionUpdate | Pong | RunningTask | TunnelReport
+AgentMessage = (
+    Heartbeat | Applied | StatusBatch | DescriptionUpdate | Pong | RunningTask | TunnelReport | FloatingReport
+)
 LeaderMessage = (
     Welcome
     | Assignments
     | Payloads
     | RouteCertificates
+    | FloatingAssignments
     | NetworkUpdates
     | StatusAck
     | ClusterUpdate

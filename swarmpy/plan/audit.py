@@ -19,6 +19,7 @@ from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.lifecycle import SELF_TERMINATED, TERMINAL, NodeState
 from swarmpy.model.network.tunnels import UnderlayChange
 from swarmpy.model.objects import (
+    Address,
     AnyObject,
     Certificate,
     Cluster,
@@ -148,7 +149,7 @@ def _describe(
             yield entry, change
 
 
-def _describe_change(
+def _describe_change(  # noqa: PLR0911  one for each kind
     state: ClusterState, old: Any, new: Any, command: c.AnyCommand | None
 ) -> Iterable[AuditEntry]:
     match new or old:
@@ -162,6 +163,8 @@ def _describe_change(
             return _cluster(old, new)
         case Certificate():
             return _certificate(old, new)
+        case Address():
+            return _address(state, old, new)
         case User() | StackGrants() as item:
             return [_user(old, new) if isinstance(item, User) else _grants(old, new)]
         case Image() if new is None or not isinstance(command, c.ExpireImages):
@@ -172,6 +175,17 @@ def _describe_change(
         case Network() | StoredFile() | Receiver() as item:
             return _receiver(old, new) if isinstance(item, Receiver) else _named_object(state, old, new)
     return []
+
+
+def _address(state: ClusterState, old: Any, new: Any) -> Iterator[AuditEntry]:
+    fields: Fields = {"address": (new or old).name, "id": (new or old).id}
+    if old is None or new is None:
+        yield AuditEntry("address added" if new else "address removed", fields)
+    elif old.suspended and not new.suspended:
+        yield AuditEntry("address resumed", fields)
+    elif new.floating is not None:
+        for node_id in sorted(new.floating.holders - old.floating.holders):
+            yield AuditEntry("address moved", {**fields, "node": state.nodes[node_id].hostname})
 
 
 def _receiver(old: Any, new: Any) -> Iterator[AuditEntry]:

@@ -10,8 +10,9 @@ from msgspec.structs import replace
 
 from swarmpy.model.commands import JoinNode, SetRole
 from swarmpy.model.lifecycle import NodeState, Role, TaskState
+from swarmpy.model.network.floating import STOPPED, FloatingMember
 from swarmpy.model.network.keys import KeyRing
-from swarmpy.model.objects import Checkpoint, CheckpointPhase, Node, NodeStatus
+from swarmpy.model.objects import Address, Checkpoint, CheckpointPhase, Node, NodeStatus
 from swarmpy.model.specs import SECOND, compact_json
 from swarmpy.plan import levels
 from swarmpy.plan.admission import node as nodes
@@ -59,7 +60,7 @@ def restore(
         *(Put(replace(item, subnets=tuple(map(skip_ahead, item.subnets)))) for item in state.networks),
         *_unconfirmed_volumes(now, state),
         *replicas.mark_unconfirmed(state),
-        *(Put(replace(address, suspended=True)) for address in state.addresses),
+        *(Put(_suspended(address)) for address in state.addresses),
         *_abandoned_snapshots(state),
         *(Put(_outdated_checkpoint(item)) for item in state.checkpoints),
         *(Put(retire(task, now, TaskState.REMOVE)) for task in state.one_off_tasks()),
@@ -144,6 +145,18 @@ def _outdated_checkpoint(checkpoint: Checkpoint) -> Checkpoint:
     """Rule out an automatic restore, because clients may have written since the backup."""
     phase: CheckpointPhase = "kept" if checkpoint.has_copy else "discarding"
     return replace(checkpoint, phase=phase, reason="the cluster was restored", failure="", failed_version=0)
+
+
+def _suspended(address: Address) -> Address:
+    """Return the address unclaimed. Its holder at the time of the backup may still serve the original."""
+    floating = address.floating
+    if floating is not None:
+        members = {
+            key: FloatingMember(source=member.source, state=STOPPED)
+            for key, member in floating.members.items()
+        }
+        floating = replace(floating, members=members)
+    return replace(address, suspended=True, floating=floating)
 
 
 def _catch_up(now: int, ring: KeyRing) -> KeyRing:

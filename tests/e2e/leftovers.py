@@ -12,7 +12,7 @@ export DOCKER_HOST=unix:///run/docker.sock
 docker ps -a --filter label=com.docker.swarm.task.id --format 'container {{{{.Names}}}}'
 ls /run/netns | sed -n 's/^{NAMESPACE_PREFIX}/namespace &/p'
 [ ! -d {ROOT} ] || find {ROOT} -mindepth 2 -maxdepth 2 -printf 'task files %p\\n'
-ps -eo comm= | sed -n -E 's/^(restic|rclone|rsync|haproxy)$/process &/p'
+ps -eo comm= | sed -n -E 's/^(restic|rclone|rsync|haproxy|keepalived)$/process &/p'
 for space in /proc/1/ns/net /run/netns/*; do
     nsenter --net="$space" nft list ruleset | grep -w "$1" | sed 's/^/rule /'
 done

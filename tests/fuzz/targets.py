@@ -69,6 +69,7 @@ from swarmpy.compose import (
     shortforms,
 )
 from swarmpy.compose.context import Context
+from swarmpy.features.addresses.adapter.vrrp import packets as survey_packets
 from swarmpy.features.addresses.plan import public_addresses
 from swarmpy.features.git.plan import classic, dockerfile, instructions, path_volumes
 from swarmpy.features.git.plan import settings as git_settings
@@ -1037,6 +1038,18 @@ def process_maps(text: str) -> None:
     for path in parse_replaced(text):
         assert f"{path} (deleted)" in text
         assert not path.startswith("/memfd:")
+
+
+_SURVEY_HEADS = [b"", b"\x45", b"\x88" + bytes(23), b"\x88" + bytes(23) + b"\2\1", b"\0\1\x08\0\6\4"]
+
+
+@target(st.tuples(st.sampled_from(_SURVEY_HEADS), st.binary(max_size=64)).map(b"".join))
+def address_survey(packet: bytes) -> None:
+    assert len(survey_packets.arp_owner(packet, bytes(4))) in (0, 17)
+    assert len(survey_packets.neighbour_owner(packet, bytes(16))) in (0, 17)
+    for version, size in ((4, 4), (6, 16)):
+        advertisement = survey_packets.vrrp_advertisement(packet, version)
+        assert advertisement is None or len(advertisement.first_address) == size
 
 
 @target(_joined("0a", ",", "5", "active", "pause", "drain", "-", "\n"))

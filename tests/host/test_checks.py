@@ -104,6 +104,7 @@ def test_healthy_host_passes_before_and_after_joining() -> None:
         (replace(NOT_IN_CLUSTER, kernel="4.19.0"), "kernel", "error", "5.10"),
         (replace(NOT_IN_CLUSTER, libnftables=False), "kernel", "error", "libnftables1"),
         (replace(NOT_IN_CLUSTER, haproxy=False), "haproxy", "warning", "Install the package haproxy"),
+        (replace(NOT_IN_CLUSTER, keepalived=False), "keepalived", "warning", "package keepalived"),
         (replace(NOT_IN_CLUSTER, wireguard=False), "wireguard", "warning", "package wireguard-go"),
         (replace(NOT_IN_CLUSTER, drbd_utils=False), "drbd", "warning", "Install the package drbd-utils"),
         (replace(NOT_IN_CLUSTER, drbd_module=False), "drbd", "warning", "linux-modules-extra"),

@@ -140,6 +140,7 @@ CHECKS: dict[str, Callable[[], str]] = {
     "traefik": _traefik,
     "bind": lambda: missing_programs(named="bind9"),
     "powerdns": lambda: missing_programs(pdns_server="pdns-server"),
+    "keepalived": lambda: missing_programs(keepalived="keepalived"),
     "pebble": lambda: missing_programs(pebble="pebble"),
     "postgres": _postgres,
     "applications": _applications,

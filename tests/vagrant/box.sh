@@ -35,7 +35,7 @@ say "filling the package caches"
 in_root apt-get clean
 quietly in_root apt-get install -y --no-install-recommends --download-only \
     docker.io apparmor iptables libnftables1 rsync drbd-utils e2fsprogs restic rclone haproxy git python3.11-venv \
-    busybox-static curl
+    busybox-static curl keepalived
 echo 'Acquire::Retries "0";' >"$root/etc/apt/apt.conf.d/box"
 cp -r "$wheels" "$root/var/cache/wheels"
 # Compiling all modules ahead of their use takes minutes under emulation.

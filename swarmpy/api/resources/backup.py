@@ -145,6 +145,8 @@ async def become_manager(
         manager["unlock_key"] = cluster.active_unlock_key
     if muted:
         manager["receivers_removed"] = True
+    if len(state.addresses):
+        manager["addresses_suspended"] = sorted(item.name for item in state.addresses)
     if cluster.snapshots is not None:
         manager["snapshots_suspended"] = True
     return manager

@@ -8,13 +8,12 @@ from msgspec.structs import replace
 
 from swarmpy.model.labels.older_routes import older_label
 from swarmpy.model.labels.routes import Route, format_routes
-from swarmpy.model.lifecycle import Availability
 from swarmpy.model.network.tables import Endpoint, NetworkTable, RouteSettings, ServiceEntry
 from swarmpy.model.objects import Service, Task
 from swarmpy.model.specs import endpoint_view, service_view
 from swarmpy.plan.http_routes.versions import versioned_endpoints
 from swarmpy.plan.lookup.routes import cluster_routes, cluster_settings
-from swarmpy.plan.nodes.status import availability, is_emptying, is_shutting_down
+from swarmpy.plan.nodes.status import is_draining
 from swarmpy.plan.orchestrator.slots import is_dirty
 from swarmpy.state.cluster_state import ClusterState
 
@@ -32,11 +31,7 @@ def with_routes(state: ClusterState, table: NetworkTable) -> NetworkTable:
         older = older_label(own)
         full = format_routes(own)
         entries[key] = replace(entry, routes=older, full_routes="" if full == older else full)
-    draining = (
-        one.id
-        for one in state.nodes
-        if availability(one) == Availability.DRAIN or is_shutting_down(one) or is_emptying(one)
-    )
+    draining = (one.id for one in state.nodes if is_draining(one))
     return replace(
         table,
         endpoints=_endpoints(state, table, routes.keys()),

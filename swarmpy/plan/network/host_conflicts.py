@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 
+from swarmpy.model.kinds import ADDRESS
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.network import addressing
 from swarmpy.model.network.host_usage import HostPort, HostUsage
@@ -77,7 +78,12 @@ def port_conflicts(
     eligible = [(node, usage) for node, usage in hosts if not ineligible_reason(service, node)]
     for port in ports:
         candidates = eligible if port.publish_mode == "host" else hosts
-        if candidates and not any(_may_have(usage, port.host_ip) for _, usage in candidates):
+        is_floating = state.named(ADDRESS, pools.canonical(port.host_ip)) is not None
+        if (
+            candidates
+            and not is_floating
+            and not any(_may_have(usage, port.host_ip) for _, usage in candidates)
+        ):
             yield _missing_address(service, port, everywhere=len(candidates) == len(hosts))
         for owner, nodes in _users(candidates, port):
             yield _port_in_use(state, service, port, owner, nodes)

@@ -49,6 +49,11 @@ def is_emptying(node: Node | None) -> bool:
     return bool(node and planned and planned.restore and availability(node) == Availability.PAUSE)
 
 
+def is_draining(node: Node) -> bool:
+    """Return whether visitors should be sent elsewhere, because the node is drained or about to go down."""
+    return availability(node) == Availability.DRAIN or is_shutting_down(node) or is_emptying(node)
+
+
 def is_rebooting(node: Node | None) -> bool:
     """Return whether tasks wait for the node whatever their affinity. A label that was left behind does not
     apply to a failure after its time.

@@ -68,6 +68,9 @@ def next_steps(reply: dict[str, Any], *, nodes_lost: bool = False) -> Iterator[s
         yield from (*unlock_instructions(unlock_key).splitlines(), "")
     if manager.get("receivers_removed"):
         yield from ("The receivers were left out: this cluster sends no notifications.", "")
+    if addresses := manager.get("addresses_suspended"):
+        yield "Addresses are suspended, since the original cluster may still use them. If it is gone, run:"
+        yield from ("", f"    swarmpy address resume {shlex.join(addresses)}", "")
     if manager.get("snapshots_suspended"):
         yield "Snapshots are suspended, since the original cluster may still run. If it is gone, run:"
         yield from ("", "    swarmpy snapshot configure --resume", "")

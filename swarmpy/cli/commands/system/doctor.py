@@ -142,6 +142,7 @@ def _observe(parsed: ParsedArgs) -> checks.Observed:
         git=bool(probe.output("git", "--version")),
         ssh=probe.output("ssh", "-V") is not None,
         haproxy=haproxy.is_suitable(probe.output(_haproxy_path(), "-v") or ""),
+        keepalived=shutil.which("keepalived", path=haproxy.SEARCH_PATH) is not None,
         wireguard=probe.has_wireguard(),
         drbd_module=probe.has_drbd_module(),
         next_kernel_without_drbd=probe.output("sh", "-c", kernels.NEWEST_WITHOUT_DRBD) or "",

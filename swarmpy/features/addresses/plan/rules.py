@@ -4,7 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 
-from swarmpy.features.addresses.plan import admission, dns_admission, dns_problems, public_addresses
+from swarmpy.features.addresses.plan import (
+    admission,
+    dns_admission,
+    dns_problems,
+    floating_status,
+    members,
+    public_addresses,
+)
 from swarmpy.model.network.resolution import Resolution
 from swarmpy.plan.problem_types import Problem
 from swarmpy.plan.rules import DnsCheck, Rules
@@ -25,8 +32,12 @@ def _dns_risks(state: ClusterState, answers: Mapping[str, Resolution]) -> Iterab
 
 RULES = Rules(
     dns_checks=(DnsCheck(_names_to_resolve, _dns_risks),),
-    commands=(*admission.COMMANDS, *dns_admission.COMMANDS),
+    commands=(*admission.COMMANDS, *dns_admission.COMMANDS, *members.COMMANDS),
     amendments=(public_addresses.check_label,),
-    problems=(dns_problems.dns_problems,),
-    risks=(),
+    problems=(
+        floating_status.floating_problems,
+        floating_status.suspended_addresses,
+        dns_problems.dns_problems,
+    ),
+    risks=(floating_status.lone_holders,),
 )

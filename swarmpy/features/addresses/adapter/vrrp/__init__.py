@@ -1,0 +1,1 @@
+"""Floating addresses with keepalived."""
