@@ -144,6 +144,8 @@ def _apply_faults(
     rules = [f"iifname {ports(source)} oifname {ports(target)} drop" for source, target in blocked]
     for node, percent in loss_percent.items():
         random_drop = f"numgen random mod 1000 < {round(10 * percent)} drop"
+        if round(10 * percent) >= 1000:  # nft refuses a bound that the number cannot reach
+            random_drop = "drop"
         rules += [f'{side} "{node}" {random_drop}' for side in ("iifname", "oifname")]
     lines = "\n".join(rules)
     table = (
