@@ -73,7 +73,7 @@ def test_dead_and_rebooting_nodes_are_withdrawn(machines):
     for role in ("follower", "leader"):
         leader = cluster.leader()
         victim = leader if role == "leader" else min(ALL - {leader})
-        labs.partition(lab, [victim], [*(ALL - {victim}), "c1"], one_way=False)
+        labs.set_packet_loss(lab, [victim], 100)
         seconds = wait_until(
             lambda victim=victim: leads_to(cluster, ALL - {victim}), 60, f"{victim} is withdrawn"
         )

@@ -5,13 +5,31 @@ from __future__ import annotations
 import math
 import time
 from collections.abc import Callable
+from contextlib import suppress
 
+from swarmpy.cli.parser.definitions import CommandError
 from swarmpy.features.maintenance.cli.api import wait_until
 from swarmpy.features.maintenance.cli.rollout import Rollout
 from swarmpy.features.maintenance.plan import dns
 from swarmpy.features.maintenance.plan.cluster import Node
 
 _REPORT_INTERVAL = 30.0
+_CHECK_TIME = 20.0
+
+
+def await_replacement(run: Rollout, node: Node) -> None:
+    """Wait briefly if no node can take this one's place in DNS.
+
+    The node that was rebooted just before counts only after the leader's next health check.
+    """
+
+    def obstacle() -> str:
+        return ", ".join(dns.outages(run.api.addresses(), node.id))
+
+    if names := obstacle():
+        run.machines[node.id].say(f"Waiting for another node to serve {names}")
+        with suppress(CommandError):  # the caller asks for consent to the outages that remain
+            wait_until(obstacle, _CHECK_TIME, "no other node served")
 
 
 def await_withdrawal(run: Rollout, node: Node, renew: Callable[[], None]) -> None:

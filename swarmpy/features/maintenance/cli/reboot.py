@@ -15,7 +15,7 @@ from swarmpy.cli.format.output import echo, warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.features.maintenance.cli import marks
 from swarmpy.features.maintenance.cli.api import wait_until
-from swarmpy.features.maintenance.cli.dns import await_withdrawal
+from swarmpy.features.maintenance.cli.dns import await_replacement, await_withdrawal
 from swarmpy.features.maintenance.cli.machine import Machine
 from swarmpy.features.maintenance.cli.rollout import Rollout, rollout
 from swarmpy.features.maintenance.plan import dns, downtime, order, resume
@@ -230,6 +230,7 @@ def _planned(run: Rollout, restore: str) -> Reboot:
 def _prepare(run: Rollout, cluster: Cluster, node: Node) -> bool:
     """Empty the node and run the user's command. Returns whether the machine is to be rebooted."""
     machine = run.machines[node.id]
+    await_replacement(run, node)
     workload = run.api.workload(node.id)
     outages = _outages(run, cluster, node, workload)  # tasks have moved since the plan
     run.require_consent(outages)
