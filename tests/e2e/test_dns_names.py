@@ -20,7 +20,7 @@ from tests.upgrade import release
 
 pytestmark = [pytest.mark.lab, pytest.mark.bind, pytest.mark.ssh, pytest.mark.full, pytest.mark.timeout(600)]
 NAME = f"edge.{ZONE}"
-TTL = 15
+TTL = 45
 ALL = {"m1", "m2", "m3"}
 
 
@@ -92,4 +92,5 @@ def test_dead_and_rebooting_nodes_are_withdrawn(machines):
         ahead = time.monotonic() - last_published
         print(f"reboot: withdrawn {ahead:.1f} s ahead")
     assert (reboot.result()[0], machines.events) == (0, ["reboot m3"])
+    assert "for its DNS records to expire" in reboot.result()[1]
     assert ahead >= TTL
