@@ -68,6 +68,7 @@ nav:
           - docs/how-to/monitoring.md
           - docs/how-to/notifications.md
           - docs/how-to/dashboard.md
+          - docs/how-to/timeline.md
           - docs/how-to/drain.md
           - docs/how-to/log-history.md
           - docs/how-to/disk-space.md
@@ -136,6 +137,7 @@ nav:
           - docs/design/maintenance.md
           - docs/design/one-off.md
           - docs/design/dashboard.md
+          - docs/design/charts.md
           - docs/design/testing.md
           - docs/design/adding-a-kind.md
   - CHANGELOG.md

@@ -70,7 +70,8 @@ from swarmpy.features.disks.feature import Disks
 from swarmpy.features.disks.port import DiskPorts
 from swarmpy.features.git.adapter import make_ports as make_git_ports
 from swarmpy.features.git.feature import Git
-from swarmpy.features.history.feature import History
+from swarmpy.features.history.adapter.records import SqliteRecords
+from swarmpy.features.history.feature import Charts, History
 from swarmpy.features.history.port.logs import KeptLogs
 from swarmpy.features.images.adapter.engine import DockerImages
 from swarmpy.features.images.adapter.store import FileBlobStore
@@ -216,6 +217,7 @@ class SystemDependencies:
             OneOffs(EngineConsoles(self.task_access, self.engine.client)),
             Stacks(),
             History(lambda: self._open_logs(proxies)),
+            Charts(SqliteRecords(self._state_dir / "history" / "records")),
             Snapshots(self.snapshots.restic, self.snapshots.live_volumes, blobs),
             Replication(drbd),
             Checkpoints(lambda: make_checkpoint_ports(self.engine.client, self.volumes.replacers)),

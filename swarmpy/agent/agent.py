@@ -131,6 +131,8 @@ class Agent:
             session=self._session,
             network=self._reconciler,
             peers=self._network.peer_monitor,
+            metrics=lambda: self.metrics(None),
+            request_totals=self.request_totals,
         )
 
     def _make_worker(self, state: LocalState, trigger: Trigger) -> Worker:

@@ -14,6 +14,7 @@ from swarmpy.agent.session import Session
 from swarmpy.agent.tasks.hooks import TaskHooks
 from swarmpy.model.messages import LeaderMessage
 from swarmpy.model.objects import NodeDescription
+from swarmpy.model.streams.traffic import Versions
 from swarmpy.plan.template import NodeContext
 from swarmpy.ports import Disk, Engine, Entropy, NodeClock, RpcTransport, Volumes
 from swarmpy.ports.metrics import NodeMetrics
@@ -42,6 +43,10 @@ class AgentContext:
     session: Session
     network: NetworkReconciler
     peers: PeerMonitor
+    metrics: Callable[[], NodeMetrics]
+    """Returns what all parts have measured."""
+    request_totals: Callable[[], Awaitable[Mapping[str, Versions]]]
+    """Returns what this node's proxy has served, by service name."""
 
 
 class AgentPart(TaskHooks):

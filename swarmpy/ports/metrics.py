@@ -7,6 +7,7 @@ from collections import Counter
 from dataclasses import dataclass, field
 
 from swarmpy.model.streams.disks import NodeUsage
+from swarmpy.model.streams.records import Use
 from swarmpy.ports.log import RaftStatus
 from swarmpy.state.cluster_state import ClusterState
 
@@ -52,6 +53,16 @@ class ManagerMetrics:
 
 
 @dataclass(frozen=True, slots=True)
+class ServiceMetrics:
+    """A service's tasks on one node. `use` is None while none of them runs."""
+
+    name: str
+    stack: str
+    use: Use | None
+    memory_kills: int
+
+
+@dataclass(frozen=True, slots=True)
 class NodeMetrics:
     """A cluster member's measurements at one moment. Nothing modifies them later."""
 
@@ -60,3 +71,4 @@ class NodeMetrics:
     unreachable_peers: int
     manager: ManagerMetrics | None = None
     usage: NodeUsage | None = None
+    services: tuple[ServiceMetrics, ...] = ()

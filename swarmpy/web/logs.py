@@ -30,7 +30,11 @@ class LogParser:
 
     def feed(self, chunk: bytes) -> list[Json]:
         """Return the lines that `chunk` completes."""
-        return [_line(stream, data) for stream, data in self._split(self._buffer + chunk)]
+        return [_line(stream, data) for stream, data in self.frames(chunk)]
+
+    def frames(self, chunk: bytes) -> list[tuple[int, bytes]]:
+        """Like `feed`, but return each line's stream number and bytes."""
+        return self._split(self._buffer + chunk)
 
     def _split_raw(self, data: bytes) -> list[tuple[int, bytes]]:
         *lines, rest = data.split(b"\n")
@@ -50,10 +54,16 @@ class LogParser:
         return frames
 
 
-def _line(stream: int, data: bytes) -> Json:
+def line_text(data: bytes) -> str:
+    """Decode a line, and cut it if it is too long."""
     text = data[:MAX_LINE_BYTES].decode(errors="replace").removesuffix("\r")
     if len(data) > MAX_LINE_BYTES:
         text += "…"
+    return text
+
+
+def _line(stream: int, data: bytes) -> Json:
+    text = line_text(data)
     prefix = _PREFIX.match(text)
     time, node, task = prefix.groups() if prefix else ("", "", "")
     text = text[prefix.end() :] if prefix else text

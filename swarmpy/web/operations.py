@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable
 
 from swarmpy.client.autoscale import refuse_manual_count
 from swarmpy.client.errors import CommandError, error_reason
-from swarmpy.web import releases, specs
+from swarmpy.web import history, releases, specs
 from swarmpy.web.upstream import Json, RequestError, Upstream
 
 MAX_REPLICAS = 100_000
@@ -211,6 +211,10 @@ QUERIES: dict[str, Query] = {
     "stacks/{stack}/releases": releases.history,
     "stacks/{stack}/releases/{number}/changes": releases.changes,
     "stacks/{stack}/releases/{number}/rollback": releases.preview_rollback,
+    "services/{id}/history/{range}": history.charts,
+    "nodes/{id}/history/{range}": history.charts,
+    "timeline/{range}": history.timeline,
+    "{scope}s/{name}/logs/{since}/{until}": history.past_logs,
     "usage": node_usage,
     "volumes": volumes,
     "routes": routes,

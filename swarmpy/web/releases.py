@@ -13,6 +13,11 @@ async def history(upstream: Upstream, stack: str) -> Json:
     reply: Json = await upstream.get(f"/swarmpy/v1/stacks/{stack}/releases")
     with suppress(RequestError):
         reply["follow"] = await upstream.get(f"/swarmpy/v1/stacks/{stack}/builds")
+    with suppress(RequestError):
+        counted = await upstream.get(f"/swarmpy/v1/stacks/{stack}/requests")
+        by_number = {one["number"]: one for one in counted["releases"]}
+        for release in reply["releases"]:
+            release.update(by_number.get(release["number"], {}))
     return reply
 
 

@@ -28,7 +28,16 @@ CONTENT_TYPES = {".html": "text/html", ".css": "text/css", ".js": "text/javascri
 MAX_BODY_BYTES = 4096
 SHUTDOWN_TIMEOUT = 1.0
 _ID = "{id:[A-Za-z0-9]{1,64}}"
-_PARTS = {"id": _ID, "stack": "{id:[A-Za-z0-9][A-Za-z0-9_.-]{0,63}}", "number": "{number:[0-9]{1,9}}"}
+_PARTS = {
+    "id": _ID,
+    "stack": "{id:[A-Za-z0-9][A-Za-z0-9_.-]{0,63}}",
+    "number": "{number:[0-9]{1,9}}",
+    "range": "{range:hour|day|week|month}",
+    "scope": "{scope:service|stack|node}",
+    "name": "{name:[A-Za-z0-9][A-Za-z0-9_.-]{0,127}}",
+    "since": "{since:[0-9]{1,10}}",
+    "until": "{until:[0-9]{1,10}}",
+}
 
 log = logging.getLogger("swarmpy.web")
 # The error about a malformed request quotes its headers, which may include the token.

@@ -8,7 +8,7 @@ from swarmpy.features.checkpoints.feature import Checkpoints
 from swarmpy.features.disks.feature import Disks
 from swarmpy.features.git.feature import Git
 from swarmpy.features.git.port import GitPorts
-from swarmpy.features.history.feature import History
+from swarmpy.features.history.feature import Charts, History
 from swarmpy.features.images.feature import Images
 from swarmpy.features.notifications.adapter.messenger import AppriseMessenger
 from swarmpy.features.notifications.feature import Notifications
@@ -21,6 +21,7 @@ from swarmpy.features.users.api.settings import ListenerSettings
 from swarmpy.features.users.feature import Users
 from swarmpy.features.wireguard.feature import WireGuard
 from swarmpy.sim.fakes.git import SimGit
+from swarmpy.sim.fakes.history_records import SimRecords
 from tests.api.fakes import FakeClock, FakeEntropy
 from tests.features.rules import RULES
 
@@ -43,6 +44,7 @@ def api_server(local, engine_url, clock=None, listener=LOOPBACK, images=None):
         OneOffs(consoles=None),
         Stacks(),
         History(),
+        Charts(SimRecords()),
         Snapshots(lambda: restic(), live_volumes=None, blobs=None),  # noqa: PLW0108  tests replace it
         Replication(None),
         Checkpoints(ports=None),

@@ -1,11 +1,7 @@
-"""The dashboard in Chromium, against a real cluster that loses a node.
-
-SWARMPY_SCREENSHOT=docs/dashboard.png pytest tests/e2e/test_dashboard.py      also writes the README's screenshot
-"""
+"""The dashboard in Chromium, against a real cluster that loses a node."""
 
 from __future__ import annotations
 
-import os
 import re
 from pathlib import Path
 
@@ -60,6 +56,7 @@ async def test_service_page_shows_live_data_from_all_nodes(cluster: Cluster) -> 
         await page.goto(url)
         await go(page, "Services", "web")
         await expect(region(page, "Rollout")).to_contain_text("2 of 2 running")
+        await page.get_by_role("button", name="Live").click()
         await expect(region(page, "Memory")).to_contain_text("2 tasks")
         await expect(region(page, "Memory").get_by_role("img")).to_have_accessible_name(re.compile("iB now"))
         await open_tab(page, "Logs")
@@ -130,8 +127,6 @@ async def lose_a_worker_and_update(cluster: Cluster, page: Page) -> None:
     await expect(region(page, "Tasks")).to_contain_text("12 of 13 running")
     cluster.swarmpy("service", "update", "-d", "--update-parallelism", "2", "--image", WEB_2, "shop_web")
     await expect(region(page, "Rollouts")).to_contain_text("2 of 4 updated")
-    if path := os.environ.get("SWARMPY_SCREENSHOT"):
-        await page.screenshot(path=path)
     await go(page, "Events")
     await expect(row(page, "w2").first).to_contain_text("→ down")
     await go(page, "Volumes")

@@ -6,7 +6,7 @@ from swarmpy.features.addresses.feature import Addresses
 from swarmpy.features.checkpoints.feature import Checkpoints
 from swarmpy.features.disks.feature import Disks
 from swarmpy.features.git.feature import Git
-from swarmpy.features.history.feature import History
+from swarmpy.features.history.feature import Charts, History
 from swarmpy.features.images.feature import Images
 from swarmpy.features.notifications.feature import Notifications
 from swarmpy.features.oneoff.feature import OneOffs
@@ -29,6 +29,7 @@ FEATURES = [
     OneOffs,
     Stacks,
     History,
+    Charts,
     Snapshots,
     Replication,
     Checkpoints,

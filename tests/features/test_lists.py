@@ -9,7 +9,7 @@ from tests.node.test_broken_log import ClusterHarness
 def test_the_daemon_has_every_feature(tmp_path):
     folders = {path.parent.name for path in (ROOT / "swarmpy/features").glob("*/feature.py")}
     features = SystemDependencies(tmp_path, "unix:///nowhere").features
-    assert sorted(type(one).__module__.split(".")[2] for one in features) == sorted(folders)
+    assert {type(one).__module__.split(".")[2] for one in features} == folders
     assert [type(one) for one in features] == FEATURES
 
 

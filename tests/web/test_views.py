@@ -53,6 +53,7 @@ SECTIONS = (
     "Volumes",
     "Snapshots",
     "Secrets",
+    "Timeline",
     "Events",
     "Doctor",
 )

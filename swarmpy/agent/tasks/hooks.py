@@ -7,6 +7,7 @@ from contextlib import AbstractAsyncContextManager, nullcontext
 from typing import Any, Protocol
 
 from swarmpy.plan.agent.tasks.model import Create, Remove, Start
+from swarmpy.ports import EngineEvent
 
 Progress = Callable[[str], None]
 """Sets the message of a task that waits for its image."""
@@ -47,6 +48,9 @@ class TaskHooks:
 
     def port_forwarded(self, _task_id: str, /) -> None:
         """Take note that a user is about to be connected to a port of the task."""
+
+    def on_engine_event(self, _event: EngineEvent, /) -> None:
+        """Take note of a container's event. Those that occur while the daemon is down are not repeated."""
 
     def engine_disconnected(self) -> None:
         """Forget what is known about the Engine, which may be restarting."""

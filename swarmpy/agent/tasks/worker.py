@@ -371,6 +371,8 @@ class Worker:
             refresh_timer = loop.call_later(RETRY_INTERVAL, self._trigger.refresh)
             try:
                 async for event in self._engine.events():
+                    for hook in self._hooks:
+                        hook.on_engine_event(event)
                     key = event.labels.get(TASK_LABEL)
                     if event.action != "create" or not (key in self._in_flight or key in self._just_created):
                         self._trigger.refresh()  # the worker's own creates need no poll

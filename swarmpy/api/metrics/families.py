@@ -29,7 +29,7 @@ from swarmpy.model.streams.disks import NodeUsage
 from swarmpy.model.streams.traffic import LATENCY_BOUNDS_MS, STATUS_CLASSES, Versions
 from swarmpy.plan.cron import runs
 from swarmpy.ports import NodeView, RaftRole
-from swarmpy.ports.metrics import DURATION_BOUNDS, Durations, ManagerMetrics, NodeMetrics
+from swarmpy.ports.metrics import DURATION_BOUNDS, Durations, ManagerMetrics, NodeMetrics, ServiceMetrics
 from swarmpy.state.cluster_state import ClusterState
 
 if TYPE_CHECKING:
@@ -94,6 +94,7 @@ class _NodeCollector(Collector):
             return
         yield from _agent(self.metrics)
         yield from _requests(self.requests)
+        yield from _service_usage(self.metrics.services)
         if self.metrics.usage is not None:
             yield from _host(self.metrics.usage)
         if (manager := self.metrics.manager) is None:
@@ -155,6 +156,24 @@ def _requests(totals: Mapping[str, Versions]) -> Iterator[Metric]:
             durations.add_sample(f"{name}_bucket", labels | {"le": bound}, count)
         durations.add_sample(f"{name}_count", labels, sum(counts.latency))
     yield durations
+
+
+def _service_usage(services: tuple[ServiceMetrics, ...]) -> Iterator[Metric]:
+    """Report what the tasks on this node use."""
+    rows = [({"service": one.name, "stack": one.stack}, one) for one in services]
+    uses = [(labels, one.use) for labels, one in rows if one.use is not None]
+    cores = ((labels, use.cpu / 1e6) for labels, use in uses)
+    memory = ((labels, use.memory) for labels, use in uses)
+    ratios = ((labels, use.memory_peak / use.memory_limit) for labels, use in uses if use.memory_limit)
+    volumes = ((labels, use.disk) for labels, use in uses if use.disk)
+    kills = ((labels, one.memory_kills) for labels, one in rows)
+    yield _gauge("service_cpu_usage_cores", "The CPU cores that the tasks on this node use.", cores)
+    yield _gauge("service_memory_used_bytes", "The memory that the tasks on this node use.", memory)
+    yield _gauge("service_memory_limit_ratio", "The share of its limit that the largest task uses.", ratios)
+    yield _gauge(
+        "service_volume_used_bytes", "The size of the local volumes that the tasks write to.", volumes
+    )
+    yield _counter("service_oom_kills", "Processes killed for lack of memory.", kills)
 
 
 def _host(usage: NodeUsage) -> Iterator[Metric]:

@@ -57,10 +57,10 @@ TOP_LEVEL = {
     "events": ("Stream the events of the whole cluster", "swarmpy.cli.commands.system.table"),
     "version": ("Show the versions of the client, daemon and nodes", "swarmpy.cli.commands.system.table"),
     "explain": (
-        "Explain where a service runs, or why it does not",
+        "Explain the state of a service, or what has happened",
         "swarmpy.cli.commands.system.table",
     ),
-    "stats": ("Display the live resource usage of tasks on all nodes", "swarmpy.cli.commands.system.table"),
+    "stats": ("Display live or past resource usage on all nodes", "swarmpy.cli.commands.system.table"),
     "exec": ("Run a command in a task on any node", "swarmpy.cli.commands.task_access.table"),
     "run": ("Run a one-off command in a new task of a service", "swarmpy.features.oneoff.cli.table"),
     "cp": (

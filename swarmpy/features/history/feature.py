@@ -15,6 +15,7 @@ if TYPE_CHECKING:
     from swarmpy.api.context import ApiContext
     from swarmpy.api.router import Handlers
     from swarmpy.features.history.port.logs import KeptLogs
+    from swarmpy.features.history.port.records import RecordStore
     from swarmpy.manager.parts import ManagerContext, ManagerPart
     from swarmpy.model.objects import Cluster, Node
     from swarmpy.plan.rules import Rules
@@ -66,3 +67,29 @@ class History(Feature):
         from swarmpy.model.labels.history import DEFAULT_BYTES
 
         return settings.with_label_applied(replace(cluster, history_bytes=DEFAULT_BYTES))
+
+
+class Charts(Feature):
+    """The history's figures and events, of which each manager has a copy in `store`."""
+
+    def __init__(self, store: RecordStore) -> None:
+        self._store = store
+
+    def manager_part(self, manager: ManagerContext) -> ManagerPart:
+        """Return the part that records events and, on the leader, collects the figures."""
+        from swarmpy.features.history.manager.recorder import Recorder
+
+        return Recorder(manager, self._store)
+
+    def agent_part(self, agent: AgentContext) -> AgentPart:
+        """Return the part that samples the node."""
+        from swarmpy.features.history.agent.sampler import Sampler
+
+        return Sampler(agent, self._store)
+
+    def api_handlers(self, api: ApiContext) -> Sequence[Handlers]:
+        """Return the handlers for the figures and the timeline."""
+        from swarmpy.features.history.api.figures import FiguresApi
+        from swarmpy.features.history.api.timeline import TimelineApi
+
+        return [FiguresApi(api, self._store), TimelineApi(api, self._store)]

@@ -17,7 +17,7 @@ from swarmpy.features.checkpoints.feature import Checkpoints
 from swarmpy.features.disks.feature import Disks
 from swarmpy.features.git.feature import Git
 from swarmpy.features.git.port import GitPorts
-from swarmpy.features.history.feature import History
+from swarmpy.features.history.feature import Charts, History
 from swarmpy.features.images.feature import Images
 from swarmpy.features.notifications.feature import Notifications
 from swarmpy.features.oneoff.feature import OneOffs
@@ -51,6 +51,7 @@ from swarmpy.ports import (
 from swarmpy.sim.fakes.channel import SimChannel, fail_future
 from swarmpy.sim.fakes.checkpoints import checkpoint_ports
 from swarmpy.sim.fakes.environment import SimMachine
+from swarmpy.sim.fakes.history_records import SimRecords
 from swarmpy.sim.fakes.mounts import SimMounts
 from swarmpy.sim.fakes.oneoff import SimConsoles
 from swarmpy.sim.fakes.snapshots.restic import SimLiveVolumes, frozen_containers
@@ -197,6 +198,7 @@ class SimDependencies:
             OneOffs(SimConsoles(machine.dockerd)),
             Stacks(),
             History(),
+            Charts(SimRecords()),
             Snapshots(lambda: self.restic, lambda: self.live_volumes, blobs=None),
             Replication(machine.replicas),
             Checkpoints(lambda: checkpoint_ports(machine.volumes, machine.dockerd)),

@@ -17,12 +17,14 @@ import { eventsView } from "./views/events.js";
 import { networksView } from "./views/networks.js";
 import { nodesView, nodeView } from "./views/nodes.js";
 import { overviewView } from "./views/overview.js";
+import { pastLogsView } from "./views/past-logs.js";
 import { routesView } from "./views/routes.js";
 import { secretsView } from "./views/secrets.js";
 import { serviceView } from "./views/service.js";
 import { servicesView } from "./views/services.js";
 import { snapshotsView } from "./views/snapshots.js";
 import { stacksView, stackView } from "./views/stacks.js";
+import { timelineView } from "./views/timeline.js";
 import { volumesView } from "./views/volumes.js";
 
 const SECTIONS = [
@@ -35,6 +37,7 @@ const SECTIONS = [
   { path: "volumes", title: "Volumes", key: "v", list: volumesView },
   { path: "snapshots", title: "Snapshots", key: "b", list: snapshotsView, action: "admin" },
   { path: "secrets", title: "Secrets", key: "c", list: secretsView },
+  { path: "timeline", title: "Timeline", key: "i", list: timelineView, detail: pastLogsView },
   { path: "events", title: "Events", key: "e", list: eventsView },
   { path: "doctor", title: "Doctor", key: "d", list: doctorView, action: "admin" },
 ];

@@ -20,6 +20,12 @@ export function bytes(value) {
 export const toDate = (time) => new Date(typeof time === "number" ? time / 1e6 : time);
 export const clock = (date) => date.toTimeString().slice(0, 8);
 
+/** The local time, with its day unless that is today. */
+export function dayAndTime(date) {
+  if (date.toDateString() === new Date().toDateString()) return clock(date);
+  return `${date.toLocaleDateString("en", { month: "short", day: "numeric" })} ${clock(date)}`;
+}
+
 export function ago(date) {
   const seconds = (Date.now() + store.clockOffset - date) / 1000;
   for (const [unit, size] of [

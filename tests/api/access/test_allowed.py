@@ -39,6 +39,7 @@ ROUTES = {
         "GET /swarmpy/v1/services/{id}/runs",
         "GET /swarmpy/v1/stacks/{name}/builds",
         "GET /swarmpy/v1/stats",
+        "GET /swarmpy/v1/history/figures",
         "GET /swarmpy/v1/status",
         "GET /swarmpy/v1/summary",
         "GET /swarmpy/v1/system/usage",
@@ -50,6 +51,7 @@ ROUTES = {
     },
     ("read", Target.STACK): {
         "GET /swarmpy/v1/stacks/{name}/diff",
+        "GET /swarmpy/v1/stacks/{name}/requests",
         "GET /swarmpy/v1/stacks/{name}/releases",
         "GET /swarmpy/v1/stacks/{name}/releases/{number}",
     },
@@ -58,6 +60,7 @@ ROUTES = {
         "GET /services/{id}/logs",
         "GET /swarmpy/v1/history/logs",
         "GET /swarmpy/v1/history/requests",
+        "GET /swarmpy/v1/history/timeline",
         "GET /swarmpy/v1/routes/logs",
         "GET /swarmpy/v1/stacks/{name}/builds/{number}",
         "GET /tasks/{id}/logs",

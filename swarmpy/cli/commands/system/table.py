@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from swarmpy.cli.commands.common_flags import FILTERS
 from swarmpy.cli.parser.definitions import Command, CommandGroup, Flag
-from swarmpy.cli.parser.values import BOOL, LIST, STRING, UINT, choice
+from swarmpy.cli.parser.values import BOOL, DURATION, LIST, STRING, UINT, choice
 
 _DRY_RUN = Flag("dry-run", BOOL, "Print the changes without making them")
+_UNTIL = Flag("until", STRING, "With --since, end at this time instead of now")
 
 GROUP = CommandGroup(
     "",
@@ -43,13 +44,17 @@ GROUP = CommandGroup(
         Command(
             "explain",
             "Explain where a task or service runs, what it waits for, or how a URL is served",
-            "swarmpy.cli.commands.system.explain:explain",
-            args="TASK|SERVICE|URL",
-            count=(1, 1),
+            "swarmpy.features.history.cli.explain:explain",
+            args="[TASK|SERVICE|STACK|NODE|URL]",
+            count=(0, 1),
             completes="service",
-            flags=(Flag("json", BOOL, "Print the full response as JSON"),),
+            flags=(
+                Flag("json", BOOL, "Print the full response as JSON"),
+                Flag("since", STRING, "List what has happened since a time (12h, 7d, 02:00 or a timestamp)"),
+                _UNTIL,
+            ),
             examples={
-                "Find out why a service is not running": "swarmpy explain web",
+                "List last night's releases and failures": "swarmpy explain --since 12h",
                 "Find the route that serves a URL, and what is wrong with it": (
                     "swarmpy explain https://shop.example.com/api"
                 ),
@@ -57,15 +62,23 @@ GROUP = CommandGroup(
         ),
         Command(
             "stats",
-            "Display the live resource usage of tasks on all nodes",
-            "swarmpy.cli.commands.system.stats:stats",
+            "Display live or past resource usage on all nodes",
+            "swarmpy.features.history.cli.stats:stats",
             args="[SERVICE[.SLOT|.NODE]|TASK...]",
             count=(0, -1),
             completes="service",
             flags=(
                 Flag("format", STRING, "Format output: 'table', 'table TEMPLATE', 'json', or a Go template"),
                 Flag("no-stream", BOOL, "Print one sample of each task and exit"),
+                Flag(
+                    "since",
+                    STRING,
+                    "Show the figures of services, stacks or nodes since a time (12h, 7d, 02:00)",
+                ),
+                Flag("step", DURATION, "With --since, print a row for each interval of this length"),
+                _UNTIL,
             ),
+            examples={"Follow a service through the night": "swarmpy stats --since 12h --step 1h shop_web"},
         ),
         Command(
             "dashboard",

@@ -27,13 +27,14 @@ _HEADERS = {
     "Author": "AUTHOR",
     "Commit": "COMMIT",
     "State": "STATE",
+    "FailedRequests": "FAILED REQUESTS",
     "Description": "DESCRIPTION",
     "CreatedAt": "CREATED AT",
     "Message": "MESSAGE",
     "Reason": "REASON",
     "Images": "IMAGES",
 }
-_COLUMNS = ("Number", "CreatedSince", "Author", "Commit", "State", "Description")
+_COLUMNS = ("Number", "CreatedSince", "Author", "Commit", "State", "FailedRequests", "Description")
 
 
 def read_history(client: Client, name: str) -> dict[str, Any]:
@@ -62,8 +63,23 @@ def history(parsed: ParsedArgs) -> int:
         warn(escape_control(follow["summary"]))
     releases = _releases(client, name)
     rows = [_row(release, full=parsed.get_bool("no-trunc")) for release in releases]
-    print_list(rows, _HEADERS, _COLUMNS, format_=parsed.get_str("format"), quiet=False)
+    failed = _failed_requests(client, name)
+    for row in rows:
+        row["FailedRequests"] = failed.get(row["Number"], "-")
+    columns = tuple(column for column in _COLUMNS if failed or column != "FailedRequests")
+    print_list(rows, _HEADERS, columns, format_=parsed.get_str("format"), quiet=False)
     return 0
+
+
+def _failed_requests(client: Client, name: str) -> dict[str, str]:
+    """Return "FAILED of ALL" by number, for the releases during which requests were recorded."""
+    try:
+        counted = client.get(f"/swarmpy/v1/stacks/{name}/requests")["releases"]
+    except ApiError as error:
+        if error.status != 404:  # a daemon before 0.5.0 has no history
+            warn(escape_control(f"Warning: failed requests are not shown: {error.text}"))
+        return {}
+    return {str(one["number"]): f"{one['failed_requests']} of {one['requests']}" for one in counted}
 
 
 def _row(release: Release, *, full: bool) -> dict[str, str]:

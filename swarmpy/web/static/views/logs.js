@@ -9,7 +9,7 @@ import { refresh, store, where } from "../store.js";
 
 const MAX_LINES = 1000;
 const RETRY_DELAY = 2000;
-const COLOUR_CODES = /\x1b\[[0-9;]*m/g;
+export const COLOUR_CODES = /\x1b\[[0-9;]*m/g;
 
 export class LogPanel {
   #lines = [];

@@ -21,7 +21,9 @@ import { h } from "../dom.js";
 import { bytes, capitalize, count, number, rounded, sum } from "../format.js";
 import { nodeStatus, severity, taskStatus } from "../health.js";
 import { byName, poll, sorted, store, where } from "../store.js";
+import { markLegend, recorded } from "./history.js";
 import { legend, tiles } from "./tiles.js";
+import { rangePicker } from "./timeline.js";
 
 export const roleOf = (node) => (node.manager === "leader" ? "Leader" : capitalize(node.role));
 const labelsOf = (node) => Object.entries(node.labels).map(([key, value]) => `${key}=${value}`);
@@ -136,6 +138,7 @@ const TASK_COLUMNS = [
 
 export function nodeView({ id, signal }) {
   const usage = usageMeters(signal);
+  const past = recorded("nodes", id, signal);
   const listing = new Listing("tasks");
   return () => {
     const node = store.nodes.get(id);
@@ -174,6 +177,7 @@ export function nodeView({ id, signal }) {
           ),
         ),
       ),
+      !past.isOff() && [h("div.toolbar", rangePicker(), markLegend()), h("div.thirds", past.cards()), past.timeline()],
       card(
         "Tasks",
         listing.filterBox(),

@@ -4,7 +4,7 @@ import { button, perform } from "../actions.js";
 import { badge, card, empty, errorLine, Listing, loading, mono, muted, none, notice, time } from "../components.js";
 import { openDialog } from "../dialog.js";
 import { h } from "../dom.js";
-import { capitalize, sum } from "../format.js";
+import { capitalize, count, number, sum } from "../format.js";
 import { load, poll, where } from "../store.js";
 import { changesTable } from "./settings.js";
 
@@ -44,7 +44,12 @@ function description(release) {
   const changed = !release.message && release.changed.length > 0 && `Changed ${release.changed.join(", ")}`;
   const origin = release.restores ? `Rollback to ${release.restores}` : changed;
   const text = [origin, release.message].filter(Boolean).join(": ");
-  return [h("div", text || none()), errorLine(release.reason && capitalize(release.reason))];
+  const { failed_requests: failed, requests } = release;
+  return [
+    h("div", text || none()),
+    errorLine(release.reason && capitalize(release.reason)),
+    failed > 0 && errorLine(`${number(failed)} of ${count(requests, "request")} failed meanwhile`),
+  ];
 }
 
 /** Return functions that render the stack's rollback button, the repository that it follows, and its history. */

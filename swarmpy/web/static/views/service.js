@@ -22,10 +22,12 @@ import { LOST, serviceStatus, severity, taskStatus } from "../health.js";
 import { poll, store, where } from "../store.js";
 import { canaryCard, updateAction } from "./canary.js";
 import { explainPanel } from "./explain.js";
+import { markLegend, recorded } from "./history.js";
 import { LogPanel } from "./logs.js";
 import { portsOf, rolloutMeter } from "./services.js";
 import { settingsPanel } from "./settings.js";
 import { tiles } from "./tiles.js";
+import { rangePicker } from "./timeline.js";
 import { trafficCards } from "./traffic.js";
 import { usageCards } from "./usage.js";
 
@@ -85,10 +87,18 @@ function historyTable(listing, service, tasks) {
 
 export function serviceView({ id, signal }) {
   const details = poll(`services/${id}`, signal, { interval: 10_000, version: () => store.services.get(id)?.version });
-  const usage = usageCards(id, signal);
-  const traffic = trafficCards(id, signal);
+  const past = recorded("services", id, signal);
+  const live = { isOn: false };
   const logs = new LogPanel(id, signal);
   const listing = new Listing("tasks");
+
+  function charts(service) {
+    const picker = !past.isOff() && h("div.toolbar", rangePicker(live), !live.isOn && markLegend());
+    if (picker && !live.isOn) return [picker, h("div.thirds", rolloutCard(service), past.cards()), past.timeline()];
+    live.usage ??= usageCards(id, signal);
+    live.traffic ??= trafficCards(id, signal);
+    return [picker, h("div.thirds", rolloutCard(service), live.usage()), live.traffic()];
+  }
 
   function panel(service, tab) {
     const { data, error } = details;
@@ -97,8 +107,7 @@ export function serviceView({ id, signal }) {
     if (tab === "settings") return data ? settingsPanel(service, data) : loading(error);
     return [
       service.canary?.active && canaryCard(service),
-      h("div.thirds", rolloutCard(service), usage()),
-      traffic(),
+      charts(service),
       !service.canary?.active && canaryCard(service),
       card("Task history", listing.filterBox(), data ? historyTable(listing, service, data.tasks) : loading(error)),
     ];

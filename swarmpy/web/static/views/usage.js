@@ -1,4 +1,4 @@
-// CPU and memory charts of a service. The cluster keeps no history, so they begin when the page is opened.
+// The live CPU and memory charts of a service, which begin when they are opened. history.js has the recorded ones.
 
 import { chart } from "../chart.js";
 import { card, empty, loading, muted } from "../components.js";

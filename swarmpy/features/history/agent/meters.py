@@ -1,0 +1,132 @@
+"""Measures what a node's host, tasks and volumes use, at a cost that does not grow with their number."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator
+from contextlib import suppress
+from dataclasses import dataclass
+
+from swarmpy.agent.parts import AgentContext
+from swarmpy.model.messages import AssignedTask
+from swarmpy.model.specs import template_view
+from swarmpy.model.streams.disks import NodeUsage
+from swarmpy.model.streams.records import Use
+from swarmpy.model.streams.usage import Counters
+from swarmpy.plan.agent.tasks.container import TASK_LABEL
+from swarmpy.ports import EngineError, ObservedContainer
+from swarmpy.ports.volumes import VolumeError
+
+MAX_READS = 20
+"""Containers read in one tick. With more, they take turns, and the others repeat their last reading."""
+READ_TIMEOUT = 4.0
+VOLUME_INTERVAL = 300.0
+VOLUME_TIMEOUT = 120.0
+VOLUME_REST = 200
+"""After measuring a volume, which reads all its directories, leave it alone for this many times as long."""
+
+
+def memory_limit(task: AssignedTask) -> int:
+    """Return a task's memory limit in bytes, or 0."""
+    return template_view(task.template).resources.limits.memory_bytes
+
+
+def host_use(usage: NodeUsage | None, cores: int) -> Use | None:
+    """Return the host's figures, with the disk that is fullest, or None before the first measurement."""
+    if usage is None or not usage.memory_total_bytes:
+        return None
+    cpu = round(usage.cpu_percent * cores * 10_000)
+    memory = usage.memory_used_bytes
+    if not usage.disks:
+        return Use(cpu, cpu, memory, memory, usage.memory_total_bytes)
+    disk = max(usage.disks, key=lambda one: one.space_percent)
+    return Use(
+        cpu, cpu, memory, memory, usage.memory_total_bytes, disk.used_bytes, disk.used_bytes + disk.free_bytes
+    )
+
+
+@dataclass(slots=True)
+class _Reading:
+    counters: Counters
+    """Before the first reading, the container's start with all counters at 0."""
+    cpu: int = 0
+    is_current: bool = False
+    tried_at: float = float("-inf")
+
+
+class ServiceMeter:
+    """Measures the services that have running tasks on this node."""
+
+    def __init__(self, agent: AgentContext) -> None:
+        self._agent = agent
+        self._readings: dict[str, _Reading] = {}
+        self._sizes: dict[str, int] = {}
+        self._sizes_due: dict[str, float] = {}
+
+    def running(self) -> Iterator[tuple[AssignedTask, ObservedContainer]]:
+        """Yield the tasks whose containers run."""
+        state = self._agent.state
+        for container in state.task_containers:
+            local = state.tasks.get(container.labels.get(TASK_LABEL, ""))
+            if local is not None and container.state in ("running", "paused"):
+                yield local.assigned, container
+
+    async def measure(self) -> dict[str, Use]:
+        """Return the use by service ID. Tasks that the Engine does not report on are left out."""
+        running = list(self.running())
+        self._readings = {
+            one.id: self._readings.get(one.id) or _Reading(Counters(at=one.started_at)) for _, one in running
+        }
+        due = sorted(self._readings, key=lambda key: self._readings[key].tried_at)
+        await asyncio.gather(*map(self._read, due[:MAX_READS]))
+        by_service: dict[str, list[tuple[AssignedTask, ObservedContainer]]] = {}
+        for task, container in running:
+            if self._readings[container.id].is_current:
+                by_service.setdefault(task.service_id, []).append((task, container))
+        return {key: self._add_up(tasks) for key, tasks in by_service.items()}
+
+    async def _read(self, container_id: str) -> None:
+        reading = self._readings[container_id]
+        reading.tried_at = self._agent.clock.monotonic()
+        reading.is_current = False
+        with suppress(EngineError, TimeoutError):
+            async with asyncio.timeout(READ_TIMEOUT):
+                new = await self._agent.engine.usage(container_id)
+            if new is not None:
+                old = reading.counters
+                if new.at > old.at and new.cpu_time >= old.cpu_time:
+                    reading.cpu = 10**6 * (new.cpu_time - old.cpu_time) // (new.at - old.at)
+                reading.counters = new
+                reading.is_current = True
+
+    def _add_up(self, tasks: list[tuple[AssignedTask, ObservedContainer]]) -> Use:
+        cpu = [self._readings[container.id].cpu for _, container in tasks]
+        memory = [self._readings[container.id].counters.memory_bytes for _, container in tasks]
+        largest, _ = tasks[memory.index(max(memory))]
+        volumes = {name for _, container in tasks for name in container.written_volumes}
+        disk = sum(self._sizes.get(name, 0) for name in volumes)
+        return Use(sum(cpu), max(cpu), sum(memory), max(memory), memory_limit(largest), disk)
+
+    def _plain_volumes(self) -> set[str]:
+        """Leave out replicated volumes: reading one would keep it from being unmounted in a failover."""
+        names: set[str] = set()
+        for task, container in self.running():
+            names.update(set(container.written_volumes).difference(task.replicated_volumes))
+        return names - self._agent.state.served_volumes
+
+    async def measure_next_volume(self) -> None:
+        """Measure the volume that is most overdue, if any is due."""
+        started = self._agent.clock.monotonic()
+        names = sorted(self._plain_volumes())
+        self._sizes = {name: self._sizes.get(name, 0) for name in names}
+        self._sizes_due = {name: self._sizes_due.get(name, started) for name in names}
+        name = min(names, key=lambda one: self._sizes_due[one], default=None)
+        if name is None or self._sizes_due[name] > started:
+            return
+        with suppress(EngineError, VolumeError, TimeoutError):
+            async with asyncio.timeout(VOLUME_TIMEOUT):
+                for volume in await self._agent.volumes.find(name):
+                    if volume.on_disk:
+                        self._sizes[name] = await self._agent.volumes.size(volume)
+        ended = self._agent.clock.monotonic()
+        self._sizes_due[name] = ended + max(VOLUME_INTERVAL, VOLUME_REST * (ended - started))

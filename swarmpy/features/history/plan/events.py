@@ -1,0 +1,285 @@
+"""Derives the timeline's events from changes of the cluster state.
+
+Events take their times from the state, so every manager derives the same ones, also when it replays its log.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import TypeVar
+
+from msgspec.structs import replace
+
+from swarmpy.features.history.plan import records, subjects
+from swarmpy.model.kinds import REGISTRY
+from swarmpy.model.lifecycle import TERMINAL, NodeState, TaskState
+from swarmpy.model.objects import Node, Object, Release
+from swarmpy.model.streams.records import MINUTE, Event, MemoryKill, Record
+from swarmpy.plan.orchestrator.failures import failure_message, is_failure, log_task
+from swarmpy.state.cluster_state import ClusterState
+from swarmpy.state.table import Table, changed_ids
+
+T = TypeVar("T", bound=Object)
+
+RELEASE = "release"
+BUILD = "build-failed"
+UPDATE = "update"
+TASK = "task-failed"
+MEMORY = "out-of-memory"
+NODE_DOWN = "node-down"
+NODE_CHANGE = "node-changed"
+FAILOVER = "failover"
+LEADER = "leader"
+REQUESTS = "requests-failed"
+
+COUNTED = (TASK, MEMORY)
+WINDOW = 5 * MINUTE
+"""The repeats of a `COUNTED` kind share a record for this long, so a crash loop takes little space."""
+MAX_TEXT = 300
+
+
+def between(old: ClusterState, new: ClusterState) -> list[Event]:
+    """Return what has happened from one state to the next. The cost follows the number of changes.
+
+    A Raft snapshot, which replaces every table, yields nothing: only the other managers know the right times.
+    """
+    if all(old.table(kind) is not new.table(kind) for kind in REGISTRY.values()):
+        return []
+    sources = (_releases, _builds, _updates, _tasks, _nodes, _failovers)
+    return [event for source in sources for event in source(old, new)]
+
+
+def _changed(old: Table[T], new: Table[T]) -> Iterator[tuple[T | None, T]]:
+    for key in sorted(changed_ids(old, new)):
+        if key in new:
+            yield old.get(key), new[key]
+
+
+def _details(*texts: str) -> tuple[str, ...]:
+    return tuple(" ".join(text.split())[:MAX_TEXT] for text in texts if text)
+
+
+def _origin(commit: str, author: str, message: str) -> str:
+    words = []
+    if commit:
+        words.append(f"commit {commit[:7]}")
+    if author:
+        words.append(f"by {author}")
+    return ": ".join(filter(None, (" ".join(words), message)))
+
+
+def _release_text(release: Release) -> str:
+    outcome = {"running": "began", "superseded": "was superseded"}.get(release.state, release.state)
+    if release.restores:
+        return f"release {release.number} (rollback to {release.restores}) {outcome}"
+    return f"release {release.number} {outcome}"
+
+
+def _releases(old: ClusterState, new: ClusterState) -> Iterator[Event]:
+    for before, release in _changed(old.releases, new.releases):
+        if release.source != "existing" and not (before and before.state == release.state):
+            yield of_release(release)
+
+
+def of_release(release: Release) -> Event:
+    """Return the event for a release in its present state."""
+    message = release.message
+    if not message and release.changed:
+        message = f"changed {', '.join(release.changed)}"
+    # An automatic rollback has the author of the failed commit, but the commit that it returns to.
+    commit = "" if release.restores else release.commit
+    return Event(
+        kind=RELEASE,
+        subject=subjects.of_stack(release.stack),
+        variant=release.id,
+        at=release.created_at,
+        end=max(release.created_at, release.ended_at),
+        text=_release_text(release),
+        details=_details(_origin(commit, release.author, message), release.reason),
+        failed=release.state == "failed",
+        ongoing=release.state == "running",
+        release=release.number,
+    )
+
+
+def _builds(old: ClusterState, new: ClusterState) -> Iterator[Event]:
+    for before, build in _changed(old.builds, new.builds):
+        if build.state == "failed" and not build.release and not (before and before.state == "failed"):
+            yield Event(
+                kind=BUILD,
+                subject=subjects.of_stack(build.stack),
+                variant=build.commit,
+                at=build.created_at,
+                end=max(build.created_at, build.ended_at),
+                text=f"build {build.number} failed",
+                details=_details(
+                    _origin(build.commit, build.author, build.subject), build.reason.partition("\n")[0]
+                ),
+                failed=True,
+            )
+
+
+def _updates(old: ClusterState, new: ClusterState) -> Iterator[Event]:
+    """Yield the updates of services outside stacks, which have no releases."""
+    for before, service in _changed(old.services, new.services):
+        update = service.update
+        if update is None or (before and before.update == update):
+            continue
+        subject = subjects.of_service(service)
+        if not subject.stack:
+            image = service.view.task_template.container.image.partition("@")[0]
+            is_rollback = update.state.startswith("rollback")
+            yield Event(
+                kind=UPDATE,
+                subject=subject,
+                variant=str(update.started_at),
+                at=update.started_at,
+                end=max(update.started_at, update.completed_at or service.updated_at),
+                text=f"{'rollback' if is_rollback else 'update'} to {image}",
+                details=_details(update.message),
+                failed=update.state not in ("updating", "completed"),
+            )
+
+
+def _tasks(old: ClusterState, new: ClusterState) -> Iterator[Event]:
+    for before, task in _changed(old.tasks, new.tasks):
+        if task.status.state not in TERMINAL or (before and before.status.state in TERMINAL):
+            continue
+        service = new.services.get(task.service_id)
+        if service is None or not is_failure(task):
+            continue
+        node = new.nodes.get(task.node_id)
+        at = task.state_since or task.updated_at
+        yield Event(
+            kind=TASK,
+            subject=subjects.of_service(service),
+            variant=f"{task.spec_version} {task.status.state.api_name} {task.status.exit_code}",
+            at=at,
+            end=at,
+            text=failure_message(task).removeprefix("task: ")[:MAX_TEXT],
+            failed=True,
+            nodes=(node.hostname,) if node else (),
+            task=log_task(task),
+        )
+
+
+def _node_event(kind: str, node: Node, at: int, text: str) -> Event:
+    return Event(kind=kind, subject=subjects.of_node(node), variant=text, at=at, end=at, text=text)
+
+
+def _nodes(old: ClusterState, new: ClusterState) -> Iterator[Event]:
+    for key in sorted(changed_ids(old.nodes, new.nodes)):
+        before = old.nodes.get(key)
+        node = new.nodes.get(key)
+        if before is None:
+            continue
+        if node is None:
+            yield _node_event(NODE_CHANGE, before, new.at, "node was removed")
+            continue
+        was_down = before.status.state is NodeState.DOWN
+        is_down = node.status.state is NodeState.DOWN
+        if is_down and not was_down:
+            running = {
+                task.service_id for task in old.tasks_on(key) if task.status.state is TaskState.RUNNING
+            }
+            services = tuple(subjects.of_service(one) for one in old.services if one.id in running)
+            event = _node_event(NODE_DOWN, node, node.status.since, f"node went down: {node.status.message}")
+            yield replace(event, failed=True, services=services)
+        elif was_down and not is_down:
+            yield _node_event(NODE_CHANGE, node, node.status.since, "node came back")
+        if node.view.availability != before.view.availability:
+            yield _node_event(
+                NODE_CHANGE, node, node.updated_at, f"availability set to {node.view.availability}"
+            )
+
+
+def _failovers(old: ClusterState, new: ClusterState) -> Iterator[Event]:
+    for before, volume in _changed(old.replicated_volumes, new.replicated_volumes):
+        if before is None or not before.copies or volume.node_id in ("", before.node_id):
+            continue
+        record = old.volume_on(volume.name, before.node_id)
+        if record is None or not before.is_active:
+            continue
+        source = before.copies[0].node_name
+        target = volume.copies[0].node_name
+        has_failed = before.step == "fencing" or volume.forced
+        verb = "failed" if has_failed else "switched"
+        for name in sorted({user.service for user in record.users}):
+            if service := new.service_named(name):
+                yield Event(
+                    kind=FAILOVER,
+                    subject=subjects.of_service(service),
+                    variant=f"{volume.name} {source} {target}",
+                    at=volume.updated_at,
+                    end=volume.updated_at,
+                    text=f"volume {volume.name} {verb} over from {source} to {target}",
+                    failed=has_failed,
+                    nodes=(source, target),
+                )
+
+
+def of_kill(state: ClusterState, node: Node, kill: MemoryKill) -> Event:
+    """Return the event for a kill that a node has reported."""
+    victim = "a child process" if kill.survived else "a task"
+    limit = f"limit {kill.limit / 2**20:g}MiB" if kill.limit else "no limit set"
+    return Event(
+        kind=MEMORY,
+        subject=subjects.of_service(state.services[kill.service]),
+        variant=victim,
+        at=kill.at,
+        end=kill.at,
+        text=f"out of memory ({limit}): {victim} was killed",
+        failed=True,
+        nodes=(node.hostname,),
+        task=kill.task,
+    )
+
+
+def of_election(at: int, leader: Node, lost: Node | None) -> Event:
+    """Return the event for a new term. `lost` is the previous leader, if it no longer answers."""
+    text = "became the leader"
+    if lost is not None:
+        text += f", because {lost.hostname} stopped responding"
+    return _node_event(LEADER, leader, at, text)
+
+
+def repeated(first: Event, later: Event) -> Event:
+    """Return one event for both. It keeps the first one's cause and task, which a crash loop would erase."""
+    nodes = tuple(sorted({*first.nodes, *later.nodes}))
+    services = tuple(dict.fromkeys(first.services + later.services))
+    return replace(
+        first, end=max(first.end, later.end), count=first.count + later.count, nodes=nodes, services=services
+    )
+
+
+def place(event: Event) -> tuple[int, str]:
+    """Return the time and the key of the record that holds an event."""
+    key = f"{event.kind} {event.subject.id} {event.variant}"
+    if event.kind == MEMORY:  # nodes report independently, so only one node's kills arrive in order
+        key += f" {event.nodes[0]}"
+    if event.kind in COUNTED:
+        return event.at - event.at % WINDOW, key
+    return event.at, key
+
+
+def to_records(events: Iterable[Event], stored: Iterable[Event]) -> list[Record]:
+    """Return the records that add `events` to the `stored` ones. Adding them again changes nothing."""
+    known = {place(event): event for event in stored}
+    changed: dict[tuple[int, str], Event] = {}
+    for event in sorted(events, key=lambda event: event.end):
+        key = place(event)
+        if event.kind not in COUNTED:
+            changed[key] = event
+        elif key not in known or event.at > known[key].end:
+            earlier = changed.get(key) or known.get(key)
+            changed[key] = repeated(earlier, event) if earlier else event
+    return [
+        Record("events", at, key, _version(event), records.pack(event))
+        for (at, key), event in changed.items()
+    ]
+
+
+def _version(event: Event) -> int:
+    if event.kind in COUNTED:
+        return event.count
+    return 0 if event.ongoing else event.end

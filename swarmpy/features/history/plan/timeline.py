@@ -1,0 +1,170 @@
+"""Turns events and failed requests into a timeline: repeats are folded, and each entry shows what it cost."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass, field
+
+from swarmpy.features.history.plan import events, subjects
+from swarmpy.model.streams.records import DAY, HOUR, MINUTE, TICK, Event, Series, Subject
+
+GAPS = (10 * MINUTE, 90 * MINUTE, 6 * HOUR, 90 * DAY)
+SCREEN_ENTRIES = 12
+"""Repeats are folded across the shortest of the `GAPS` that leaves at most this many entries."""
+MARGINS = {
+    events.RELEASE: (0, 0),
+    events.UPDATE: (0, 0),
+    events.NODE_DOWN: (2 * TICK, MINUTE),
+    events.FAILOVER: (2 * TICK, MINUTE),
+    events.TASK: (TICK, TICK),
+    events.MEMORY: (TICK, TICK),
+}
+"""For how long before and after an event a failed request counts for it. Earlier kinds take precedence."""
+MAX_NAMES = 5
+
+
+@dataclass(slots=True)
+class Entry:
+    """An event with its repeats, and the requests to its services in that time."""
+
+    event: Event
+    times: list[int] = field(default_factory=list)
+    requests: int = 0
+    failed_requests: int = 0
+
+    @property
+    def text(self) -> str:
+        """What happened, how often and where."""
+        event = self.event
+        where = f" on {_some(event.nodes)}" if event.nodes else ""
+        if event.kind == events.TASK:
+            tasks = "a task" if event.count == 1 else f"{event.count:,} tasks"
+            return f"{tasks} failed{where}: {event.text}"
+        text = event.text
+        if event.kind == events.MEMORY:
+            text += where
+        if event.count > 1 and event.kind != events.REQUESTS:
+            text += f" ({event.count:,} times)"
+        return text
+
+    @property
+    def details(self) -> tuple[str, ...]:
+        """Further lines about it."""
+        if self.event.services:
+            return (f"it ran tasks of {_some(sorted({one.name for one in self.event.services}))}",)
+        return self.event.details
+
+
+def _some(names: Sequence[str]) -> str:
+    text = ", ".join(names[:MAX_NAMES])
+    if len(names) > MAX_NAMES:
+        text += f" and {len(names) - MAX_NAMES} more"
+    return text
+
+
+def concerns(selected: Subject | None, event: Event) -> bool:
+    """Return whether an event belongs in the timeline of a subject, or with None in that of the cluster."""
+    if selected is None or subjects.includes(selected, event.subject):
+        return True
+    if selected.scope == "node":
+        return selected.name in event.nodes
+    if event.subject.scope == "stack":
+        return event.subject.name == selected.stack
+    return event.kind in (events.NODE_DOWN, events.NODE_CHANGE)  # any node may be a route's way in
+
+
+def with_costs(
+    found: Iterable[Event], hours: Iterable[tuple[int, Series]], since: int, until: int
+) -> list[Entry]:
+    """Return an entry for each event, and entries for the failed requests that coincide with no event.
+
+    `hours` has the services' series, each with the start of its hour. Every request counts for one entry at
+    most, so the entries add up to the failures in the range.
+    """
+    entries = [Entry(event, [event.at]) for event in found]
+    by_hour: dict[int, list[Entry]] = {}
+    for entry in sorted((one for one in entries if one.event.kind in MARGINS), key=_precedence):
+        first, last = _window(entry.event)
+        for hour in range(first - first % HOUR, last + 1, HOUR):
+            by_hour.setdefault(hour, []).append(entry)
+    for hour, series in hours:
+        claimants = [one for one in by_hour.get(hour, ()) if _affects(one.event, series.subject)]
+        if not series.requests or not (claimants or series.errors):
+            continue
+        errors = series.errors or [0] * len(series.requests)
+        unclaimed = set(_ticks(hour, since, until))
+        for entry in claimants:
+            ticks = unclaimed.intersection(_ticks(hour, *_window(entry.event)))
+            unclaimed -= ticks
+            entry.requests += sum(series.requests[tick] for tick in ticks)
+            entry.failed_requests += sum(errors[tick] for tick in ticks)
+        entries += _bursts(hour, series, sorted(tick for tick in unclaimed if errors[tick]))
+    return entries
+
+
+def _precedence(entry: Entry) -> tuple[int, bool, int]:
+    """Where two events of a kind share a tick, a failure comes first, and then the more recent one."""
+    return list(MARGINS).index(entry.event.kind), not entry.event.failed, -entry.event.at
+
+
+def _window(event: Event) -> tuple[int, int]:
+    before, after = MARGINS[event.kind]
+    return event.at - before, event.end + after
+
+
+def _ticks(hour: int, first: int, last: int) -> range:
+    """Return the ticks of an hour that overlap the time from `first` to `last`."""
+    return range(max(0, (first - hour) // TICK), min(HOUR // TICK, (last - hour) // TICK + 1))
+
+
+def _affects(event: Event, service: Subject) -> bool:
+    """A stack's requests also fail when a lost node or a failover takes its database away."""
+    if event.kind in (events.NODE_DOWN, events.FAILOVER):
+        involved = (event.subject, *event.services)
+        return any(one.id == service.id or (one.stack and one.stack == service.stack) for one in involved)
+    return subjects.includes(event.subject, service)
+
+
+def _bursts(hour: int, series: Series, failing: list[int]) -> Iterator[Entry]:
+    """Yield an entry for each run of ticks with failed requests."""
+    runs: list[list[int]] = []
+    for tick in failing:
+        if not runs or (tick - runs[-1][-1]) * TICK > GAPS[0]:
+            runs.append([])
+        runs[-1].append(tick)
+    for run in runs:
+        at = hour + run[0] * TICK
+        end = hour + (run[-1] + 1) * TICK
+        event = Event(
+            kind=events.REQUESTS, subject=series.subject, at=at, end=end, text="5xx responses", failed=True
+        )
+        yield Entry(
+            event, [at], sum(series.requests[run[0] : run[-1] + 1]), sum(series.errors[tick] for tick in run)
+        )
+
+
+def fold(entries: Iterable[Entry]) -> list[Entry]:
+    """Return the entries in order of time, with repeats folded into their first occurrence."""
+    ordered = sorted(entries, key=lambda entry: (entry.event.at, entry.event.release))
+    for gap in GAPS:
+        ordered = _fold(ordered, gap)
+        if len(ordered) <= SCREEN_ENTRIES:
+            break
+    return ordered
+
+
+def _fold(ordered: list[Entry], gap: int) -> list[Entry]:
+    folded: list[Entry] = []
+    latest: dict[tuple[str, Subject, str], Entry] = {}
+    for entry in ordered:
+        event = entry.event
+        key = (event.kind, event.subject, event.variant)
+        if key in latest and event.at - latest[key].event.end <= gap:
+            latest[key].event = events.repeated(latest[key].event, event)
+        else:
+            latest[key] = Entry(event)
+            folded.append(latest[key])
+        latest[key].times += entry.times
+        latest[key].requests += entry.requests
+        latest[key].failed_requests += entry.failed_requests
+    return folded

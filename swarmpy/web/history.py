@@ -1,0 +1,68 @@
+"""Recorded figures, the timeline and past logs for the dashboard."""
+
+from __future__ import annotations
+
+import asyncio
+from urllib.parse import parse_qsl
+
+from swarmpy.client.frames import STDERR, STDOUT
+from swarmpy.web.logs import LogParser, line_text
+from swarmpy.web.upstream import Json, RequestError, Upstream
+
+RANGES = {"hour": (3600, 60), "day": (86_400, 600), "week": (604_800, 3600), "month": (2_592_000, 21_600)}
+"""The seconds that each range covers, and those of one point."""
+MAX_LINES = 3000
+_SELECTORS = {"service": "ref", "stack": "stack", "node": "node"}
+
+
+async def timeline(upstream: Upstream, span: str, reference: str = "") -> Json:
+    """Return what has happened in one of the `RANGES`, which ends now by the manager's clock."""
+    length, _ = RANGES[span]
+    reply: Json = await upstream.get("/swarmpy/v1/history/timeline", since=f"-{length}", ref=reference)
+    return reply
+
+
+async def charts(upstream: Upstream, reference: str, span: str) -> Json:
+    """Return the one series of a service or node, or null for it, with the entries of its timeline."""
+    length, step = RANGES[span]
+    try:
+        figures, events = await asyncio.gather(
+            upstream.get("/swarmpy/v1/history/figures", since=f"-{length}", step=str(step), ref=reference),
+            timeline(upstream, span, reference),
+        )
+    except RequestError as error:
+        if error.status != 404:
+            raise
+        return {"enabled": False}  # a daemon before 0.5.0
+    return events | {"step": step, "series": next(iter(figures["series"]), None)}
+
+
+async def past_logs(upstream: Upstream, scope: str, name: str, since: str, until: str) -> Json:
+    """Return the first lines of a service, stack or node between two Unix times, and what is missing."""
+    query = {_SELECTORS[scope]: name, "since": since, "until": until, "timestamps": "1", "details": "1"}
+    lines: list[Json] = []
+    notices = []
+    parser = LogParser(tty=False)
+    async with upstream.open("GET", "/swarmpy/v1/history/logs", query) as response:
+        async for chunk in response.content.iter_any():
+            for stream, data in parser.frames(chunk):
+                if stream in (STDOUT, STDERR):
+                    lines.append(_line(stream, line_text(data)))
+                else:
+                    notices.append(line_text(data))
+            if len(lines) > MAX_LINES:
+                break
+    return {"lines": lines[:MAX_LINES], "more": len(lines) > MAX_LINES, "notices": notices}
+
+
+def _line(stream: int, text: str) -> Json:
+    """Split off the time and the details, which name the task and its node even if both are gone."""
+    time, _, text = text.partition(" ")
+    pairs, _, text = text.partition(" ")
+    details = dict(parse_qsl(pairs, separator=","))
+    task = details.get("io.swarmpy.service.name", "")
+    slot = details.get("io.swarmpy.task.slot", "0")
+    if slot != "0":
+        task += f".{slot}"
+    node = details.get("io.swarmpy.node.name", "")
+    return {"time": time, "node": node, "task": task, "stderr": stream == STDERR, "text": text}

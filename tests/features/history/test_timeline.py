@@ -1,0 +1,100 @@
+"""Which events the cluster state yields, how they are folded, and what they are said to have cost."""
+
+from hypothesis import given
+from hypothesis import strategies as st
+from msgspec.structs import replace
+
+from swarmpy.features.history.manager.record_writer import RecordWriter
+from swarmpy.features.history.plan import events, records, timeline
+from swarmpy.model.objects import Replica, ReplicatedVolume, VolumeUser
+from swarmpy.model.streams.records import HOUR, MINUTE, TICK, Event, Series, Span, Subject
+from swarmpy.plan.volumes.mounts import new_volume
+from swarmpy.sim.fakes.history_records import SimRecords
+from swarmpy.state.changes import Put
+from swarmpy.state.serialization import load, save
+from tests.features.stacks.test_releases import Releases, app
+
+WEB = Subject("service", "id", "s_web", "s")
+
+
+def event(kind, at, length=0, **fields):
+    return Event(kind=kind, subject=WEB, at=at, end=at + length, text="boom", **fields)
+
+
+def stored(*batches):
+    store = SimRecords()
+    for batch in batches:
+        RecordWriter(store).add_events(batch)
+    return list(records.unpack(store.read(Span("events", 0, 1 << 62)), Event))
+
+
+def folded(found):
+    return timeline.fold(timeline.with_costs(found, [], 0, 1 << 62))
+
+
+class Recorded(Releases):
+    def __init__(self):
+        self.batches = []
+        super().__init__()
+
+    def __setattr__(self, name, value):
+        if name == "state" and hasattr(self, name):
+            self.batches.append(events.between(self.state, value))
+        super().__setattr__(name, value)
+
+
+def test_a_rolled_back_release_is_recorded_once_although_the_log_is_replayed():
+    h = Recorded()
+    h.deploy(app(1))
+    earlier = h.state
+    h.deploy(app("crash"), atomic=True)
+    assert not events.between(earlier, load(save(h.state)))
+    entries = folded(stored(*h.batches))
+    assert [one.text for one in entries if one.event.release] == [
+        "release 1 succeeded",
+        "release 2 failed",
+        "release 3 (rollback to 1) succeeded",
+    ]
+    assert "alice" in entries[0].details[0]
+    assert {one.event.text for one in entries if not one.event.release} == {"non-zero exit (1)"}
+    assert stored(*h.batches, *h.batches) == stored(*h.batches)
+
+
+def test_a_failover_names_both_nodes():
+    h = Recorded()
+    h.deploy(app(1))
+    copies = tuple(Replica(id=name, node_id=f"node-{name}", node_name=name) for name in ("w1", "w2"))
+    volume = ReplicatedVolume(id="v", name="data", size=1, phase="replicated", step="fencing", copies=copies)
+    record = replace(new_volume(h.state, "data", "node-w1"), users=(VolumeUser("web", 1),))
+    before = h.state.with_changes([Put(volume), Put(record)])
+    [found] = events.between(
+        before, before.with_changes([Put(replace(volume, step="", copies=copies[::-1]))])
+    )
+    assert (found.subject.name, found.text) == ("web", "volume data failed over from w1 to w2")
+
+
+def test_a_night_of_crashes_takes_few_records_and_one_entry_with_the_first_task():
+    crashes = [event(events.TASK, at, task=f"t{at}") for at in range(0, 8 * HOUR, 3 * TICK)]
+    found = stored(crashes[:7], crashes[7:])
+    [entry] = folded(found)
+    assert (len(found), entry.text, entry.event.task) == (96, "960 tasks failed: boom", "t0")
+
+
+def test_distant_repeats_are_folded_only_if_the_screen_is_full():
+    hourly = [event(events.MEMORY, hour * HOUR) for hour in range(20)]
+    assert len(folded(hourly[:5])) == 5
+    assert [entry.text for entry in folded(hourly)] == ["boom (20 times)"]
+
+
+@given(
+    st.dictionaries(st.integers(0, 359), st.integers(1, 9), max_size=20),
+    st.lists(
+        st.tuples(st.sampled_from(list(timeline.MARGINS)), st.integers(0, 60), st.integers(0, 30)), max_size=8
+    ),
+)
+def test_every_failed_request_counts_exactly_once(errors, happened):
+    series = Series(WEB, requests=[9] * 360, errors=[errors.get(tick, 0) for tick in range(360)])
+    found = [event(kind, at * MINUTE, length * MINUTE) for kind, at, length in happened]
+    entries = timeline.fold(timeline.with_costs(found, [(0, series)], 0, HOUR))
+    assert sum(entry.failed_requests for entry in entries) == sum(errors.values())
+    assert all(entry.failed_requests <= entry.requests for entry in entries)
