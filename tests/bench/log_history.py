@@ -90,7 +90,7 @@ def idle(cluster: Cluster, samples: Samples) -> None:
 def writing(cluster: Cluster, samples: Samples, rate: int, setting: str, seconds: int) -> None:
     who = switch(cluster, setting)
     name, what = f"writer-{rate}-{setting}", f"{rate:,} lines a second"
-    script = f'while usleep 95000; do echo; done | awk -v batch={rate // 10} -v filler="$1" "$0"'
+    script = f'while usleep 90000; do echo; done | awk -v batch={rate // 10} -v filler="$1" "$0"'
     start(cluster, name, command=("sh", "-c", script, WRITER, FILLER))
     time.sleep(1)
     with daemon_cpu(cluster, samples, what, who):

@@ -9,8 +9,10 @@ import time
 import pytest
 
 from tests.e2e.cluster import Cluster, wait_until
+from tests.e2e.test_restore import pair
 from tests.e2e.test_users import Outsider
 
+__all__ = ["pair"]
 pytestmark = pytest.mark.lab
 
 COUNT = "i=0; while :; do i=$((i+1)); echo tick $i; usleep 100000; done"
@@ -137,7 +139,10 @@ def test_requests_outlast_their_route(cluster: Cluster) -> None:
 
 
 @pytest.mark.full
-def test_the_next_owner_of_a_name_reads_only_its_own(cluster: Cluster, tmp_path) -> None:
+def test_the_next_owner_of_a_name_reads_only_its_own(pair: Cluster, tmp_path) -> None:
+    cluster = pair
+    cluster.swarmpy("swarm", "update", "--api-port", "2376")
+
     def deploy_as(name: str) -> Outsider:
         token = cluster.swarmpy("user", "create", "--role", "deployer", "--stack", "reused", name).stdout
         user = Outsider(cluster, tmp_path, token.strip(), "m1")
@@ -153,7 +158,6 @@ def test_the_next_owner_of_a_name_reads_only_its_own(cluster: Cluster, tmp_path)
     assert second.swarmpy(*search).stdout == "second-secret\n"
     assert cluster.swarmpy(*search).stdout == "first-secret\nsecond-secret\n"
     assert "needs the role admin" in second.swarmpy("system", "purge-logs", "reused", code=1).stderr
-    cluster.swarmpy("user", "rm", "first", "second")
 
 
 @pytest.mark.full
