@@ -199,6 +199,11 @@ class NetworkReconciler:
         self.changed()
 
     @property
+    def is_mesh_failing(self) -> bool:
+        """Whether the last attempt to program the routing mesh failed, as at boot without an Engine."""
+        return p.SetMesh.__name__ in self.problems
+
+    @property
     def lost_peers(self) -> frozenset[str]:
         """The addresses of the nodes that this one does not reach."""
         return self._lost_peers | self._cut_off_peers | self._partitioned_peers

@@ -74,6 +74,7 @@ class Machine(Namespace):
         self.peers = SimpleNamespace(responsive={"b", "c"})
         routing = RouteSettings(http_port=80, https_port=443)
         self.table = SimpleNamespace(routing=routing, peers=("a", "b", "c"), nodes=(), endpoints=())
+        self.network = SimpleNamespace(tables={"ingress": self.table}, is_mesh_failing=False)
         self._thread: threading.Thread | None = None
         peer = f"peer name eth0 address {self.mac} netns {self.pid}"
         lan.sh(f"ip link add {self.name} up master br0 type veth {peer}")
@@ -110,8 +111,7 @@ class Machine(Namespace):
 
     async def _run(self, started: threading.Event) -> None:
         disk = FileDisk(self.directory)
-        network = SimpleNamespace(tables={"ingress": self.table})
-        agent = SimpleNamespace(disk=disk, session=self.session, peers=self.peers, network=network)
+        agent = SimpleNamespace(disk=disk, session=self.session, peers=self.peers, network=self.network)
         self._part = FloatingPart(agent, self.host)
         self._loop = asyncio.get_running_loop()
         await self._part.restore()

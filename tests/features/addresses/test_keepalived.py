@@ -100,8 +100,10 @@ def test_it_fails_over_and_returns_from_a_blackout_without_a_leader_or_a_route(l
         node.session.is_responsive = False
     lan.assert_stays(V4, first)
     first.set_contact(False)
-    lan.successor(V4, first)
+    second = lan.successor(V4, first)
     assert first.report(V4).health == election.CUT_OFF
+    second.network.is_mesh_failing = True
+    assert lan.successor(V4, second) is not first
     for node in lan.nodes:
         node.power_off()
     first.start_daemon()

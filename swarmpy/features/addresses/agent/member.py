@@ -73,7 +73,7 @@ class Member:
     async def run(self) -> None:
         """Take part until the assignment is withdrawn. If this is cancelled, the instance keeps running."""
         async with TaskGroup() as group:
-            watchers = [group.create_task(self._watch_proxy()), group.create_task(self._watch_network())]
+            watchers = [group.create_task(self._watch_health()), group.create_task(self._watch_network())]
             while self.assignment is not None:
                 try:
                     await self._reconcile(self.assignment)
@@ -149,14 +149,17 @@ class Member:
                 "floating address changed: address=%s state=%s health=%s", self._address, state, health
             )
 
-    async def _watch_proxy(self) -> None:
-        """Follow the health path, if there is a route. A draining proxy answers 503, but still serves."""
+    async def _watch_health(self) -> None:
+        """Follow the health path or, without a route, the mesh. A draining proxy serves despite its 503."""
         while True:
             tables = self._agent.network.tables.values()
             routing = next((table.routing for table in tables if table.routing), None)
             status = await self._instance.health_status(routing.http_port) if routing else None
             self._health_status = status
-            passes = status in (None, 200) or (status == 503 and self.draining)
+            if status is None:
+                passes = not self._agent.network.is_mesh_failing
+            else:
+                passes = status == 200 or (status == 503 and self.draining)
             if self._failing.lasts(not passes, election.FAILURE_SECONDS):
                 self._serves = False
             elif passes:
