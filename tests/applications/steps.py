@@ -15,7 +15,7 @@ _SHARED = Edit("compose.yaml", "replicas: 3\n", "      labels: {io.swarmpy.volum
 
 def good(deployment: Deployment) -> None:
     assert f"https://{HOST}" in deployment.release_good()
-    history = deployment.swarmpy("stack", "history", "--format", "{{.State}}", STACK)
+    history = deployment.cluster.swarmpy("stack", "history", "--format", "{{.State}}", STACK).stdout
     assert history.split()[-1] == "succeeded"
 
 

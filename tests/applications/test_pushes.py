@@ -27,8 +27,8 @@ pytestmark = [
 ]
 
 PLANS = {
-    "isso": "migration,crash,errors,write_errors,good,rollback,slow,drain,scale",
-    "vite": "scale,migration,crash,errors,write_errors,good,rollback,slow,drain",
+    "isso": "migration,crash,errors,write_errors,good,slow,rollback,drain,scale",
+    "vite": "scale,migration,crash,errors,write_errors,good,slow,rollback,drain",
 }
 """Every push is atomic, so the step `atomic` is the same as `crash`."""
 

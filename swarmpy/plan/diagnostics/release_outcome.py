@@ -13,7 +13,7 @@ from swarmpy.plan.admission.held_services import hold_status
 from swarmpy.plan.canary import notes as canary_notes
 from swarmpy.plan.diagnostics import earlier_failures
 from swarmpy.plan.orchestrator import progress
-from swarmpy.plan.orchestrator.failures import Failing, find_failing
+from swarmpy.plan.orchestrator.failures import Failing, failure_message, find_failing, update_failures
 from swarmpy.plan.orchestrator.slots import service_slots
 from swarmpy.plan.releases import history, specs
 from swarmpy.plan.volumes import checkpoints, conversions
@@ -85,11 +85,19 @@ def _judge_service(
     undone = phase.startswith("rollback") and kept and kept.id != specs.of_service(state, service).id
     stuck = phase.endswith("paused") and (service.name in release.changed or not counts.converged)
     if update and (undone or stuck):
-        return Verdict("failed", update.message + (f"; {failing.cause}" if failing else ""))
+        return Verdict("failed", update.message + _cause(state, service, failing))
     if problem := _problem(now, state, service, failing, elapsed):
         return Verdict("failed", problem)
     verdict = _judge_conversion(now, state, release, service)
     return verdict or _judge_tasks(now, state, release, service, counts, failing)
+
+
+def _cause(state: ClusterState, service: Service, failing: Failing | None) -> str:
+    """Return why the tasks of a failed update ended, as a suffix. After a rollback, none is `failing`."""
+    if failing:
+        return f"; {failing.cause}"
+    last = max(update_failures(state, service), key=lambda task: task.state_since, default=None)
+    return f"; {failure_message(last)}" if last else ""
 
 
 def _judge_tasks(
