@@ -1,6 +1,6 @@
 """Installs swarmpy on two bare Debian 13 machines, joins them, and upgrades and reboots them over ssh.
 
-The manager starts with 0.3.0. The worker has this version, and runs the commands as a user with sudo. This module runs
+The manager starts with the last release. The worker has this version, and runs the commands as a user with sudo. This module runs
 on the host, so that a step may reboot a machine. The steps build on each other and raise AssertionError.
 """
 
@@ -19,7 +19,7 @@ from swarmpy import __version__
 from tests.qemu.errors import MachineError
 from tests.qemu.image import ROOT
 from tests.qemu.machine import PROJECT_DIR, Machine
-from tests.upgrade.release import COMMITS
+from tests.upgrade.release import COMMITS, LATEST
 
 MANAGER_ADDRESS, WORKER_ADDRESS = "10.0.3.1", "10.0.3.2"
 PREPARE = """set -e
@@ -48,7 +48,7 @@ FLAGS = "--all --ssh-user admin --allow-downtime"
 def install(manager: Machine, worker: Machine) -> None:
     """The installer brings the Engine and its CLI, which is a package of its own in Debian 13."""
     with tempfile.TemporaryDirectory() as place:
-        subprocess.run(["git", "archive", "-o", f"{place}/old.tar", COMMITS["0.3.0"]], cwd=ROOT, check=True)
+        subprocess.run(["git", "archive", "-o", f"{place}/old.tar", COMMITS[LATEST]], cwd=ROOT, check=True)
         manager.bring(Path(place), ["old.tar"])
     manager.run(f"cd {PROJECT_DIR} && tar -xf old.tar")
     with ThreadPoolExecutor() as pool:
@@ -71,7 +71,7 @@ def join(manager: Machine, worker: Machine) -> None:
     manager.run(f"swarmpy init --advertise-addr {MANAGER_ADDRESS} --dispatcher-heartbeat 120s")
     token = manager.run("swarmpy join-token -q worker").strip()
     worker.run(f"swarmpy join --token {token} {MANAGER_ADDRESS}:2377")
-    _await_output(manager, NODES, ["m1 0.3.0 Ready Active", MAINTAINED[1]])
+    _await_output(manager, NODES, [f"m1 {LATEST} Ready Active", MAINTAINED[1]])
 
 
 def serve(manager: Machine, worker: Machine) -> None:

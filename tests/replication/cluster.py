@@ -78,6 +78,14 @@ class Node:
     def __repr__(self) -> str:
         return self.name
 
+    def use_release(self, directory: Path) -> None:
+        """Make the daemon start from an older swarmpy in `directory`, until `upgrade`."""
+        (self.directory / "out/release").symlink_to(directory)
+
+    def upgrade(self) -> None:
+        """Stop the older daemon, which init.sh then replaces with this version."""
+        self.run("rm /run/out/release; kill $(cat /run/daemon.pid)")
+
     def boot(self) -> None:
         """Power on, and wait until the daemon answers."""
         settings = {

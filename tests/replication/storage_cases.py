@@ -52,7 +52,7 @@ def cluster(tmp_path_factory):
         subprocess.run(["mkfs.xfs", "-qf", xfs.directory / "disk"], check=True)
         older = tmp_path_factory.mktemp("release")
         release.check_out(older, "0.4.0")
-        (btrfs.directory / "out/release").symlink_to(older)
+        btrfs.use_release(older)
         on_each(made.nodes, Node.boot)
         made.load(postgres.archive(IMAGE))
         manager.run(f"swarmpy init --advertise-addr {manager.address}")
@@ -88,7 +88,7 @@ def test_deployment_announces_the_stop_and_ends_with_two_current_copies(cluster,
 def test_upgrade_reports_the_copy_and_keeps_it_in_service(cluster, writers):
     manager, btrfs, _ = cluster.nodes
     container = btrfs.run("docker ps -q")
-    btrfs.run("rm /run/out/release; kill $(cat /run/daemon.pid)")
+    btrfs.upgrade()
     wait_for("the report", lambda: "unsafe on btrfs" in manager.run("swarmpy volume ls"))
     assert "Unsafe file system" in manager.run(DOCTOR)
     writers.check()

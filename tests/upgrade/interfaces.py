@@ -1,6 +1,6 @@
 """What a version offers by name: commands, flags, routes, labels, metrics and exports.
 
-As a script, it prints the `interfaces` or the `exports` of 0.3.0. So it imports only what that version has.
+As a script, it prints the `interfaces` or the `exports` of the release on the path. So it imports only what 0.3.0 has.
 """
 
 from __future__ import annotations
@@ -91,11 +91,19 @@ def interfaces(routes: Iterable[tuple[str, str]]) -> dict[str, set[str]]:
     return found
 
 
-async def routes_of_0_3() -> list[tuple[str, str]]:
-    server = ApiServer(Mock(control=None), "unix:///nonexistent", entropy=Mock(), clock=Mock())
+async def routes_of_release() -> list[tuple[str, str]]:
+    node, engine = Mock(control=None), "unix:///nonexistent"
+    has_features = (PACKAGE / "features").is_dir()
     with tempfile.TemporaryDirectory() as directory:
+        if has_features:
+            features = daemon.SystemDependencies._make_features(Mock(_state_dir=Path(directory)))
+            server = daemon._make_api(node, Mock(features=features), engine, Path(directory))
+        else:
+            server = ApiServer(node, engine, entropy=Mock(), clock=Mock())
         await server.start(Path(directory, "api.sock"))
         await server.stop()
+    if has_features:
+        return [(route.method, route.path) for route in server.routes.all]
     return [(method, path) for method, path, _ in server.routes.all]
 
 
@@ -111,7 +119,7 @@ def main(kind: str) -> None:
         for module, names in exports():
             print(module, *names)
     else:
-        for subject, words in sorted(interfaces(asyncio.run(routes_of_0_3())).items()):
+        for subject, words in sorted(interfaces(asyncio.run(routes_of_release())).items()):
             print(f"{subject}:", *sorted(words))
 
 

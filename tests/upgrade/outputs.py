@@ -59,10 +59,10 @@ def get(cluster: Cluster, path: str):
     return json.loads(body)
 
 
-def of_api(cluster: Cluster) -> Fields:
+def of_api(cluster: Cluster, paths: list[str] = PATHS) -> Fields:
     """Return the fields of the API's replies, and the labels of each metric."""
     found = set()
-    for path in PATHS:
+    for path in paths:
         found.update(fields(get(cluster, path), path))
     for family in text_string_to_metric_families(scrape_all(cluster)):
         for sample in family.samples:
@@ -70,10 +70,10 @@ def of_api(cluster: Cluster) -> Fields:
     return found
 
 
-def of_cli(cluster: Cluster) -> Fields:
+def of_cli(cluster: Cluster, commands: list[str] = LISTS) -> Fields:
     """Return the JSON fields of the commands that list something, and their columns by position."""
     found = set()
-    for command in LISTS:
+    for command in commands:
         for line in cluster.swarmpy(*command.split(), "--format", "json").stdout.splitlines():
             found.update(fields(json.loads(line), f"{command} --format json"))
         header = cluster.swarmpy(*command.split()).stdout.splitlines()[0]

@@ -10,6 +10,7 @@ import subprocess
 import sys
 import tarfile
 import time
+from contextlib import ExitStack
 from pathlib import Path
 
 from swarmpy.lab import cluster as lab_cluster
@@ -18,14 +19,26 @@ from swarmpy.lab.layout import Lab
 from tests.bench_lab import temporary_lab
 from tests.e2e.cluster import WEB_1, WEB_2, Cluster, wait_until
 from tests.e2e.test_notifications import webhook
+from tests.upgrade import followed
 from tests.webhook import Webhook, serving
 
 COMMITS = {"0.1.0": "29c705f", "0.2.0": "b7f796c", "0.3.0": "cf81b21", "0.4.0": "ddb69e9c"}
+LATEST = list(COMMITS)[-1]
+
+
+def since(first: str) -> list[str]:
+    """Return that release and all later ones."""
+    versions = list(COMMITS)
+    return versions[versions.index(first) :]
+
+
 HERE = Path(__file__).parent
-STATES = {version: HERE / f"state-{version}.tar.gz" for version in ("0.1.0", "0.2.0", "0.3.0")}
-BACKUPS = {version: HERE / f"cluster-{version}.backup" for version in ("0.2.0", "0.3.0")}
-OTHER_FILES = HERE / "files-0.3.0.tar.gz"
+STATES = {version: HERE / f"state-{version}.tar.gz" for version in COMMITS}
+BACKUPS = {version: HERE / f"cluster-{version}.backup" for version in since("0.2.0")}
+OTHER_FILES = {version: HERE / f"files-{version}.tar.gz" for version in since("0.3.0")}
 """A snapshot repository, volume marks, a user's contexts and a manager's file of notifications."""
+REPLICAS = {version: HERE / f"replica-{version}.tar.gz" for version in since("0.4.0")}
+"""The primary's files about a replicated volume, and its cluster's backup. replica.py writes them."""
 MARK = "swarmpy-mark.json"
 SHOP = """
 services:
@@ -79,7 +92,7 @@ def use_features_of_0_2(cluster: Cluster) -> None:
     cluster.swarmpy("exec", "db", "sh", "-c", "echo row >/data/table")
 
 
-def use_features_of_0_3(cluster: Cluster, hook: Webhook) -> None:
+def use_features_of_0_3(cluster: Cluster, hook: Webhook, version: str) -> None:
     """Create the routed stack `shop` with a canary that waits at 25%; its deployer, with the context `prod`; a
     receiver; and a snapshot with a pushed image and the volume `notes`, which has moved from w1 to m1.
     """
@@ -109,7 +122,7 @@ def use_features_of_0_3(cluster: Cluster, hook: Webhook) -> None:
     cluster.swarmpy("notify", "add", "--name", "ops", "-", stdin=hook.url)
     repository = ("--repo", str(folder / "repository"), "--password-file", "-", "--force")
     settings = ("--schedule", "none", "--keep", "last=5")
-    cluster.swarmpy("snapshot", "configure", *repository, *settings, stdin=passphrase("0.3.0"), seconds=200)
+    cluster.swarmpy("snapshot", "configure", *repository, *settings, stdin=passphrase(version), seconds=200)
     cluster.swarmpy("snapshot", "create", seconds=200)
 
 
@@ -146,7 +159,7 @@ def write_state(cluster: Cluster, version: str) -> None:
     STATES[version].write_bytes(pack({name: files[name] for name in files if not name.startswith(left_out)}))
 
 
-def write_other_files(cluster: Cluster, release: tuple[str, ...]) -> None:
+def write_other_files(cluster: Cluster, release: tuple[str, ...], version: str) -> None:
     """A manager's file of notifications has content only briefly, or while quorum is lost."""
     lab = cluster.lab
     labs.start(lab, lab.node("m1"), "daemon", wrapper=release)
@@ -163,14 +176,14 @@ def write_other_files(cluster: Cluster, release: tuple[str, ...]) -> None:
     }
     for name in ("m1", "w1"):
         files[f"{name}/{MARK}"] = lab.node_dir(lab.node(name)) / "docker/volumes/notes" / MARK
-    OTHER_FILES.write_bytes(pack(files))
+    OTHER_FILES[version].write_bytes(pack(files))
     for kind in ("exports", "interfaces"):
         listed = subprocess.check_output([*release, sys.executable, HERE / "interfaces.py", kind])
-        (HERE / f"{kind}-0.3.0.txt").write_bytes(listed)
+        (HERE / f"{kind}-{version}.txt").write_bytes(listed)
 
 
 def main(version: str) -> None:
-    options = {"workers": 1, "underlay": "wireguard"} if version == "0.3.0" else {"workers": 0}
+    options = {"workers": 1, "underlay": "wireguard"} if version in since("0.3.0") else {"workers": 0}
     with temporary_lab("release", managers=1, with_cluster=False, **options) as lab:
         release = check_out(lab.folder / "release", version)
         settings = lab.folder / "release/swarmpy/adapters/raft/settings.py"  # so that there is a snapshot too
@@ -179,16 +192,19 @@ def main(version: str) -> None:
         )
         form(lab, release)
         cluster = with_contexts(lab, release)
-        with serving(webhook(cluster)) as hook:
-            if version == "0.3.0":  # first, so that the snapshot has no image with busybox
-                use_features_of_0_3(cluster, hook)
+        with serving(webhook(cluster)) as hook, ExitStack() as servers:
+            if version in since("0.3.0"):  # first, so that the snapshot has no image with busybox
+                use_features_of_0_3(cluster, hook, version)
+            if version in since("0.4.0"):
+                servers.enter_context(followed.blog(cluster))
+            if cluster.workers:
                 cluster.swarmpy("node", "update", "--availability", "pause", "w1")
             use_features_of_0_1(cluster)
             if version != "0.1.0":
                 use_features_of_0_2(cluster)
             write_state(cluster, version)
-            if version == "0.3.0":
-                write_other_files(cluster, release)
+            if version in since("0.3.0"):
+                write_other_files(cluster, release, version)
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""A cluster of 0.3.0 that uses routes, a canary, users, snapshots and WireGuard is upgraded node by node."""
+"""An older cluster that uses routes, a canary, users, snapshots and WireGuard is upgraded node by node."""
 
 import os
 
@@ -26,10 +26,15 @@ def lab():
     labs.down(made.name, print)
 
 
+@pytest.fixture(params=release.since("0.3.0"))
+def version(request):
+    return request.param
+
+
 @pytest.fixture
-def old(lab):
-    """The cluster, as the CLI of 0.3.0 reaches it."""
-    wrapper = release.check_out(lab.folder / "release", "0.3.0")
+def old(lab, version):
+    """The cluster, as the CLI of its release reaches it."""
+    wrapper = release.check_out(lab.folder / "release", version)
     release.form(lab, wrapper)
     return release.with_contexts(lab, wrapper)
 
@@ -53,16 +58,16 @@ def new_answers(cluster, node):
 
 
 def as_deployer(cluster, *arguments):
-    """Run the CLI on the outside client, with the context and the token that 0.3.0 stored."""
+    """Run the CLI on the outside client, with the context and the token that the release stored."""
     return cluster.exec_on("c1", *cluster.cli, "--context", "prod", *arguments).stdout
 
 
 @pytest.mark.timeout(900)
-def test_the_features_of_0_3_work_during_an_upgrade_and_after_it(lab, old, hook):
+def test_the_features_of_0_3_work_during_an_upgrade_and_after_it(lab, old, hook, version):
     cluster = release.with_contexts(lab)
     names = cluster.workers + cluster.managers
     old.swarmpy("swarm", "update", "--dispatcher-heartbeat", "60s")
-    release.use_features_of_0_3(old, hook)
+    release.use_features_of_0_3(old, hook, version)
     release.use_features_of_0_2(old)
     old.swarmpy("exec", "notes", "sh", "-c", "echo later >/data/file")
     wait_served(old)

@@ -1,4 +1,4 @@
-"""The snapshot repository, volume marks, contexts and file of notifications that 0.3.0 wrote are understood."""
+"""The snapshot repository, volume marks, contexts and file of notifications that releases wrote are understood."""
 
 import subprocess
 
@@ -22,16 +22,21 @@ from tests.upgrade.release import BACKUPS, OTHER_FILES, passphrase
 from tests.upgrade.test_stored_state import check_features_of_0_3
 
 
+@pytest.fixture(scope="module", params=list(OTHER_FILES))
+def version(request):
+    return request.param
+
+
 @pytest.fixture
-def files(tmp_path):
-    subprocess.run(["tar", "-xzf", OTHER_FILES, "--no-same-owner", "-C", tmp_path], check=True)
+def files(tmp_path, version):
+    subprocess.run(["tar", "-xzf", OTHER_FILES[version], "--no-same-owner", "-C", tmp_path], check=True)
     return tmp_path
 
 
 @pytest.fixture(scope="module")
-def state():
+def state(version):
     """That of the cluster that wrote the files."""
-    return backup_file.read(BACKUPS["0.3.0"].read_bytes(), passphrase("0.3.0")).state
+    return backup_file.read(BACKUPS[version].read_bytes(), passphrase(version)).state
 
 
 def test_the_marks_of_a_moved_volume_say_where_its_data_is(files, state):
@@ -45,7 +50,7 @@ def test_the_marks_of_a_moved_volume_say_where_its_data_is(files, state):
 def test_a_context_has_the_token_of_its_user(files, state, monkeypatch):
     monkeypatch.setenv("XDG_CONFIG_HOME", str(files))
     context = contexts.load().get("prod")
-    [user] = state.users
+    [user] = [one for one in state.users if one.name == "ci"]
     assert context.host.startswith("tcp://")
     assert [one.digest for one in user.credentials] == [user_tokens.digest(context.token.encode())]
 
@@ -61,19 +66,19 @@ async def test_a_manager_remembers_whom_it_told_of_lost_quorum(files, state):
 
 @pytest.mark.restic
 @pytest.mark.root
-async def test_a_snapshot_gives_back_its_state_image_and_volume(files, state):
+async def test_a_snapshot_gives_back_its_state_image_and_volume(files, state, version):
     async def progress(_received):
         pass
 
     restic = make_restic(files / "cache", "here")
-    repository = Repository(location=str(files / "repository"), password=passphrase("0.3.0"))
+    repository = Repository(location=str(files / "repository"), password=passphrase(version))
     [listed] = manifests(await restic.snapshots(repository, host_of(state.cluster.id)))
     manifest = await read_manifest(restic, repository, listed.id)
-    assert (manifest.swarmpy_version, manifest.errors) == ("0.3.0", ())
+    assert (manifest.swarmpy_version, manifest.errors) == (version, ())
     assert set(manifest.tags) == set(listed.tags)
 
     saved = (await load_state(restic, repository, manifest.cluster)).state
-    check_features_of_0_3(saved)
+    check_features_of_0_3(saved, version)
     assert check(saved) == []
 
     store, wanted = FileBlobStore(files / "images"), blob_sizes(saved.images)
@@ -83,6 +88,8 @@ async def test_a_snapshot_gives_back_its_state_image_and_volume(files, state):
 
     [volume] = manifest.volumes
     assert (volume.name, volume.node_name) == ("notes", "m1")
+    has_own_repository = bool(volume.directory)
+    assert has_own_repository == (version != "0.3.0")
     await restic.restore(within(repository, volume.directory), volume.restic_id, str(files / "out"))
     restored = files / "out/_data/file"
     assert (restored.read_text(), restored.stat().st_mode & 0o777) == ("saved\n", 0o640)

@@ -19,46 +19,73 @@ from swarmpy.sim.checkers.invariants import check
 from swarmpy.streams import backup_file
 from tests.adapters.raft.fakes import FakeClock, FakeEntropy, FakeTransport, Network
 from tests.adapters.raft.one_member import wait_until_leader
-from tests.upgrade.release import BACKUPS, STATES, passphrase
+from tests.upgrade.followed import BRANCH, PREVIEW, PREVIEW_HOST
+from tests.upgrade.release import BACKUPS, STATES, passphrase, since
+
+
+def without_blog(objects):
+    """Leave out what belongs to the followed stack and its preview, which only 0.4.0 and later have."""
+    return [one for one in objects if "blog" not in one.name]
 
 
 def check_features_of_0_2(state):
     assert state.named(REGISTRY["secret"], "password").data == b"second"
     assert state.named(REGISTRY["config"], "settings").data == b"a=1"
-    assert [image.tags for image in state.images if image.name != "text:1"] == [("pushed:1",)]
-    assert [volume.name for volume in state.volumes if volume.name != "notes"] == ["data"]
+    assert [image.tags for image in without_blog(state.images) if image.name != "text:1"] == [("pushed:1",)]
+    assert [volume.name for volume in without_blog(state.volumes) if volume.name != "notes"] == ["data"]
     assert [task.status.state.api_name for task in state.tasks_of(state.service_named("migrate").id)] == [
         "complete"
     ]
     assert state.service_named("yearly").view.labels["io.swarmpy.schedule"] == "@yearly"
 
 
-def check_features_of_0_3(state):
+def check_features_of_0_3(state, version):
     web = state.service_named("shop_web")
     assert sorted(route.host for route in web.view.routes) == ["secure.test", "shop.test"]
     assert (web.canary.state, web.canary.percent) == ("running", 25)
     assert [(one.host, one.issuer, bool(one.key)) for one in state.certificates] == [
         ("secure.test", "internal", True)
     ]
-    assert sorted((one.number, one.message, one.state) for one in state.releases) == [
+    assert sorted((one.number, one.message, one.state) for one in state.releases if one.stack == "shop") == [
         (1, "first", "succeeded"),
         (2, "second", "running"),
     ]
-    assert [(user.name, user.role, user.stacks) for user in state.users] == [("ci", "deployer", ("shop",))]
-    assert [sorted(one.grants) for one in state.grants] == [["host=secure.test", "host=shop.test"]]
+    assert [(user.name, user.role, user.stacks) for user in without_blog(state.users)] == [
+        ("ci", "deployer", ("shop",))
+    ]
+    assert sorted(state.grants["shop"].grants) == ["host=secure.test", "host=shop.test"]
     assert [receiver.name for receiver in state.receivers] == ["ops"]
     cluster = state.cluster
     assert (cluster.api.port, cluster.volume_affinity, cluster.disk_threshold) == (2376, "auto", 85)
-    assert (cluster.log_rotation, cluster.ingress_isolation) == (True, False)
-    assert cluster.snapshots.repository.password == passphrase("0.3.0")
+    assert (cluster.log_rotation, cluster.ingress_isolation) == (True, version != "0.3.0")
+    assert cluster.snapshots.repository.password == passphrase(version)
     assert cluster.wireguard is not None
+
+
+def check_features_of_0_4(state):
+    blog, preview = state.follows["blog"], state.follows[PREVIEW]
+    assert blog.repository.url.startswith("ssh://git@")
+    assert blog.repository.host_key.startswith("ssh-ed25519 ")
+    assert "PRIVATE KEY" in blog.repository.private_key
+    settings = blog.settings
+    assert (settings.branch, settings.previews, settings.limits.memory) == ("main", "feature/*", 512 << 20)
+    assert settings.variables == {"PASSWORD": "production-password"}
+    assert settings.preview_variables == {"PASSWORD": "preview-password"}
+    assert (preview.parent, preview.branch, preview.host) == ("blog", BRANCH, PREVIEW_HOST)
+    assert sorted((one.stack, one.subject, one.state, bool(one.log)) for one in state.builds) == [
+        ("blog", "First", "succeeded", True),
+        (PREVIEW, "Cart", "succeeded", True),
+    ]
+    assert state.users[blog.user_id].stacks == ("blog",)
+    assert {"blog_posts", f"{PREVIEW}_posts"} <= {volume.name for volume in state.volumes}
+    assert (blog.compose_env_files, state.cluster.history_bytes) == (False, 0), "later defaults do not apply"
 
 
 def check_agent_files_of_0_3(disk, state, node_id):
     """A file that cannot be read counts as empty, so each must be seen to have its content."""
     disks, tunnel = load_disks(disk), load_tunnel(disk)
     assert disks.threshold == 85
-    assert len(disks.ledger.used_at) == 3
+    assert len(disks.ledger.used_at) == 3 + len(state.builds.rows)  # each build made one image
     assert (len(tunnel.keys), tunnel.config.settings) == (1, state.cluster.wireguard)
     assert [peer.node_id for peer in tunnel.config.peers] == [
         one.id for one in state.nodes if one.id != node_id
@@ -71,12 +98,16 @@ def test_a_backup_opens(version):
     state = backup.state
     assert backup.manifest.swarmpy_version == version
     check_features_of_0_2(state)
-    if version == "0.3.0":
-        check_features_of_0_3(state)
+    if version in since("0.3.0"):
+        check_features_of_0_3(state, version)
+    if version in since("0.4.0"):
+        check_features_of_0_4(state)
     assert check(state) == []
 
 
-@pytest.mark.parametrize(("version", "level", "tasks"), [("0.1.0", 0, 3), ("0.2.0", 1, 4), ("0.3.0", 2, 8)])
+@pytest.mark.parametrize(
+    ("version", "level", "tasks"), [("0.1.0", 0, 3), ("0.2.0", 1, 4), ("0.3.0", 2, 8), ("0.4.0", 3, 12)]
+)
 async def test_a_state_directory_loads(tmp_path, version, level, tasks):
     subprocess.run(["tar", "-xzf", STATES[version], "--no-same-owner", "-C", tmp_path], check=True)
     assert any("snap" in path.name for path in (tmp_path / "raft").iterdir())
@@ -97,7 +128,10 @@ async def test_a_state_directory_loads(tmp_path, version, level, tasks):
     state = store.state
     assert (state.cluster.id, state.cluster.feature_level) == (member.cluster_id, level)
     assert state.nodes[member.node_id].view.labels["rack"] == "1"
-    assert {network.name for network in state.networks} - {"shop_default"} == {"back", "ingress"}
+    assert {network.name for network in without_blog(state.networks)} - {"shop_default"} == {
+        "back",
+        "ingress",
+    }
     assert [container.name for container in state.standalone_containers] == ["standalone"]
     web = state.service_named("web")
     assert web.view.task_template.container.env == ("A=2",)
@@ -107,11 +141,14 @@ async def test_a_state_directory_loads(tmp_path, version, level, tasks):
     assert len(running) == tasks
     local = {task for task, node in running.items() if node == member.node_id}
     assert local <= {task.assigned.id for task in journal.load(disk).tasks}
-    assert set(journal.load_networks(disk).tables) == set(state.networks.rows)
+    attached = {one.network_id for task in local for one in state.tasks[task].networks}
+    assert set(journal.load_networks(disk).tables) == attached != set()
     if level:
         check_features_of_0_2(state)
     if level > 1:
-        check_features_of_0_3(state)
+        check_features_of_0_3(state, version)
         check_agent_files_of_0_3(disk, state, member.node_id)
+    if level > 2:
+        check_features_of_0_4(state)
     assert check(state) == []
     assert reconcile.plan(state.at, state).changes == ()

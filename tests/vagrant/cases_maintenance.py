@@ -1,4 +1,4 @@
-"""One manager and two workers go from 0.3.0 to this version by one command, and are rebooted by one. Then
+"""One manager and two workers go from the last release to this version by one command, and are rebooted by one. Then
 their database gets a replicated volume, and its machine loses power.
 
 Run by `make test-vagrant`; the cases build on each other.
@@ -18,7 +18,7 @@ import pytest
 
 from swarmpy import __version__
 from tests import postgres
-from tests.upgrade.release import COMMITS
+from tests.upgrade.release import COMMITS, LATEST
 from tests.vagrant.box import ROOT
 from tests.vagrant.lab import BARE, HEARTBEAT_SECONDS, VagrantLab, until
 
@@ -33,7 +33,7 @@ ROLES = ("primary", "secondary")
 @pytest.fixture(scope="module")
 def machines(lab: VagrantLab, tmp_path_factory: pytest.TempPathFactory) -> Iterator[VagrantLab]:
     folder = tmp_path_factory.mktemp("old")
-    subprocess.run(["git", "archive", "-o", folder / "old.tar", COMMITS["0.3.0"]], cwd=ROOT, check=True)
+    subprocess.run(["git", "archive", "-o", folder / "old.tar", COMMITS[LATEST]], cwd=ROOT, check=True)
     lab.up_bare_machines()
 
     def install(name: str) -> None:
@@ -48,7 +48,7 @@ def machines(lab: VagrantLab, tmp_path_factory: pytest.TempPathFactory) -> Itera
     token = lab.ssh("b1", "sudo swarmpy join-token -q worker")
     for name in ("b2", "b3"):
         lab.ssh(name, f"sudo swarmpy join --token {token} {BARE['b1']}:2377", check=False)
-    until(lambda: lab.ssh("b1", NODES).splitlines() == ["0.3.0 Ready Active"] * 3, "0.3.0 is Ready")
+    until(lambda: lab.ssh("b1", NODES).splitlines() == [f"{LATEST} Ready Active"] * 3, f"{LATEST} is Ready")
     start_database(lab, folder / "postgres.tar")
     yield lab
     lab.vagrant("destroy", "--force")

@@ -1,0 +1,57 @@
+"""The followed stack `blog` and its preview, as 0.4.0 can set them up."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from swarmpy.lab import lab as labs
+from swarmpy.lab.layout import REGISTRY
+from tests.e2e.cluster import WEB_1, Cluster
+from tests.features.git.server import Project
+from tests.features.git.test_lab import Site
+
+BRANCH = "feature/cart"
+PREVIEW = "blog-feature-cart-0508d660"
+PREVIEW_HOST = "feature-cart.preview.test"
+COMPOSE = """
+x-fast: &fast {stop_grace_period: 1s, deploy: {update_config: {monitor: 1s}}}
+services:
+  web:
+    <<: *fast
+    build: .
+    x-routes: [{host: blog.test, tls: "off"}]
+  db:
+    <<: *fast
+    image: registry:5000/sleeper
+    environment: {PASSWORD: $PASSWORD}
+    volumes: ["posts:/data"]
+volumes: {posts: {}}
+"""
+
+
+@contextmanager
+def blog(cluster: Cluster) -> Iterator[Site]:
+    """Run a git server, and deploy `blog` and the preview of one branch from it."""
+    lab = cluster.lab
+    server = lab.node(REGISTRY)
+    project = Project(lab.folder / "git")
+    project.push(
+        "First", {"compose.yaml": COMPOSE, "Dockerfile": f"FROM {WEB_1}\nCOPY page /\n", "page": "1"}
+    )
+    commit = project.push("Cart", {"page": "cart"}, BRANCH)
+    for name in ("production", "preview"):
+        (project.folder / name).write_text(f"PASSWORD={name}-password\n")
+    with project.served(server.address, 22, labs.node_command(lab, server, [])) as url:
+        site = Site(cluster, project, url, project.folder / "messages")
+        site.run("grant", "add", "blog", "host=blog.test")
+        site.follow(
+            "blog",
+            f"--env-file={project.folder / 'production'}",
+            f"--preview-env-file={project.folder / 'preview'}",
+            "--previews=feature/*",
+            "--preview-domain=preview.test",
+            "--build-memory=512m",
+        )
+        site.ended(PREVIEW, commit, "succeeded")
+        yield site
