@@ -1,6 +1,7 @@
 """Runs `make` as on a fresh installation of another Debian release, in a temporary root. Needs root.
 
-python -m tests.debian_root SUITE WORD...      for example: trixie test-quick
+python -m tests.debian_root SUITE WORD...         for example: trixie test-quick
+python -m tests.debian_root SUITE -- COMMAND...   another command than `make`, such as .ci/run
 
 The root has a copy of the working tree, and installs what it needs itself. It shares this machine's kernel and network.
 """
@@ -13,6 +14,7 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 
 from tests import debian
@@ -50,18 +52,25 @@ cd /{PROJECT_DIR}
 
 def make(suite: str, words: Sequence[str]) -> int:
     """Return the exit status of `make WORDS` in a new root of `suite`. Raises DownloadError."""
+    return run_in_new_root(suite, ["make", *words])
+
+
+def run_in_new_root(suite: str, command: Sequence[str]) -> int:
+    """Return the exit status of a command in a new root of `suite`. Raises DownloadError."""
     with tempfile.TemporaryDirectory(prefix="swarmpy-root-", dir="/var/tmp") as place:
         root = Path(place, "root")
         bootstrap(suite, root)
         copy_project(root / PROJECT_DIR)
-        return run(root, ["make", *words])
+        return run(root, command)
 
 
 def bootstrap(suite: str, root: Path) -> None:
     """Install a minimal system in `root`. Raises DownloadError."""
     subprocess.run([ROOT / "tools/setup.sh", "debootstrap"], check=True)
     print(f"Installing Debian {suite} in {root}", flush=True)
-    command = ["debootstrap", "--variant=minbase", f"--include={PACKAGES}", suite, root, debian.mirror()]
+    command = ["debootstrap", "--variant=minbase", f"--include={PACKAGES}", suite, root]
+    with suppress(debian.DownloadError):  # Ubuntu names no Debian mirror, and debootstrap has a default
+        command.append(debian.mirror())
     done = subprocess.run(
         [*ISOLATED, *command], env=_environment(), capture_output=True, text=True, check=False
     )
@@ -103,10 +112,12 @@ def _environment() -> dict[str, str]:
 
 
 def main(arguments: list[str]) -> int:
-    if len(arguments) < 2 or os.geteuid() != 0:
+    if len(arguments) < 2 or arguments[1:] == ["--"] or os.geteuid() != 0:
         print(__doc__, file=sys.stderr)
         return 2
     try:
+        if arguments[1] == "--":
+            return run_in_new_root(arguments[0], arguments[2:])
         return make(arguments[0], arguments[1:])
     except debian.DownloadError as error:
         print(f"Debian {arguments[0]} could not be installed: {error}", file=sys.stderr)
