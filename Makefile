@@ -8,6 +8,7 @@
 #   make test-vagrant   `vagrant up` with three virtual machines on libvirt
 #   make test-replication  PostgreSQL and Django on replicated volumes, on three nodes with their own kernels
 #   make release-check  every suite that has not passed since the product or its own tests changed
+#   make dist           the source archive and the wheel in dist/, once the wheel has run a service (needs root)
 #   make docs           the manual as a site in build/site; fails on a broken link or anchor
 #   make demo           a real cluster on this machine (needs root)
 #   make clean          removes what these made in this folder
@@ -15,7 +16,7 @@
 SHELL := /bin/bash
 BIN := .venv/bin
 .DEFAULT_GOAL := help
-.PHONY: help setup lint test-quick test test-full test-engines test-vagrant test-replication release-check docs demo clean
+.PHONY: help setup lint test-quick test test-full test-engines test-vagrant test-replication release-check dist docs demo clean
 
 # Decides the order of the tests and Python's string hashing.
 SEED ?= 1
@@ -71,6 +72,10 @@ test-replication: setup
 
 release-check: setup
 	@$(BIN)/python -m tests.release_check $(STEPS)
+
+dist: EXTRAS = dist
+dist: setup
+	@$(BIN)/python -m tests.dist
 
 docs: EXTRAS = docs
 docs: setup

@@ -14,7 +14,12 @@ from packaging.utils import canonicalize_name
 ROOT = Path(__file__).resolve().parent.parent
 
 
-LOCKS = {"requirements.lock": "dev", "requirements-bench.lock": "bench", "requirements-docs.lock": "docs"}
+LOCKS = {
+    "requirements.lock": "dev",
+    "requirements-bench.lock": "bench",
+    "requirements-docs.lock": "docs",
+    "requirements-dist.lock": "dist",
+}
 """The extra that each lock file covers."""
 
 

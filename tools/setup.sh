@@ -6,7 +6,7 @@
 # compared with, charts, and what slows disks and moves clocks. With `test` it adds Vagrant, shellcheck, Redis,
 # PostgreSQL, Traefik, Chromium, Prometheus, OpenSSH, Debian 13's Engine and the base images of tests/applications,
 # with `vagrant` libvirt and QEMU, and with `replication` what builds kernel modules.
-# With `docs` it installs only .venv, and in it what builds the documentation site.
+# With `docs` it installs only .venv, and in it what builds the documentation site. `dist` adds what builds the wheel.
 # With `quick` or `test` it adds the docker CLI that the tests compare with. With `debootstrap` it installs only that.
 #
 # What belongs here: installing. What does not: running anything of swarmpy.
@@ -386,6 +386,10 @@ if [ "${1:-}" = test ]; then build_application_images; fi
 # Where Python may not write bytecode itself (PYTHONDONTWRITEBYTECODE), each start would compile everything again. Without
 # it everything works, so a folder of somebody else or a file that is being edited is no reason to stop.
 .venv/bin/python -m compileall -qq swarmpy || true
+if [ "${1:-}" = dist ]; then
+    .venv/bin/python -m pip install -qq --disable-pip-version-check --no-input \
+        --require-hashes -r requirements-dist.lock
+fi
 if [ "${1:-}" = bench ]; then
     install_or_fail missing_for_bench benches
     .venv/bin/python -m pip install -qq --disable-pip-version-check --no-input \
