@@ -1,6 +1,6 @@
 """What keeping logs costs, beside the same cluster with the history off, and a search beside grep.
 
-python -m tests.bench.log_history [--rounds 3] [--seconds 5] [--write]        (as root)
+python -m tests.bench.log_history [--rounds 3] [--seconds 5] [--write]        (as root, after `tools/setup.sh bench`)
 """
 
 from __future__ import annotations
@@ -84,7 +84,7 @@ def idle(cluster: Cluster, samples: Samples) -> None:
         time.sleep(2)
         resident = int(re.findall(r"VmRSS:\s*(\d+)", proc_file(cluster, "w1", "status"))[0]) / 1024
         samples.add("idle worker: resident memory (MiB)", who, resident)
-    samples.add("of that, the code for logs (MiB)", who, code)
+    samples.add("of that, the code for logs, with either setting (MiB)", who, code)
 
 
 def writing(cluster: Cluster, samples: Samples, rate: int, setting: str, seconds: int) -> None:
@@ -189,6 +189,7 @@ def main() -> None:
     parser.add_argument("--seconds", type=int, default=5)
     add_write_option(parser)
     options, samples = parser.parse_args(), Samples()
+    nginx.program()  # fail now if it is missing
     with Report("tests.bench.log_history", write=options.write) as report:
         with temporary_lab(f"logs-{os.getpid()}", managers=1, workers=1) as lab:
             measure(Cluster(lab), samples, options)
