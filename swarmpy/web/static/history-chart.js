@@ -68,7 +68,7 @@ export function historyChart(points, metric, { start, end, step, marks, href }) 
   const values = new Map(points.map((point) => [point.at, format(point.value)]));
   const intervals = [];
   for (let at = start; at < end; at += step) {
-    const tip = h("span.tip", h("strong", values.get(at) ?? "No data"), ` ${dayAndTime(new Date(at)).slice(0, -3)}`);
+    const tip = h("span.tip", h("strong", values.get(at) ?? "No data"), ` · ${dayAndTime(new Date(at)).slice(0, -3)}`);
     intervals.push(h("a.interval", { href: href(at, at + step), tabindex: -1 }, tip));
   }
   const mark = ({ at, tone, text }) =>

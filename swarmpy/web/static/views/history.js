@@ -8,7 +8,7 @@ import { logsHref } from "./past-logs.js";
 import { pollRange, timelineCard, toneOf } from "./timeline.js";
 import { milliseconds, percent } from "./traffic.js";
 
-const MIN_INTERVALS = 10;
+const MIN_INTERVALS = 5;
 const SIZE = { format: bytes, minimum: 2 ** 20, isBinary: true, summary: "at most" };
 const CPU = { label: "CPU", field: "cpu_percent", format: percent, minimum: 2, summary: "on average" };
 const MEMORY = { ...SIZE, label: "Memory", field: "memory_peak_bytes", limit: "memory_limit_bytes" };
