@@ -163,8 +163,10 @@ class Digests(msgspec.Struct, frozen=True):
     hours: tuple[tuple[int, int], ...] = ()
 
 
-SAMPLES = NodeCall("history.samples", Subscription, Sample, level=4, timeout=30.0)
-"""The node sends a sample every tick. The leader extends the timeout for each."""
+SAMPLES = NodeCall("history.samples", Empty, Sample, level=4, timeout=30.0)
+"""The leader sends a `Subscription` once the stream is open, since opening it can take seconds, by which the
+node's times would be off. The node then sends a sample every tick, and each extends the timeout.
+"""
 KEEP = NodeCall("history.records.keep", Empty, Done, level=4, timeout=10.0)
 """The leader sends `Records` on the stream, not in the request, and the manager confirms each message."""
 READ = NodeCall("history.records.read", Span, Records, level=4, timeout=30.0)

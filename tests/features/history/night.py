@@ -168,3 +168,9 @@ class Night:
         assert self.cluster.leader() == "m1"
         with self._causing("leader", "m1 stopped responding"):
             self.cluster.kill("m1", "node")
+        wait_until(lambda: self.cli("explain", "--since", "1h", "m1").count("went down"), 60, "m1 is down")
+
+    def restart_old_leader(self) -> None:
+        """Only the worker is lost for good. Its logs have one copy, which this manager may hold."""
+        with self._causing("node-changed", "came back"):
+            self.cluster.start("m1", "node")

@@ -31,6 +31,15 @@ def test_the_morning_after(site):
     night = Night(site)
     night.run()
     check_requests(night)
+    without_old_leader = {(one["time"], one["text"]) for one in night.entries()}
+    night.restart_old_leader()
+
+    def agrees():
+        reply = night.cluster.swarmpy("explain", "--since", "1h", "--json", node="m1").stdout
+        entries = [one for one in json.loads(reply)["entries"] if one["kind"] != "node-changed"]
+        return {(one["time"], one["text"]) for one in entries} == without_old_leader
+
+    wait_until(agrees, 60, "the old leader has the timeline that the others had without it")
     check_timeline(night)
     check_lost_nodes(night)
     asyncio.run(check_dashboard(night))
@@ -101,7 +110,7 @@ async def check_dashboard(night):
                 await page.get_by_role("button", name=name).click()
             await expect(errors.locator(".mark.bad")).to_have_count(2)
         if path := os.environ.get("SWARMPY_SCREENSHOT"):
-            await page.set_viewport_size({"width": 1360, "height": 1020})
+            await page.set_viewport_size({"width": 1360, "height": 1060})
             await page.screenshot(path=path)
         bar = await errors.locator(".bar").first.bounding_box()
         await page.mouse.click(bar["x"] + bar["width"] / 2, bar["y"] + bar["height"] / 2)

@@ -15,6 +15,7 @@ from swarmpy.features.history.agent.meters import ServiceMeter, host_use, memory
 from swarmpy.features.history.agent.records import RecordServer
 from swarmpy.features.history.port.records import RecordStore
 from swarmpy.model import decoding
+from swarmpy.model.calls import Empty
 from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.specs import SECOND
 from swarmpy.model.streams.records import (
@@ -108,7 +109,8 @@ class Sampler(AgentPart):
     def _now(self) -> int:
         return self._offset + int(self._agent.clock.monotonic() * SECOND)
 
-    async def _serve(self, channel: Channel, request: Subscription) -> None:
+    async def _serve(self, channel: Channel, _request: Empty) -> None:
+        request = decoding.convert(await channel.recv(), Subscription)
         self._offset += request.now - self._now()
         while self._backlog and self._backlog[-1][0] > request.now:  # the leader's clock was set back
             self._backlog.pop()

@@ -9,11 +9,14 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 
+import msgspec
+
 from swarmpy.features.history.manager.record_copies import RecordCopy
 from swarmpy.features.history.manager.record_writer import RecordWriter
 from swarmpy.features.history.plan.settings import enabled
 from swarmpy.features.history.port.records import RecordStore
 from swarmpy.manager.leader_loop import LeaderContext
+from swarmpy.model.calls import Empty
 from swarmpy.model.lifecycle import NodeState, Role
 from swarmpy.model.objects import Node
 from swarmpy.model.specs import SECOND
@@ -91,9 +94,9 @@ class Collector:
                 self._jobs[key] = group.create_task(start(), name=f"history-{key[0]}")
 
     async def _listen(self, node: Node) -> None:
-        now = self._leader.clock.now()
-        request = Subscription(now, min(now, self._cursors.get(node.id, 0)))
-        async with open_call(self._leader.open_stream, node, SAMPLES, request) as stream:
+        async with open_call(self._leader.open_stream, node, SAMPLES, Empty()) as stream:
+            now = self._leader.clock.now()
+            await stream.send(msgspec.to_builtins(Subscription(now, min(now, self._cursors.get(node.id, 0)))))
             for _ in range(SAMPLES_PER_STREAM):
                 sample = await stream.reply()
                 stream.extend()
@@ -101,7 +104,7 @@ class Collector:
                 self._cursors[node.id] = sample.at
                 delay = self._leader.clock.now() - (sample.at + TICK)
                 if delay < -TICK or (sample.at > now and delay > TICK):
-                    return  # one of the two clocks has jumped, or the request was held up
+                    return  # one of the two clocks has jumped
 
     async def _copy(self, node: Node) -> None:
         self._copies[node.id] = RecordCopy(self._leader, self._store, node)

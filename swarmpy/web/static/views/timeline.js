@@ -67,7 +67,7 @@ function entryRow(entry) {
     h(
       "div.grow",
       capitalize(entry.text),
-      entry.end !== entry.time && muted(` until ${dayAndTime(new Date(entry.end))}`),
+      entry.end.slice(0, 19) !== entry.time.slice(0, 19) && muted(` until ${dayAndTime(new Date(entry.end))}`),
       entry.details.map((text) => h("p", capitalize(text))),
       entry.lines.map((line) => h("div.quoted.mono", line)),
     ),
