@@ -29,7 +29,7 @@ class Checkpoint(Object, frozen=True, kw_only=True, tag="checkpoint"):
     """When the phase began."""
     taken_at: int = 0
     served_at: int = 0
-    """When a version was first seen to serve after the copy was taken, or 0."""
+    """When a version was first seen to serve after the copy was taken, or 0. An early crash resets it."""
     reason: str = ""
     """Why it was skipped, why it is not put back unasked, or what holds up its restore."""
     failure: str = ""

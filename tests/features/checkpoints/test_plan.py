@@ -217,6 +217,25 @@ def test_the_copy_for_a_failed_release_stays_until_a_version_serves():
     assert site.checkpoint is None
 
 
+def test_the_copy_stays_for_a_version_that_crashes_after_its_monitor_period():
+    site = Forge().begin_trial().serve()
+    assert site.service.update.state == "completed"
+    key = site.checkpoint.id
+    site.fail().advance(DAY * 3)
+    site.serve()  # no longer than before its crash
+    assert "no new copy replaces" in site.push("app:3")
+    site.stop_retired()
+    assert "swarmpy service restore web" in site.fail().service.update.message
+    assert site.checkpoint.id == key
+
+
+def test_a_crash_after_a_long_run_does_not_keep_the_copy():
+    site = Forge().begin_trial().serve()
+    site.advance(3600)
+    site.fail().advance(DAY)
+    assert site.checkpoint is None
+
+
 def test_a_good_release_replaces_the_copy_but_a_rollback_does_not():
     site = Forge().begin_trial().serve().begin_trial("app:3").serve()
     assert [item.image for item in site.state.checkpoints if item.has_copy] == ["app:2"]

@@ -12,7 +12,8 @@ from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Checkpoint, CheckpointPhase, Service, Task, Volume, VolumeHold
 from swarmpy.model.specs import SECOND
 from swarmpy.plan import levels
-from swarmpy.plan.orchestrator.slots import is_dirty
+from swarmpy.plan.orchestrator.failures import MAX_STABLE, open_failures
+from swarmpy.plan.orchestrator.slots import is_dirty, service_slots
 from swarmpy.plan.orchestrator.update_failures import fail_update
 from swarmpy.plan.problem_types import DAY
 from swarmpy.plan.volume_lifecycle.holds import end_hold
@@ -178,6 +179,10 @@ def conclude(
 def _advance_kept(
     now: int, state: ClusterState, checkpoint: Checkpoint, service: Service | None
 ) -> list[Change]:
+    if checkpoint.served_at and service is not None:
+        has_newer_image = image_of(service.spec) != checkpoint.image
+        if has_newer_image and _crashes_early(now, state, service):
+            return [Put(replace(checkpoint, served_at=0), f"service {service.name} no longer serves")]
     is_unwanted = service is not None and scope.is_turned_off(service)
     is_gone = checkpoint.node_id not in state.nodes or not any(map(state.volumes_named, checkpoint.volumes))
     has_expired = 0 < checkpoint.served_at <= now - LIFETIME and not (service and is_unsettled(service))
@@ -200,9 +205,20 @@ def is_unsettled(service: Service) -> bool:
     return service.update is not None and not service.update.completed_at
 
 
+def _crashes_early(now: int, state: ClusterState, service: Service) -> bool:
+    """Return whether the present version has crashed within minutes of a start, and has not recovered.
+
+    Such a release has failed, even if it outlasted the few seconds for which its update was monitored.
+    """
+    failed = open_failures(now, state, service, service_slots(state, service))
+    return any(task.ran_for < MAX_STABLE for task in failed)
+
+
 def serves(now: int, state: ClusterState, service: Service) -> bool:
     """Return whether the service's present version has been getting traffic for its monitor period."""
-    return not is_unsettled(service) and any(
+    if is_unsettled(service) or _crashes_early(now, state, service):
+        return False
+    return any(
         task.desired is task.status.state is TaskState.RUNNING
         and now - task.state_since >= service.view.update.monitor
         and not is_dirty(service, task, state.nodes.get(task.node_id))
