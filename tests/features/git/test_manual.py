@@ -244,6 +244,28 @@ def test_neither_a_rollback_nor_new_variables_repeat_a_migration(level, fields):
     assert h.migrations[2:] == ["migrate:1"]
 
 
+@pytest.mark.parametrize("returned", [1, 3], ids=["one service", "all services"])
+def test_new_variables_do_not_undo_a_services_return_to_its_earlier_image(h, returned):
+    h.push(*files(2))
+    for text in files(1)[:returned]:
+        h.change(text)
+    h.settle()
+    assert status.outcome(h.state, h.state.follows["s"]) == "rolled back"
+    assert status.rollback_holds(h.state, h.state.follows["s"])
+    h.follow(redeploy=False, repeat_running=True)
+    started = [build.commit for build in status.builds_of(h.state, "s")[2:]]
+    assert started == ([h.releases[0].commit] if returned == 3 else [])
+    h.push(*files(3))
+    assert not status.rollback_holds(h.state, h.state.follows["s"])
+
+
+def test_a_new_image_set_by_hand_is_no_rollback(h):
+    h.push(*files(2))
+    for version in (9, 2):
+        h.change(files(version)[0])
+        assert not status.rollback_holds(h.state, h.state.follows["s"])
+
+
 def test_a_failed_or_removed_migration_is_not_repeated_but_a_crashed_server_returns():
     h = Followed()
     for version in (1, "2-crash", "3-crash"):

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from datetime import UTC, datetime
 from urllib.parse import quote
 
-from swarmpy.features.git.plan import waits
+from swarmpy.features.git.plan import returns, waits
 from swarmpy.model.kinds import SERVICE
 from swarmpy.model.objects import Build, Follow, Service
 from swarmpy.model.specs import SECOND
@@ -51,8 +51,13 @@ def next_poll(follow: Follow) -> int | None:
 
 
 def is_held(state: ClusterState, build: Build) -> bool:
-    """Return whether a person has rolled the stack back since the build ended."""
-    return build.state in ("succeeded", "failed") and any(
+    """Return whether a person has rolled back the stack, or one of its services, since the build ended."""
+    if build.state not in ("succeeded", "failed"):
+        return False
+    returned = returns.find(state, build.stack)
+    if returned is not None and returned.created_at > build.ended_at:
+        return True
+    return any(
         release.source == "rollback" and release.created_at > build.ended_at
         for release in history.releases_of(state, build.stack)
     )
@@ -62,6 +67,8 @@ def running_commit(state: ClusterState, follow: Follow) -> str:
     """Return the commit that the stack's services go back to, or "" if that is none of the repository's."""
     if not owned(state, SERVICE, follow.id):
         return ""
+    if returned := returns.find(state, follow.id):
+        return returns.commit_of(state, returned)
     origin = None
     for release in history.lineage(state, follow.id):
         if release.source in ("deploy", "rollback"):
