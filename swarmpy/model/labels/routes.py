@@ -281,13 +281,18 @@ REPEATABLE = ("allow", "basic-auth")
 
 def parse_route(text: str) -> Route:
     """Parse `HOST[/PATH][,KEY=VALUE...]` or `KEY=VALUE[,...]`. Raises ValueError."""
+    return from_options(split_options(text))
+
+
+def split_options(text: str) -> list[tuple[str, str]]:
+    """Return the (key, value) pairs that one route's text names, with its host. Raises ValueError."""
     fields = [field.strip() for field in text.split(",")]
     if "://" in fields[0]:
         raise ValueError(f"{_quoted(fields[0])} has a scheme: omit it, and add tls=off for plain HTTP")
     if "=" not in fields[0]:
         host, slash, path = fields[0].partition("/")
         fields[:1] = [f"host={host}", *([f"path=/{path}"] if slash else [])]
-    return from_options((key.strip(), value.strip()) for key, _, value in (f.partition("=") for f in fields))
+    return [(key.strip(), value.strip()) for key, _, value in (f.partition("=") for f in fields)]
 
 
 def from_options(options: Iterable[tuple[str, str]]) -> Route:
@@ -321,9 +326,14 @@ def from_options(options: Iterable[tuple[str, str]]) -> Route:
 
 
 @lru_cache(maxsize=2048)
+def split_routes(text: str) -> list[str]:
+    """Return the text of each route in the label's value."""
+    return [part for part in re.split(r"[;\n]", text) if part.strip()]
+
+
 def parse(text: str) -> tuple[Route, ...]:
     """Parse the label's value. Raises ValueError."""
-    parts = [part for part in re.split(r"[;\n]", text) if part.strip()]
+    parts = split_routes(text)
     if not 0 < len(parts) <= MAX_ROUTES:
         raise ValueError(f"a service can have 1 to {MAX_ROUTES} routes, such as {_EXAMPLE}")
     routes = tuple(map(parse_route, parts))

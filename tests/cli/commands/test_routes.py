@@ -29,6 +29,20 @@ def test_create_and_update():
     assert update("--route-rm", "a.test", "--route-rm", "a.test/x") == {}
 
 
+def test_switching_maintenance_keeps_the_routes_other_options():
+    spec = build_spec(parsed(create_flags(), "--route", "a.test/x,port=81,tls=off,allow=192.0.2.0/24", "i"))
+    before = spec["Labels"][LABEL]
+
+    def add(route):
+        apply_update_flags(spec, parsed(update_flags(), "--route-add", route))
+        return spec["Labels"][LABEL]
+
+    assert set(add("a.test/x,maintenance=true").split(",")) == {*before.split(","), "maintenance=true"}
+    assert add("host=a.test,path=/x, maintenance=false") == before
+    assert add("a.test/x,port=82,maintenance=true") == "a.test/x,port=82,maintenance=true"
+    assert add("a.test/x;b.test,maintenance=true") == "a.test/x; b.test,maintenance=true"
+
+
 def test_other_update_flags_do_not_choose_an_order():
     spec = build_spec(parsed(create_flags(), "--route", "a.test", "--update-delay", "1s", "i"))
     apply_update_flags(spec, parsed(update_flags(), "--rollback-parallelism", "2"))

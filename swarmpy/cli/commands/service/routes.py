@@ -12,10 +12,12 @@ if TYPE_CHECKING:
 _RESET = "none"
 
 
-def _parse(text: str) -> tuple[Route, ...]:
+def _parse(text: str) -> list[str]:
+    """Check a flag's value, and return the text of each route in it."""
     from swarmpy.model.labels import routes
 
-    return routes.parse(text)
+    routes.parse(text)
+    return routes.split_routes(text)
 
 
 ROUTES = FlagType("route", _parse, many=True)
@@ -30,15 +32,28 @@ def apply_route_flags(spec: dict[str, Any], parsed: ParsedArgs) -> None:
     labels = spec["Labels"] = spec.get("Labels") or {}
     current = {route.address: route for route in routes.routes_of(labels)}
     present = ", ".join(current) or "none"
-    for address in sorted({route.address for entry in parsed.get_list("route-rm") for route in entry}):
+    removed = {routes.parse_route(text).address for text in parsed.get_list("route-rm")}
+    for address in sorted(removed):
         if current.pop(address, None) is None:
             raise CommandError(f"--route-rm: {address} is not a route of the service; it has: {present}")
-    added = [route for flag in ("route", "route-add") for entry in parsed.get_list(flag) for route in entry]
+    texts = [*parsed.get_list("route"), *parsed.get_list("route-add")]
+    added = [_added_route(text, current) for text in texts]
     for address in (route.address for route in added):
         current.pop(address, None)
     labels[routes.LABEL] = routes.format_routes([*current.values(), *added])
     if not labels[routes.LABEL]:
         del labels[routes.LABEL]
+
+
+def _added_route(text: str, current: dict[str, Route]) -> Route:
+    """Return the route to store. Switching only `maintenance` keeps the port, certificate and passwords."""
+    from swarmpy.model.labels import routes
+
+    route = routes.parse_route(text)
+    named = {key for key, _ in routes.split_options(text)} - {"host", "path"}
+    if named == {"maintenance"} and route.address in current:
+        return current[route.address]._replace(maintenance=route.maintenance)
+    return route
 
 
 def _setting(name: str, metavar: str, help_text: str) -> Flag:

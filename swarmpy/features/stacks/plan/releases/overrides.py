@@ -161,8 +161,9 @@ def notes(service: str, kept: Iterable[Override]) -> Iterator[str]:
     """Yield the notes for a service's step: which overrides stay, and how to end them."""
     for item in kept:
         if item.service == service:
+            reopened = f"{item.route},maintenance=false"
             remedy = {
-                "maintenance": "adding the route again without that option",
+                "maintenance": f"'swarmpy service update --route-add {reopened} {service}'",
                 "stopped": f"'swarmpy service scale {service}={item.replicas}'",
                 "suspended": f"'swarmpy service update --schedule-suspend false {service}'",
             }[item.kind]
