@@ -191,7 +191,10 @@ def _how_to_overlap(state: ClusterState, service: Service) -> str:
     """
     sample = new_task(state.at, state, service, 1, origin="volume")
     if has_one_replica(service) and (names := exclusive_volumes(state, service, sample)):
-        return f"if two tasks can use volume {listed(names)} at the same time, set --volume-affinity shared"
+        return (
+            "a database needs that, even SQLite; otherwise, if two tasks can use volume "
+            f"{listed(names)} at the same time, set --volume-affinity shared"
+        )
     is_exclusive = service.view.may_be_exclusive(service.shared_names)
     condition = "if two tasks can share its mounts, devices and ports, " if is_exclusive else ""
     return f"{condition}use --update-order start-first, or more replicas"
