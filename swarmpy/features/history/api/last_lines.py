@@ -7,6 +7,7 @@ from contextlib import aclosing
 
 from swarmpy.api.context import restricted_user
 from swarmpy.features.history.plan import events
+from swarmpy.features.history.plan.excerpt import LINES_READ, excerpt
 from swarmpy.features.history.streams.log_search import Search
 from swarmpy.model.limits import LAST_LOG_LINE_LENGTH
 from swarmpy.model.specs import SECOND
@@ -15,7 +16,6 @@ from swarmpy.model.streams.records import HOUR, Event
 from swarmpy.ports import ControlPlane
 from swarmpy.state.cluster_state import ClusterState
 
-LINES = 3
 TIMEOUT = 8.0
 MAX_TASKS = 50
 MAX_KILLS = 3
@@ -30,7 +30,7 @@ async def last_lines(
 
     async def read(group: list[Event], until: int) -> None:
         by_task = {event.task: event for event in group}
-        query = Query(names=tuple(by_task), since=group[0].at - HOUR, until=until, tail=LINES)
+        query = Query(names=tuple(by_task), since=group[0].at - HOUR, until=until, tail=LINES_READ)
         existing = [state.tasks[key] for key in by_task if key in state.tasks]
         async with (
             Search(control, state, restricted_user(), query) as search,
@@ -40,7 +40,7 @@ async def last_lines(
                 for _, source, _, _, data in batch:
                     if event := by_task.get(search.sources[source].task):
                         text = data[:LAST_LOG_LINE_LENGTH].decode(errors="backslashreplace")
-                        lines.setdefault(event, []).append(text.rstrip())
+                        lines.setdefault(event, []).append(text)
 
     failures = [event for event in found if event.kind == events.TASK and event.task][-MAX_TASKS:]
     kills = [event for event in found if event.kind == events.MEMORY][-MAX_KILLS:]
@@ -49,4 +49,4 @@ async def last_lines(
         searches.append(read(failures, failures[-1].at + HOUR))
     async with asyncio.timeout(TIMEOUT):
         await asyncio.gather(*searches)
-    return lines
+    return {event: excerpt(output) for event, output in lines.items()}
