@@ -69,6 +69,14 @@ def logs(parsed: ParsedArgs) -> int:
     return 0
 
 
+def _stream_error(parsed: ParsedArgs, message: bytes) -> CommandError:
+    """Return Docker's error. In a terminal, it also points to the history, which outlasts a node."""
+    text = f"error from daemon in stream: {message.decode(errors='replace').strip()}"
+    if sys.stderr.isatty() and not search_query(parsed):
+        text += "\n\nTo include the kept logs of lost nodes and removed tasks, add --since 24h"
+    return CommandError(text)
+
+
 def print_frames(client: Client, parsed: ParsedArgs, chunks: Iterable[bytes], width: int) -> None:
     """Print a framed log stream. `width` is that of the largest slot number. Raises CommandError."""
     formatter = _LogFormatter(client, parsed, width)
@@ -78,7 +86,7 @@ def print_frames(client: Client, parsed: ParsedArgs, chunks: Iterable[bytes], wi
     try:
         for stream, message in read_frames(output.flush_between(chunks)):
             if stream == SYSTEM_ERR:
-                raise CommandError(f"error from daemon in stream: {message.decode(errors='replace').strip()}")
+                raise _stream_error(parsed, message)
             if stream == _WARNING:
                 output.flush()
                 warn(f"Warning: {message.decode(errors='replace').strip()}")
