@@ -16,7 +16,6 @@ from swarmpy.model.limits import LAST_LOG_LINE_LENGTH, LAST_LOG_LINES
 from swarmpy.model.objects import Release, Task
 from swarmpy.model.streams.failure_logs import FailureLogs, TaskLog
 from swarmpy.plan.diagnostics import release_outcome
-from swarmpy.plan.orchestrator.failures import failure_message
 from swarmpy.plan.releases import history
 from swarmpy.ports import LogQuery, TaskLogFrame
 
@@ -95,7 +94,6 @@ class ReleaseDriver:
             task=task.id,
             lines=tuple(map(_shorten, lines)),
             problem=_shorten(problem),
-            error=_shorten(failure_message(task)),
         )
 
 

@@ -14,8 +14,6 @@ class TaskLog(msgspec.Struct, frozen=True, kw_only=True):
     task: str
     lines: tuple[str, ...] = ()
     problem: str = ""
-    error: str = ""
-    """Why the task failed. Its output may not say, as when a probe got the wrong status."""
 
 
 class FailureLogs(msgspec.Struct, frozen=True, kw_only=True):

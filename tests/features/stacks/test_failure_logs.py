@@ -1,13 +1,9 @@
 """Which tasks' last lines are saved when a release fails, and the file that has them."""
 
-from types import SimpleNamespace
-
-import msgspec
 import pytest
 
 from swarmpy.adapters.disk import FileDisk
 from swarmpy.features.stacks import agent
-from swarmpy.features.stacks.cli.releases import failure_logs
 from swarmpy.features.stacks.plan.releases import progress
 from swarmpy.model import commands as c
 from swarmpy.model.streams.failure_logs import FailureLogs, Request, TaskLog
@@ -42,14 +38,6 @@ def test_the_failed_task_is_found(fields):
     h.deploy(app(1))
     h.deploy(app("crash", **fields), atomic=True)
     assert [task.view.container.image for task in h.failed] == ["app:crash"]
-
-
-def test_the_report_says_why_a_task_without_output_failed():
-    log = TaskLog(service="web", task="t", error="GET /up got status 404")
-    client = SimpleNamespace(get=lambda _: {"tasks": [msgspec.to_builtins(log)]})
-    assert failure_logs(client, "s", 2) == [
-        "service web: a task failed without any output: GET /up got status 404"
-    ]
 
 
 async def test_the_file_is_bounded_and_survives_damage(tmp_path, monkeypatch):

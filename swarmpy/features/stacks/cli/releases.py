@@ -251,8 +251,6 @@ def failure_logs(client: Client, name: str, number: int) -> list[str]:
     for log in client.get(f"/swarmpy/v1/stacks/{name}/releases/{number}/logs")["tasks"]:
         shown = format_lines(log["task"], log["lines"], log["problem"])
         ending = "" if shown else " without any output"
-        if log["error"]:
-            ending += f": {log['error']}"
         lines += (escape_control(f"service {log['service']}: a task failed{ending}"), *shown)
     return lines
 
