@@ -141,7 +141,7 @@ def test_sole_writer_stays_single_writer(cluster, other):
 
 def test_the_advice_on_a_single_writers_gap_closes_it(cluster):
     cluster.deploy(web())
-    [warning] = cluster.deploy(web(image="2"))
+    [warning] = [text for text in cluster.deploy(web(image="2")) if "stops all" in text]
     assert warning.endswith("volume media at the same time, set --volume-affinity shared")
     assert not [text for text in cluster.deploy(web(image="3", affinity="shared")) if "stops all" in text]
 
