@@ -102,7 +102,7 @@ def push_a_crash(site: Site, deployment: Deployment):
 def set_a_variable(site: Site, _deployment: Deployment):
     """It overrules the committed value, and does not bring the bad commit back."""
     site.run("stack", "env", "set", STACK, "SIGNUP=closed")
-    assert "SIGNUP=closed" in site.run("run", "--no-volumes", f"{STACK}_web", "env").splitlines()
+    assert "SIGNUP=closed" in site.run("run", "--rm", "--no-volumes", f"{STACK}_web", "env").splitlines()
 
 
 def take_a_snapshot(site: Site, _deployment: Deployment):

@@ -23,6 +23,7 @@ GROUP = CommandGroup(
                 Flag("hold", BOOL, "Stop the tasks on its single-writer volumes until the command ends"),
                 Flag("interactive", BOOL, "Pass stdin to the command", short="i"),
                 Flag("no-volumes", BOOL, "Leave out the service's volumes"),
+                Flag("rm", BOOL, "Accepted as in Docker; the task is always removed"),
                 Flag("tty", BOOL, "Allocate a pseudo-terminal", short="t"),
                 Flag("user", STRING, "User to run as: NAME|UID[:GROUP|GID]", short="u"),
                 Flag("workdir", STRING, "Working directory inside the container", short="w"),
