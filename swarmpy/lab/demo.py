@@ -138,8 +138,8 @@ def _demo_floating_address(lab: Lab, manager: str) -> None:
     """Show that one address keeps serving when the node that holds it loses power."""
     address = lab.floating_address
 
-    def find_holder() -> str:
-        return "".join(row["Nodes"] for row in _list_rows(lab, manager, "address", "ls").values())
+    def listed(column: str) -> str:
+        return "".join(row[column] for row in _list_rows(lab, manager, "address", "ls").values())
 
     def print_answer() -> bool:
         answer = _curl(lab, "--connect-timeout", "0.5", f"http://{address}:{PORT}/")
@@ -150,14 +150,15 @@ def _demo_floating_address(lab: Lab, manager: str) -> None:
     _log("giving the workers a floating address, which is all that visitors need to know")
     _run_and_print(lab, manager, "address", "add", "--constraint", "node.role==worker", address)
     _wait_for(f"{address} answers", print_answer)
-    holder = find_holder()
+    holder = listed("Nodes")
     _log(f"simulating a power failure of its holder, {holder} (kill -9)")
     labs.kill(lab, lab.node(holder), "node")
     _wait_for(f"{address} answers again", print_answer)
-    _wait_for("the cluster lists the new holder", lambda: holder not in find_holder())
+    _wait_for("the cluster lists the new holder", lambda: holder not in listed("Nodes"))
     _log(f"restarting {holder}; the address stays where it is")
     labs.start(lab, lab.node(holder), "node")
     _wait_for("all nodes are Ready", lambda: _all_ready(lab, manager))
+    _wait_for(f"{holder} stands by", lambda: listed("Status") == "ok")
     _run_and_print(lab, manager, "address", "ls")
 
 
