@@ -37,8 +37,11 @@ def upgrade(cluster, name):
     wait_until(lambda: cluster.swarmpy(*shown, check=False).stdout == f"{__version__} ready\n", 60, name)
 
 
-def containers(cluster, service):
-    return [cluster.container_ids(f"{stack}_{service}", node) for stack in PASSWORDS for node in ("m1", "w1")]
+def databases(cluster):
+    """Return the containers of each stack's database."""
+    return {
+        stack: [cluster.container_ids(f"{stack}_db", node) for node in ("m1", "w1")] for stack in PASSWORDS
+    }
 
 
 def push_to_both(site, page):
@@ -55,7 +58,7 @@ def test_commits_are_deployed_during_an_upgrade_and_after_it(site):
     old, new = site.cluster, Cluster(site.cluster.lab)
     for stack in PASSWORDS:
         old.swarmpy("exec", f"{stack}_db", "sh", "-c", "echo $PASSWORD >/data/table")
-    databases = containers(old, "db")
+    before = databases(old)
     targets = [f"{node.address}:80" for node in old.lab.members]
     with (
         traffic(old, *targets, rate=5, host="blog.test") as production,
@@ -65,6 +68,7 @@ def test_commits_are_deployed_during_an_upgrade_and_after_it(site):
         push_to_both(site, "mixed")
         api, cli = outputs.of_api(old, PATHS), outputs.of_cli(old, LISTS)
         upgrade(new, "m1")
+        assert databases(new) == before
         site.cluster = new
         push_to_both(site, "upgraded")
         lost = outputs.lost(api, outputs.of_api(new, PATHS))
@@ -72,7 +76,9 @@ def test_commits_are_deployed_during_an_upgrade_and_after_it(site):
             lost += outputs.lost(cli, outputs.of_cli(client, LISTS))
     production.assert_no_failures(min_requests=20)
     preview.assert_no_failures(min_requests=20)
-    assert containers(new, "db") == databases
+    # The preview's is replaced once, because its first commit after the upgrade gives it the alias blog_db.
+    assert databases(new)["blog"] == before["blog"]
+    assert '"blog_db"' in new.swarmpy("service", "inspect", f"{PREVIEW}_db").stdout
     for stack, password in PASSWORDS.items():
         assert [row["State"] for row in site.rows("stack", "builds", stack)] == ["succeeded"] * 3
         assert new.swarmpy("exec", f"{stack}_db", "cat", "/data/table").stdout == f"{password}\n"
