@@ -44,6 +44,9 @@ STEPS = {
     ),
     "pythons": Step((*PYTHON, "tests.pythons"), (*SUITE, "tests/pythons.py")),
     "debian13": Step((*PYTHON, "tests.debian_root", "trixie", "test", WITHOUT_PURE_LAYERS), SUITE),
+    "keepalived": Step(
+        (*PYTHON, "tests.features.addresses.newer_keepalived"), ("tests/features/addresses/*keepalived.py",)
+    ),
     "qemu": Step((*PYTHON, "tests.qemu"), ("tests/qemu/__main__.py",)),
     "qemu-debian13": Step((*PYTHON, "tests.qemu", "--debian13"), ("tests/qemu/__main__.py",)),
 }

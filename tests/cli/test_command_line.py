@@ -126,8 +126,13 @@ def test_service_ls_imports_nothing_slow(daemon: FakeDaemon, env: dict[str, str]
     assert {name.split(".")[1] for name in loaded if name.startswith("swarmpy.")} == {
         "cli",
         "client",
+        "features",
         "model",
     }
+    modules_of_features = [
+        name for name in loaded if name.startswith("swarmpy.features.") and name.count(".") > 2
+    ]
+    assert all(name.endswith((".cli", ".cli.table")) for name in modules_of_features)
 
 
 @pytest.mark.parametrize("words", [["service", "ls", "--help"], ["--help"], ["service", "create", "--help"]])

@@ -53,7 +53,7 @@ def test_the_restored_data_survives_the_loss_of_its_node(tmp_path):
         survivor = next(node for node in cluster.nodes if node is not primary)
 
         def serves() -> bool:
-            return request(cluster, survivor, "/note") == (200, b"kept\n")
+            return request(cluster, "/note", address=survivor.address) == (200, b"kept\n")
 
         wait_for("the old version to serve", serves, 120)
         with primary.powered_off():

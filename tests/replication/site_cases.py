@@ -56,13 +56,15 @@ volumes:
 """
 
 
-def request(cluster: Cluster, path: str, body: bytes | None = None) -> tuple[int, bytes]:
+def request(
+    cluster: Cluster, path: str, body: bytes | None = None, *, address: str = ADDRESS
+) -> tuple[int, bytes]:
     """Return the status and the body, or the status 0 if there is no answer."""
     connection = http.client.HTTPConnection("shop.test")
     connection.sock = run_in_netns(cluster.namespace, socket.socket)
     connection.sock.settimeout(5)
     try:
-        connection.sock.connect((ADDRESS, 80))
+        connection.sock.connect((address, 80))
         connection.request("GET" if body is None else "POST", path, body)
         reply = connection.getresponse()
         return reply.status, reply.read()
