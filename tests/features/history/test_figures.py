@@ -191,3 +191,13 @@ async def test_the_dashboard_draws_gaps_and_marks_and_keeps_text_as_text(past):
         await memory.locator(".mark").click()
         await expect(region(page, "Logs")).to_be_visible()
         assert page.url.endswith(f"shop_web,{past.start // 10**9},{past.start // 10**9 + 120}")
+
+
+async def test_a_kill_at_the_limit_is_the_peak_even_if_no_sample_saw_the_task(past):
+    at = past.start + 4 * MINUTE
+    sample = Sample(at, kills=(MemoryKill(at, "web", "t1", 4 * MIB),))
+    past.writer.add_samples(past.rig.clock.time, past.rig.control.current, [(past.nodes[0], sample)])
+    [series] = (await past.get("figures?step=60&ref=shop_web"))["series"]
+    for found, average in ((series["total"], 3 * MIB), (series["points"][-1], None)):
+        assert found["memory_peak_bytes"] == found["memory_limit_bytes"] == 4 * MIB
+        assert found["memory_bytes"] == average

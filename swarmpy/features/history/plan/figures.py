@@ -79,6 +79,10 @@ def add_sample(period: Period, state: ClusterState, node: Node, sample: Sample) 
         _add_use(host, tick, sample.host)
     for key, use in sample.services.items():
         _add_use(_series(period, subjects.of_service(state.services[key])), tick, use)
+    for kill in sample.kills:
+        if kill.limit:  # the task reached it, most likely between two samples
+            peak = Use(memory_peak=kill.limit, memory_limit=kill.limit)
+            _accumulate(_series(period, subjects.of_service(state.services[kill.service])), peak)
     for name, counts in sample.requests.items():
         if service := state.service_named(name):
             _add_requests(_series(period, subjects.of_service(service)), tick, counts)
@@ -162,6 +166,8 @@ class Total:
         }
         if not self.sampled_ticks:
             found = dict.fromkeys(found)
+            if self.memory_peak:  # a task was killed before its first sample
+                found.update(memory_peak_bytes=self.memory_peak, memory_limit_bytes=self.memory_limit)
         seconds = (self.known_ticks or 1) * TICK / 1e9
         found["requests"] = self.requests
         found["requests_per_second"] = round(self.requests / seconds, 3)
