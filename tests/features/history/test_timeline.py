@@ -1,17 +1,20 @@
 """Which events the cluster state yields, how they are folded, and what they are said to have cost."""
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from swarmpy.features.history.manager.record_writer import RecordWriter
 from swarmpy.features.history.plan import events, records, timeline
+from swarmpy.model.lifecycle import NodeState
 from swarmpy.model.objects import Replica, ReplicatedVolume, VolumeUser
 from swarmpy.model.streams.records import HOUR, MINUTE, TICK, Event, Series, Span, Subject
 from swarmpy.plan.volumes.mounts import new_volume
 from swarmpy.sim.fakes.history_records import SimRecords
 from swarmpy.state.changes import Put
 from swarmpy.state.serialization import load, save
+from tests.features.stacks.harness import service
 from tests.features.stacks.test_releases import Releases, app
 
 WEB = Subject("service", "id", "s_web", "s")
@@ -98,3 +101,25 @@ def test_every_failed_request_counts_exactly_once(errors, happened):
     entries = timeline.fold(timeline.with_costs(found, [(0, series)], 0, HOUR))
     assert sum(entry.failed_requests for entry in entries) == sum(errors.values())
     assert all(entry.failed_requests <= entry.requests for entry in entries)
+
+
+def test_only_a_service_that_cannot_leave_a_lost_node_is_said_to_stay_down():
+    h = Recorded()
+    h.deploy(
+        service("pinned", constraints=["node.hostname==w1"]),
+        service("db", mounts=[{"Type": "volume", "Source": "data", "Target": "/data"}]),
+        service("free", 6),
+        service("nowhere", constraints=["node.hostname==w9"]),
+    )
+    [db] = h.running(h.state.service_named("db").id)
+    home = h.state.nodes[db.node_id].hostname
+    for name in ("w1", home):
+        h.set_node(name, state=NodeState.DOWN)
+        h.settle()
+    entries = [one for one in folded(stored(*h.batches)) if one.event.kind == events.STRANDED]
+    assert sorted(
+        (one.event.subject.name, one.text.partition(":")[0], one.event.count) for one in entries
+    ) == [
+        ("db", f"stayed down after {home} was lost", 1),
+        ("pinned", "stayed down after w1 was lost", 1),
+    ]

@@ -11,9 +11,10 @@ from typing import TypeVar
 from msgspec.structs import replace
 
 from swarmpy.features.history.plan import records, subjects
+from swarmpy.model import status_text
 from swarmpy.model.kinds import REGISTRY
 from swarmpy.model.lifecycle import TERMINAL, NodeState, TaskState
-from swarmpy.model.objects import Node, Object, Release
+from swarmpy.model.objects import Node, Object, Release, Task
 from swarmpy.model.streams.records import MINUTE, Event, MemoryKill, Record
 from swarmpy.plan.orchestrator.failures import failure_message, is_failure, log_task
 from swarmpy.state.cluster_state import ClusterState
@@ -25,6 +26,7 @@ RELEASE = "release"
 BUILD = "build-failed"
 UPDATE = "update"
 TASK = "task-failed"
+STRANDED = "task-not-replaced"
 MEMORY = "out-of-memory"
 NODE_DOWN = "node-down"
 NODE_CHANGE = "node-changed"
@@ -45,7 +47,7 @@ def between(old: ClusterState, new: ClusterState) -> list[Event]:
     """
     if all(old.table(kind) is not new.table(kind) for kind in REGISTRY.values()):
         return []
-    sources = (_releases, _builds, _updates, _tasks, _nodes, _failovers)
+    sources = (_releases, _builds, _updates, _tasks, _nodes, _stranded, _failovers)
     return [event for source in sources for event in source(old, new)]
 
 
@@ -191,6 +193,39 @@ def _nodes(old: ClusterState, new: ClusterState) -> Iterator[Event]:
             yield _node_event(
                 NODE_CHANGE, node, node.updated_at, f"availability set to {node.view.availability}"
             )
+
+
+def _is_stuck(task: Task | None) -> bool:
+    """Return whether no node can take the task. The wait for a busy volume ends by itself."""
+    if task is None or task.status.state is not TaskState.PENDING or not task.status.err:
+        return False
+    return status_text.pending_reason(task.status.err) != "volume-busy"
+
+
+def _stranded(old: ClusterState, new: ClusterState) -> Iterator[Event]:
+    """Yield the services whose tasks on a lost node cannot be replaced on another."""
+    for before, task in _changed(old.tasks, new.tasks):
+        if not _is_stuck(task) or _is_stuck(before) or task.replaces not in new.tasks:
+            continue
+        node = new.nodes.get(new.tasks[task.replaces].node_id)
+        service = new.services.get(task.service_id)
+        if service is None or node is None or node.status.state is not NodeState.DOWN:
+            continue
+        still_runs = any(
+            other.node_id != node.id and other.desired is other.status.state is TaskState.RUNNING
+            for other in new.tasks_of(service.id)
+        )
+        outcome = "ran with fewer tasks" if still_runs else "stayed down"
+        yield Event(
+            kind=STRANDED,
+            subject=subjects.of_service(service),
+            variant=node.id,
+            at=task.updated_at,
+            end=task.updated_at,
+            text=f"{outcome} after {node.hostname} was lost: {task.status.err}"[:MAX_TEXT],
+            failed=True,
+            nodes=(node.hostname,),
+        )
 
 
 def _failovers(old: ClusterState, new: ClusterState) -> Iterator[Event]:
