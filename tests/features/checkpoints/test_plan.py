@@ -292,3 +292,13 @@ def test_only_the_label_rules_out_a_downgrade(labels, level):
     warnings = site.push("app:2", labels)
     assert site.state.cluster.feature_level == level
     assert (site.checkpoint is None) == (f"{LABEL}=true" in warnings) == (not labels)
+
+
+def test_a_crash_after_the_monitor_period_names_the_restore_until_the_service_recovers():
+    site = Forge().begin_trial().serve()
+    assert site.problems() == []
+    site.fail().serve()
+    [problem] = checkpoint_problems(Facts(site.now, site.now, site.state, None, frozenset(), {}))
+    assert "swarmpy service restore web" in problem.fix
+    site.advance(600)
+    assert site.problems() == []

@@ -181,7 +181,7 @@ def _advance_kept(
 ) -> list[Change]:
     if checkpoint.served_at and service is not None:
         has_newer_image = image_of(service.spec) != checkpoint.image
-        if has_newer_image and _crashes_early(now, state, service):
+        if has_newer_image and crashes_early(now, state, service):
             return [Put(replace(checkpoint, served_at=0), f"service {service.name} no longer serves")]
     is_unwanted = service is not None and scope.is_turned_off(service)
     is_gone = checkpoint.node_id not in state.nodes or not any(map(state.volumes_named, checkpoint.volumes))
@@ -205,7 +205,7 @@ def is_unsettled(service: Service) -> bool:
     return service.update is not None and not service.update.completed_at
 
 
-def _crashes_early(now: int, state: ClusterState, service: Service) -> bool:
+def crashes_early(now: int, state: ClusterState, service: Service) -> bool:
     """Return whether the present version has crashed within minutes of a start, and has not recovered.
 
     Such a release has failed, even if it outlasted the few seconds for which its update was monitored.
@@ -216,7 +216,7 @@ def _crashes_early(now: int, state: ClusterState, service: Service) -> bool:
 
 def serves(now: int, state: ClusterState, service: Service) -> bool:
     """Return whether the service's present version has been getting traffic for its monitor period."""
-    if is_unsettled(service) or _crashes_early(now, state, service):
+    if is_unsettled(service) or crashes_early(now, state, service):
         return False
     return any(
         task.desired is task.status.state is TaskState.RUNNING

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import replace
 
+from swarmpy.features.checkpoints.plan import lifecycle
 from swarmpy.model.labels.checkpoints import LABEL
 from swarmpy.model.objects import Checkpoint, Service
 from swarmpy.plan.orchestrator.update import PAUSED_STATES
@@ -17,12 +18,12 @@ def checkpoint_problems(facts: Facts) -> Iterator[Problem]:
     """Yield the restores, the updates without a copy, and the failures that a person has to undo."""
     for checkpoint in facts.state.checkpoints:
         service = facts.state.service_named(checkpoint.service)
-        if service is not None and (problem := _problem(checkpoint, service)):
+        if service is not None and (problem := _problem(facts, checkpoint, service)):
             is_latest = checkpoint is checkpoints.of_service(facts.state, service.name)
             yield replace(problem, superseded=not is_latest)
 
 
-def _problem(checkpoint: Checkpoint, service: Service) -> Problem | None:
+def _problem(facts: Facts, checkpoint: Checkpoint, service: Service) -> Problem | None:
     detail = checkpoints.describe(checkpoint)
     occurred_at = 0
     if checkpoint.phase == "restored" and not checkpoint.requested:
@@ -37,7 +38,7 @@ def _problem(checkpoint: Checkpoint, service: Service) -> Problem | None:
     elif checkpoint.phase == "restoring" and checkpoint.reason:
         label = "Data cannot be put back"
         fix = f"remove the cause, or give the copy up with the label {LABEL}=false"
-    elif checkpoint.phase == "kept" and not checkpoint.served_at and _has_failed(checkpoint, service):
+    elif checkpoint.phase == "kept" and not checkpoint.served_at and _has_failed(facts, checkpoint, service):
         label = "Data may have been migrated"
         detail = f"the copy of {checkpoints.subject(checkpoint)} was not put back: {checkpoint.reason}"
         fix = f"deploy a version that can read the data, or {checkpoints.restore_advice(checkpoint)}"
@@ -57,10 +58,11 @@ def _problem(checkpoint: Checkpoint, service: Service) -> Problem | None:
     )
 
 
-def _has_failed(checkpoint: Checkpoint, service: Service) -> bool:
+def _has_failed(facts: Facts, checkpoint: Checkpoint, service: Service) -> bool:
     update = service.update
     is_paused = update is not None and update.state in PAUSED_STATES and not update.by_user
-    return is_paused or checkpoints.image_of(service.spec) == checkpoint.image
+    is_rolled_back = checkpoints.image_of(service.spec) == checkpoint.image
+    return is_paused or is_rolled_back or lifecycle.crashes_early(facts.now, facts.state, service)
 
 
 def service_notes(_now: int, state: ClusterState, service: Service) -> Iterator[str]:
