@@ -9,7 +9,7 @@ from swarmpy.features.history.manager.record_writer import RecordWriter
 from swarmpy.features.history.plan import events, records, timeline
 from swarmpy.model.lifecycle import NodeState
 from swarmpy.model.objects import Replica, ReplicatedVolume, VolumeUser
-from swarmpy.model.streams.records import HOUR, MINUTE, TICK, Event, Series, Span, Subject
+from swarmpy.model.streams.records import HOUR, MINUTE, TICK, Event, MemoryKill, Series, Span, Subject
 from swarmpy.plan.volumes.mounts import new_volume
 from swarmpy.sim.fakes.history_records import SimRecords
 from swarmpy.state.changes import Put
@@ -123,3 +123,28 @@ def test_only_a_service_that_cannot_leave_a_lost_node_is_said_to_stay_down():
         ("db", f"stayed down after {home} was lost", 1),
         ("pinned", "stayed down after w1 was lost", 1),
     ]
+
+
+@pytest.mark.parametrize(
+    ("survived", "task", "count", "is_listed"),
+    [(False, "t1", 1, False), (True, "t1", 1, True), (False, "t2", 1, True), (False, "t1", 2, True)],
+)
+def test_failed_tasks_are_listed_unless_kills_for_memory_account_for_them(survived, task, count, is_listed):
+    h = Releases()
+    h.deploy(app(1))
+    reported = MemoryKill(TICK, h.state.service_named("web").id, "t1", survived=survived)
+    kill = events.of_kill(h.state, h.state.nodes["node-w1"], reported)
+    failure = replace(event(events.TASK, TICK + 1, task=task, count=count), subject=kill.subject)
+    listed = [entry.event for entry in folded([kill, failure])]
+    assert (kill in listed, failure in listed) == (True, is_listed)
+
+
+def test_only_a_rollback_that_a_person_asked_for_has_an_author():
+    h = Recorded()
+    h.deploy(app(1))
+    h.deploy(app("crash"), atomic=True)
+    h.deploy(app("2-crash"))
+    h.roll_back()
+    origins = {one.release: one.details[0] for one in stored(*h.batches) if one.release}
+    assert origins[3] == "automatic: release 2 failed"
+    assert origins[5].startswith("by alice")

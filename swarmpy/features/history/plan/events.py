@@ -17,6 +17,7 @@ from swarmpy.model.lifecycle import TERMINAL, NodeState, TaskState
 from swarmpy.model.objects import Node, Object, Release, Task
 from swarmpy.model.streams.records import MINUTE, Event, MemoryKill, Record
 from swarmpy.plan.orchestrator.failures import failure_message, is_failure, log_task
+from swarmpy.plan.releases.history import releases_of
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.state.table import Table, changed_ids
 
@@ -38,6 +39,8 @@ COUNTED = (TASK, MEMORY)
 WINDOW = 5 * MINUTE
 """The repeats of a `COUNTED` kind share a record for this long, so a crash loop takes little space."""
 MAX_TEXT = 300
+FATAL = "a task"
+"""The variant of a kill for memory that ended the task."""
 
 
 def between(old: ClusterState, new: ClusterState) -> list[Event]:
@@ -80,7 +83,18 @@ def _release_text(release: Release) -> str:
 def _releases(old: ClusterState, new: ClusterState) -> Iterator[Event]:
     for before, release in _changed(old.releases, new.releases):
         if release.source != "existing" and not (before and before.state == release.state):
-            yield of_release(release)
+            event = of_release(release)
+            if _is_automatic_rollback(new, release):
+                event = replace(event, details=_details(f"automatic: {release.message}", release.reason))
+            yield event
+
+
+def _is_automatic_rollback(state: ClusterState, release: Release) -> bool:
+    """Return whether a rollback began at the moment when an atomic release failed. It inherits the author."""
+    return bool(release.restores) and any(
+        other.atomic and other.state == "failed" and other.ended_at == release.created_at
+        for other in releases_of(state, release.stack)
+    )
 
 
 def of_release(release: Release) -> Event:
@@ -88,7 +102,7 @@ def of_release(release: Release) -> Event:
     message = release.message
     if not message and release.changed:
         message = f"changed {', '.join(release.changed)}"
-    # An automatic rollback has the author of the failed commit, but the commit that it returns to.
+    # A rollback has the commit that it returns to, which its author need not have written.
     commit = "" if release.restores else release.commit
     return Event(
         kind=RELEASE,
@@ -255,7 +269,7 @@ def _failovers(old: ClusterState, new: ClusterState) -> Iterator[Event]:
 
 def of_kill(state: ClusterState, node: Node, kill: MemoryKill) -> Event:
     """Return the event for a kill that a node has reported."""
-    victim = "a child process" if kill.survived else "a task"
+    victim = "a child process" if kill.survived else FATAL
     limit = f"limit {kill.limit / 2**20:g}MiB" if kill.limit else "no limit set"
     return Event(
         kind=MEMORY,

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 
@@ -81,7 +82,7 @@ def with_costs(
     `hours` has the services' series, each with the start of its hour. Every request counts for one entry at
     most, so the entries add up to the failures in the range.
     """
-    entries = [Entry(event, [event.at]) for event in found]
+    entries = [Entry(event, [event.at]) for event in _without_killed_tasks(list(found))]
     by_hour: dict[int, list[Entry]] = {}
     for entry in sorted((one for one in entries if one.event.kind in MARGINS), key=_precedence):
         first, last = _window(entry.event)
@@ -100,6 +101,23 @@ def with_costs(
             entry.failed_requests += sum(errors[tick] for tick in ticks)
         entries += _bursts(hour, series, sorted(tick for tick in unclaimed if errors[tick]))
     return entries
+
+
+def _without_killed_tasks(found: list[Event]) -> Iterator[Event]:
+    """Leave out the failed tasks that are also recorded as kills for memory, which name the limit.
+
+    A record names only the first of its tasks, so it stays if it counts more tasks than were killed.
+    """
+    first_tasks: set[str] = set()
+    kills: Counter[tuple[str, int]] = Counter()
+    for event in found:
+        if event.kind == events.MEMORY and event.variant == events.FATAL:
+            first_tasks.add(event.task)
+            kills[event.subject.id, event.at // events.WINDOW] += event.count
+    for event in found:
+        was_killed = event.kind == events.TASK and event.task in first_tasks
+        if not was_killed or event.count > max(1, kills[event.subject.id, event.at // events.WINDOW]):
+            yield event
 
 
 def _precedence(entry: Entry) -> tuple[int, bool, int]:
