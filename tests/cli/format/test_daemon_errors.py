@@ -58,8 +58,8 @@ def test_non_numeric_tail_is_rejected(tail: str, daemon: FakeDaemon, swarmpy: Ru
 
 def test_extreme_since_is_parsed_or_rejected(daemon: FakeDaemon, swarmpy: Run) -> None:
     done = swarmpy("service", "logs", "--since", "0001-01-01", "web")
-    assert (done.code, done.err) == (
-        1, 'invalid value for "since": failed to parse value as time or duration: "0001-01-01"\n'
+    assert (done.code, done.err.splitlines()[0]) == (
+        1, 'invalid value for "since": failed to parse value as time or duration: "0001-01-01"'
     )  # fmt: skip
 
 

@@ -166,7 +166,7 @@ async def test_the_commands_show_a_succeeded_release_that_failed_half_of_its_req
     [
         ("explain", "requires 1 argument"),
         ("explain --until 1h web", "--until needs --since"),
-        ("explain --since yesterday", "invalid value"),
+        ("explain --since yesterday", "Use an age (90m, 12h, 7d)"),
         ("explain --since 0 typo", "no service, stack, node or route matches 'typo'"),
         ("stats --since 1h --until 2h", "swap them"),
         ("stats --since 1h --step 5s", "by the minute"),
