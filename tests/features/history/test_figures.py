@@ -158,6 +158,8 @@ async def test_the_commands_show_a_succeeded_release_that_failed_half_of_its_req
     assert "release 1 succeeded" in out
     assert out.count("60 of 120") == 2
     assert "2MiB / 4MiB" in out
+    assert "TOTAL MEM" in out
+    assert "TASK MEM PEAK / LIMIT" in out
     assert "\x1b" not in out
 
 
