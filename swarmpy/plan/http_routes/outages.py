@@ -83,4 +83,6 @@ def _can_roll_back(state: ClusterState, service: Service) -> bool:
     if not (stack := history.stack_of(service)):
         return bool(service.previous_spec)
     latest = history.latest(state, stack)
-    return latest is not None and history.last_successful(state, stack, latest.number) is not None
+    if latest is None or latest.restores:  # a rollback is what has just failed
+        return False
+    return history.last_successful(state, stack, latest.number) is not None

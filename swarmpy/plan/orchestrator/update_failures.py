@@ -11,7 +11,7 @@ from swarmpy.model.errors import ClusterError, FailedPrecondition
 from swarmpy.model.kinds import REGISTRY, template_references
 from swarmpy.model.labels import NAMESPACE_LABEL, dependencies
 from swarmpy.model.lifecycle import TaskState
-from swarmpy.model.objects import Checkpoint, Service, Task, UpdateStatus
+from swarmpy.model.objects import Checkpoint, Release, Service, Task, UpdateStatus
 from swarmpy.model.specs import UpdateConfig, service_view
 from swarmpy.model.status_text import MESSAGE_MAY_HAVE_MIGRATED, MESSAGE_ROLLED_BACK
 from swarmpy.plan.allocator import ports
@@ -83,7 +83,7 @@ def fail_update(
     if restored:
         reason += "; its data was put back too"
     elif not service.view.sets_failure_action and (source := _migrated_mount(state, service)):
-        if not _is_in_atomic_release(state, service):  # which rolls the whole stack back
+        if not _stack_rolls_back(state, service):
             reason += (
                 f"; {MESSAGE_MAY_HAVE_MIGRATED} {source}: if the previous version can still read that data, "
                 f"run '{rollback_command(service)}'"
@@ -110,9 +110,13 @@ def rollback_command(service: Service) -> str:
     return f"swarmpy stack rollback {stack}" if stack else f"swarmpy service rollback {service.name}"
 
 
-def _is_in_atomic_release(state: ClusterState, service: Service) -> bool:
+def _stack_rolls_back(state: ClusterState, service: Service) -> bool:
+    """Return whether the stack's latest release is a rollback, or is atomic and so about to start one."""
     releases = state.indexes["release", "stack"].get(service.view.labels.get(NAMESPACE_LABEL, ""), {})
-    return any(release.atomic and release.state == "running" for release in releases.values())
+    if not releases:
+        return False
+    latest: Release = max(releases.values(), key=lambda release: release.number)
+    return bool(latest.restores) or (latest.atomic and latest.state == "running")
 
 
 def _migrated_mount(state: ClusterState, service: Service) -> str:

@@ -7,6 +7,7 @@ from msgspec.structs import replace
 
 from swarmpy.features.stacks.plan import deploy as stack
 from swarmpy.features.stacks.plan.releases import execution, rollback, steps
+from swarmpy.features.stacks.plan.releases.problems import release_problems
 from swarmpy.model import commands as c
 from swarmpy.model.audit import Caller
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument
@@ -15,6 +16,8 @@ from swarmpy.model.labels import releases as limit
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Image, Release
 from swarmpy.plan import images
+from swarmpy.plan.http_routes.outages import find_outage
+from swarmpy.plan.problem_types import Facts
 from swarmpy.plan.releases import history
 from swarmpy.plan.volumes import survey
 from swarmpy.state import serialization
@@ -140,6 +143,27 @@ def test_only_a_release_that_stays_advises_a_rollback(atomic):
     assert "update paused" in h.releases[1].reason
     assert ("run 'swarmpy stack rollback s'" in h.releases[1].reason) is not atomic
     assert h.images() == ({"app:1"} if atomic else set())
+
+
+def test_a_failed_rollback_advises_no_further_rollback():
+    h = Releases(level=3)
+    mounts = [{"Type": "volume", "Source": "data", "Target": "/data"}]
+    routes = {ROUTES_LABEL: "shop.test,port=80,tls=off"}
+    for version in ("1-crash", 2):
+        h.deploy(service("web", mounts=mounts, container={"Image": f"app:{version}"}, labels=routes))
+    h.roll_back(to=1)
+    assert "update paused" in h.releases[-1].reason
+    assert "stack rollback" not in h.releases[-1].reason
+    assert "swarmpy service logs web" in find_outage(h.state, h.state.service_named("web")).advice
+
+
+def test_the_problem_of_a_failed_rollback_advises_a_deployment(h):
+    for version in ("1-crash", 2):
+        h.deploy(app(version))
+    h.roll_back(to=1)
+    problems = release_problems(Facts(h.now, h.now, h.state, None, frozenset(), {}))
+    [fix] = (problem.fix for problem in problems if problem.subject == h.releases[-1].id)
+    assert fix.endswith("deploy a version that works")
 
 
 def test_a_scripts_rollback_after_a_failed_atomic_deployment_keeps_the_good_version(h):

@@ -21,6 +21,8 @@ def release_problems(facts: Facts) -> Iterator[Problem]:
         is_pushed = release.source == "deploy" and release.commit and release.stack in facts.state.follows
         origin = f" of commit {release.commit[:7]}" if is_pushed else ""
         remedy = "push a fix" if is_pushed else "deploy again or roll back"
+        if release.restores:
+            remedy = "deploy a version that works"
         problem = Problem(
             kind="release",
             subject=release.id,
