@@ -36,6 +36,7 @@ from swarmpy.model.labels.routes import parse_host
 from swarmpy.model.lifecycle import NodeState, Role
 from swarmpy.model.objects import (
     Certificate,
+    Checkpoint,
     FollowSettings,
     GitRepository,
     Image,
@@ -132,6 +133,23 @@ def test_a_failed_release_is_one_problem():
     [problem] = h.problems()
     assert (problem.label, problem.detail) == ("Release 1 of commit a failed", "it crashed")
     assert "push a fix" in problem.fix
+
+
+def test_a_builds_log_names_the_checkpoints_that_its_release_went_without():
+    h = Harness()
+    h.poll("a")
+    h.end(release=Release(id="r", stack="shop"), log=zlib.compress(b"Fetching\n"))
+    begun = Checkpoint(
+        id="own", service="web", node_id="node-w1", volumes=("data",), number=1, spec="", image=""
+    )
+    own = replace(begun, stack="shop", phase="skipped", since=h.now, reason="there is no room")
+    h.put(Put(own), Put(replace(own, id="earlier", since=1)), Put(replace(own, id="other", stack="blog")))
+    h.put(Put(replace(h.state.releases["r"], state="succeeded", ended_at=h.now)))
+    h.submit(c.SettleBuilds())
+    assert status.log_of(status.last_build(h.state, "shop")).splitlines() == [
+        "Fetching",
+        "Warning: service web: the new image runs without a copy of volume data, because there is no room",
+    ]
 
 
 def test_a_release_can_still_be_rolled_back_after_unfollowing():

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import zlib
+
 from msgspec.structs import replace
 
 from swarmpy.features.git.plan import preview_grants, previews, settings, status, variables
@@ -13,13 +15,14 @@ from swarmpy.model.audit import Caller
 from swarmpy.model.errors import AlreadyExists, FailedPrecondition, NotFound, Unavailable
 from swarmpy.model.ids import derive_id
 from swarmpy.model.kinds import SERVICE, USER
-from swarmpy.model.objects import Build, BuildState, Follow, User
+from swarmpy.model.objects import Build, BuildState, Follow, Release, User
 from swarmpy.plan import levels
 from swarmpy.plan.declaration import ROUTINE, AdmitStep, Admitted, Compound, Declaration
 from swarmpy.plan.diagnostics import release_outcome
 from swarmpy.plan.levels import FOLLOWS, STORED_ENV, FeatureGate
 from swarmpy.plan.lookup.stacks import owned
 from swarmpy.plan.releases import history
+from swarmpy.plan.volumes import checkpoints
 from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.cluster_state import ClusterState
 
@@ -339,8 +342,22 @@ def settled(now: int, state: ClusterState) -> list[Change]:
         if release is None:
             changes.append(_ended(now, build, "superseded", "the stack was removed"))
         elif release.state != "running":
-            changes.append(_ended(release.ended_at, build, release.state, release.reason))
+            logged = _with_skipped_checkpoints(state, build, release)
+            changes.append(_ended(release.ended_at, logged, release.state, release.reason))
     return changes
+
+
+def _with_skipped_checkpoints(state: ClusterState, build: Build, release: Release) -> Build:
+    """Return the build with a warning in its log for each checkpoint that its release went without."""
+    warnings = sorted(
+        f"Warning: service {item.service}: {checkpoints.describe(item)}\n"
+        for item in state.checkpoints
+        if item.stack == build.stack and item.phase == "skipped" and item.since >= release.created_at
+    )
+    if not warnings:
+        return build
+    log = status.log_of(build) + "".join(warnings)
+    return replace(build, log=zlib.compress(log.encode()))
 
 
 def _settle(now: int, state: ClusterState, _command: c.SettleBuilds) -> Admitted:
