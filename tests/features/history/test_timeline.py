@@ -105,6 +105,7 @@ def test_every_failed_request_counts_exactly_once(errors, happened):
 
 def test_only_a_service_that_cannot_leave_a_lost_node_is_said_to_stay_down():
     h = Recorded()
+    h.put(Put(replace(h.state.cluster, volume_affinity="auto")))
     h.deploy(
         service("pinned", constraints=["node.hostname==w1"]),
         service("db", mounts=[{"Type": "volume", "Source": "data", "Target": "/data"}]),
@@ -117,6 +118,7 @@ def test_only_a_service_that_cannot_leave_a_lost_node_is_said_to_stay_down():
         h.set_node(name, state=NodeState.DOWN)
         h.settle()
     entries = [one for one in folded(stored(*h.batches)) if one.event.kind == events.STRANDED]
+    assert not any("volume rm" in one.text for one in entries)
     assert sorted(
         (one.event.subject.name, one.text.partition(":")[0], one.event.count) for one in entries
     ) == [

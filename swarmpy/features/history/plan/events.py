@@ -18,6 +18,7 @@ from swarmpy.model.objects import Node, Object, Release, Task
 from swarmpy.model.streams.records import MINUTE, Event, MemoryKill, Record
 from swarmpy.plan.orchestrator.failures import failure_message, is_failure, log_task
 from swarmpy.plan.releases.history import releases_of
+from swarmpy.plan.volumes.waits import is_blocked
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.state.table import Table, changed_ids
 
@@ -229,6 +230,9 @@ def _stranded(old: ClusterState, new: ClusterState) -> Iterator[Event]:
             other.node_id != node.id and other.desired is other.status.state is TaskState.RUNNING
             for other in new.tasks_of(service.id)
         )
+        reason = task.status.err
+        if is_blocked(task):  # its remedy deletes data, and may be out of date when the entry is read
+            reason = status_text.without_remedy(reason)
         outcome = "ran with fewer tasks" if still_runs else "stayed down"
         yield Event(
             kind=STRANDED,
@@ -236,7 +240,7 @@ def _stranded(old: ClusterState, new: ClusterState) -> Iterator[Event]:
             variant=node.id,
             at=task.updated_at,
             end=task.updated_at,
-            text=f"{outcome} after {node.hostname} was lost: {task.status.err}"[:MAX_TEXT],
+            text=f"{outcome} after {node.hostname} was lost: {reason}"[:MAX_TEXT],
             failed=True,
             nodes=(node.hostname,),
         )
