@@ -11,7 +11,7 @@ from swarmpy.features.stacks.plan.releases.problems import release_problems
 from swarmpy.model import commands as c
 from swarmpy.model.audit import Caller
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument
-from swarmpy.model.labels import ROUTES_LABEL, autoscale, dependencies
+from swarmpy.model.labels import ROUTES_LABEL, autoscale, checkpoints, dependencies
 from swarmpy.model.labels import releases as limit
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Image, Release
@@ -148,9 +148,9 @@ def test_only_a_release_that_stays_advises_a_rollback(atomic):
 def test_a_failed_rollback_advises_no_further_rollback():
     h = Releases(level=3)
     mounts = [{"Type": "volume", "Source": "data", "Target": "/data"}]
-    routes = {ROUTES_LABEL: "shop.test,port=80,tls=off"}
+    labels = {ROUTES_LABEL: "shop.test,port=80,tls=off", checkpoints.LABEL: "false"}
     for version in ("1-crash", 2):
-        h.deploy(service("web", mounts=mounts, container={"Image": f"app:{version}"}, labels=routes))
+        h.deploy(service("web", mounts=mounts, container={"Image": f"app:{version}"}, labels=labels))
     h.roll_back(to=1)
     assert "update paused" in h.releases[-1].reason
     assert "stack rollback" not in h.releases[-1].reason
