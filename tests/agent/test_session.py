@@ -239,6 +239,22 @@ def test_statuses_are_resent_until_acknowledged() -> None:
     rig.run(scenario)
 
 
+def test_status_is_sent_again_for_a_task_that_is_assigned_again() -> None:
+    """A restored leader may schedule a task that was pending in its backup, and has since run and failed."""
+    rig = AgentRig()
+
+    async def scenario() -> None:
+        await settled(rig)
+        rig.dockerd.exit_container(rig.containers_of("t1")[0], 3)
+        await rig.wait_for_state("t1", "failed", 5)
+        del rig.leader.statuses["t1"]
+        await rig.leader.unassign("t1")
+        await rig.leader.assign(make_task("t1"))
+        await rig.wait_for_state("t1", "failed", 5)
+
+    rig.run(scenario)
+
+
 def test_unacknowledged_status_survives_crash() -> None:
     rig = AgentRig()
 

@@ -213,7 +213,11 @@ class Worker:
     def assign(self, message: Assignments) -> None:
         """Apply a full or incremental assignment."""
         for assigned in message.tasks:
-            self.tasks[assigned.id] = p.adopt(assigned, self.tasks.get(assigned.id))
+            known = self.tasks.get(assigned.id)
+            self.tasks[assigned.id] = p.adopt(assigned, known)
+            if known and (message.full or known.unassigned) and known.status.state > assigned.state:
+                # A restored leader ignores what this node says about a task until it has assigned it again.
+                self._session.report(assigned.id, known.status)
         assigned_ids = {assigned.id for assigned in message.tasks}
         removed: Iterable[str] = message.removed
         if message.full:
