@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import sys
 import time
 from contextlib import suppress
 from datetime import datetime, timedelta
@@ -29,11 +30,10 @@ def parse_time(text: str, flag: str, now: float | None = None) -> int:
         return int(now) - _parse_age(text)
     with suppress(ValueError, OverflowError):
         return int(datetime.fromisoformat(text).timestamp())
-    raise CommandError(
-        f'invalid value for "{flag}": failed to parse value as time or duration: "{text}"\n'
-        "Use an age (90m, 12h, 7d), a time of day (02:00), a date (2026-03-02, 2026-03-02T09:14) "
-        "or Unix seconds."
-    )
+    message = f'invalid value for "{flag}": failed to parse value as time or duration: "{text}"'
+    if sys.stderr.isatty():  # scripts get exactly Docker's text
+        message += "\nUse an age (90m, 12h, 7d), a time of day (02:00), a date (2026-03-02) or Unix seconds."
+    raise CommandError(message)
 
 
 def parse_range(since: str, until: str, now: float | None = None) -> tuple[int | None, int | None]:

@@ -174,7 +174,8 @@ async def test_the_commands_show_a_succeeded_release_that_failed_half_of_its_req
         ("stats --since 1h --step 5s", "by the minute"),
     ],
 )
-async def test_bad_input(past, capfd, command, error):
+async def test_bad_input(past, capfd, monkeypatch, command, error):
+    monkeypatch.setattr("sys.stderr.isatty", lambda: True)
     assert await past.cli(*command.split()) == 1
     assert error in capfd.readouterr().err
 
