@@ -1117,12 +1117,14 @@ def disk_settings(text: str) -> None:
         assert disks.parse_rotation(text) is (text == "on")
 
 
-@target(st.tuples(*[_joined("0", "2", "99", ":", "d", "h", "-", ".", "GiB", "on", "off", "2026-01-02")] * 2))
+@target(
+    st.tuples(*[_joined("0", "2", "99", ":", "d", "h", "-", ".", "GiB", "true", "off", "2026-01-02")] * 2)
+)
 def history_settings_and_times(case: tuple[str, str]) -> None:
     with suppress(ValueError):
         assert history_labels.parse_limit(case[0]) >= history_labels.MIN_BYTES or case[0] == "off"
     with suppress(ValueError):
-        assert history_labels.parse_switch(case[0]) is (case[0] == "on")
+        assert history_labels.parse_switch(case[0]) is (case[0] == "true")
     with suppress(CommandError):
         since, until = parse_range(*case, now=1.8e9)
         assert since is None or until is None or since <= until

@@ -31,11 +31,11 @@ def parse_limit(text: str) -> int:
 
 def parse_switch(text: str) -> bool:
     """Return whether the service label's value lets the history keep logs. Raises ValueError."""
-    if text not in (ON, OFF):
-        raise ValueError(f"use {ON} or {OFF}")
-    return text == ON
+    if text not in ("true", "false"):
+        raise ValueError("use false to keep the service's logs out of the history, or true")
+    return text == "true"
 
 
 def opts_out(labels: Mapping[str, str]) -> bool:
     """Return whether a service with these labels keeps its logs out of the history."""
-    return labels.get(SERVICE_LABEL) == OFF
+    return labels.get(SERVICE_LABEL) == "false"

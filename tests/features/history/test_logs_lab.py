@@ -82,7 +82,7 @@ def test_a_search_prints_what_the_engine_would(cluster: Cluster) -> None:
     variants = {
         "plain": (),
         "tty": ("--tty",),
-        "private": ("--log-history", "off"),
+        "private": ("--log-history", "false"),
         "other": ("--log-driver", "local"),
     }
     for name, flags in variants.items():

@@ -36,9 +36,9 @@ LABEL_FLAGS: tuple[Flag, ...] = (
     _label_flag("leave-volume", "names", "Allow a change that takes the tasks off the data in these volumes"),
     _label_flag(
         "log-history",
-        "on|off",
+        "true|false",
         "Keep the logs for seven days, also of removed tasks",
-        unset="for the default, on",
+        unset="for the default, true",
     ),
     _label_flag("replicated-volumes", "sizes", "Keep these volumes on two nodes, such as data=10G"),
     _label_flag("schedule", "cron", 'Run a job on a cron schedule, such as "30 2 * * *" or @hourly'),

@@ -29,7 +29,7 @@ def of_settings(now: int, state: ClusterState, query: Query, services: Sequence[
         yield f"the history keeps seven days, so lines before {_time(now - RETENTION)} may be missing"
     for service in services:
         if is_excluded(service):
-            yield f"service {service.name} has --log-history off, so its older lines are not kept"
+            yield f"service {service.name} has --log-history false, so its older lines are not kept"
 
 
 def of_driver(source: Source) -> str:
