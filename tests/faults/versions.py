@@ -17,7 +17,7 @@ _VIPS = "    vips: tuple[Vip, ...] = ()\n"
 _PORTS = "        ports=ports.resolve(state, command.id, spec.ports, ()),\n"
 _HEARTBEAT = "                await channel.send(\n                    m.to_body(\n                        m.Heartbeat("
 _ON_HEARTBEAT = "                self._log_unreachable_peers(session, message.unreachable)\n"
-_AGENT_MESSAGE, _LEADER_MESSAGE = "AgentMessage = Heartbeat |", "LeaderMessage = (\n"
+_AGENT_MESSAGE, _LEADER_MESSAGE = "AgentMessage = (\n", "LeaderMessage = (\n"
 _MESSAGE = 'class {0}(msgspec.Struct, frozen=True, tag="{0}"):\n    mood: str = "fine"\n\n\n'
 _REMOVED, _INDEX = '    "removed": {"term": _is_uint},\n', '    "index": Core.on_index,\n'
 _CONNECTED = "        self._SyncObj__onNodeConnected(node)\n"
@@ -46,7 +46,7 @@ EDITS = (
     ),
     ("model/network/tables.py", "    sending: int = 0\n", '    sending: int = 0\n    colour: str = ""\n'),
     # New agent, leader and Raft messages, sent with every heartbeat and connection.
-    ("model/messages.py", _AGENT_MESSAGE, f"{_MESSAGE.format('Yawn')}AgentMessage = Yawn | Heartbeat |"),
+    ("model/messages.py", _AGENT_MESSAGE, f"{_MESSAGE.format('Yawn')}{_AGENT_MESSAGE}    Yawn |\n"),
     ("model/messages.py", _LEADER_MESSAGE, f"{_MESSAGE.format('Wink')}{_LEADER_MESSAGE}    Wink |\n"),
     (
         "agent/session.py",

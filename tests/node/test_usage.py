@@ -7,6 +7,7 @@ import asyncio
 import pytest
 
 from swarmpy.agent.usage import UsageStreams
+from swarmpy.features.history.agent import meters
 from swarmpy.manager.usage import REPLY_TIMEOUT
 from swarmpy.model.streams.usage import READ, Counters, Usage, UsageReply
 from swarmpy.sim.fakes.engine import SimEngine
@@ -39,6 +40,7 @@ class Sampled(ClusterHarness):
 def test_nodes_are_read_only_on_request_and_once_per_poll(monkeypatch: pytest.MonkeyPatch) -> None:
     cluster, reads, read = Sampled(), [], SimEngine.usage
     monkeypatch.setattr(SimEngine, "usage", lambda engine, key: reads.append(key) or read(engine, key))
+    monkeypatch.setattr(meters, "MAX_READS", 0)  # the history takes samples of its own
 
     async def scenario() -> None:
         await cluster.deploy()

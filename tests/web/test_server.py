@@ -83,11 +83,11 @@ async def test_every_operation_checks_token_host_and_origin(rig: Rig, visitor: V
         (403, {"Origin": "http://127.0.0.1:1"}),
         (403, {"Origin": "null"}),
     ]
+    parts = {"id": key, "stack": "shop", "number": 1, "range": "day"}
+    parts |= {"scope": "service", "name": "web", "since": 1, "until": 2}
     for method, path in ROUTES:
         for status, headers in [*refusals, *([(403, {"Origin": None})] if method == "POST" else [])]:
-            reply = await visitor.call(
-                method, path.format(id=key, stack="shop", number=1), {"replicas": 9}, **headers
-            )
+            reply = await visitor.call(method, path.format(**parts), {"replicas": 9}, **headers)
             assert reply[0] == status, (path, headers)
     assert len(rig.control.commands) == 1
     tunnel = {"Host": "localhost:9000", "Origin": "http://localhost:9000"}

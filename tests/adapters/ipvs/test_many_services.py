@@ -99,7 +99,7 @@ class FakeMarker:
     def __init__(self, numbers: dict[str, int]) -> None:
         self.numbers = numbers
 
-    def read(self, _sandbox: str) -> MarkState:
+    def read(self, _sandbox: str, **_options: bool) -> MarkState:
         return MarkState(self.numbers, "label")
 
     def label(self, _table: SandboxTable) -> str:

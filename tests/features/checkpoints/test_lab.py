@@ -69,6 +69,7 @@ class Forge:
         self.deploy(NEVER_READY, "--detach")
         listing = ("ps", "--filter", "publish=8181", "--format", "{{.Names}}")
         wait_until(lambda: self.engine(*listing), 60, "the new version runs")
+        wait_until(lambda: self.cluster.tasks(WEB, state="Starting"), 30, "the leader knows its container")
         return self.engine(*listing).strip()
 
 

@@ -5,7 +5,6 @@ from types import SimpleNamespace
 import pytest
 
 from swarmpy import compose
-from swarmpy.cli.parser.definitions import CommandError
 from swarmpy.features.images.cli import build, own_engine
 from swarmpy.features.stacks.cli import built_images
 from tests.features.stacks.test_truthful_commands import deploy
@@ -47,7 +46,7 @@ def test_platform_selects_what_is_built(tmp_path, monkeypatch, nodes, deployed, 
     def build_all(_client, builds, **_):
         seen.append(builds[0].platforms)
         if builds[0].platforms and not emulates:
-            raise CommandError(build.EMULATION_HINT)
+            raise build.NoEmulatorError(build.EMULATION_HINT)
 
     monkeypatch.setattr(build, "build_all", build_all)
     monkeypatch.setattr(own_engine, "engine_for", lambda _: client)
