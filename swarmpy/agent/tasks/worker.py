@@ -215,8 +215,7 @@ class Worker:
         for assigned in message.tasks:
             known = self.tasks.get(assigned.id)
             self.tasks[assigned.id] = p.adopt(assigned, known)
-            if known and (message.full or known.unassigned) and known.status.state > assigned.state:
-                # A restored leader ignores what this node says about a task until it has assigned it again.
+            if known and p.must_report_again(assigned, known, full=message.full):
                 self._session.report(assigned.id, known.status)
         assigned_ids = {assigned.id for assigned in message.tasks}
         removed: Iterable[str] = message.removed

@@ -18,6 +18,7 @@ from swarmpy.model.errors import Unavailable
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Task
 from swarmpy.plan.admission import service
+from swarmpy.plan.agent.tasks import reconcile
 from swarmpy.plan.declaration import CommandTable, Declaration
 from swarmpy.plan.orchestrator import lost_nodes
 from swarmpy.plan.orchestrator.slots import with_state
@@ -69,7 +70,11 @@ def _status_unacknowledged() -> list[Patch]:
         self._batch_number += 1
         await channel.send(m.to_body(m.StatusBatch(number=self._batch_number, items=items)))
 
-    return [(Session, "_send_statuses", mutated), (LocalState, "statuses", lambda self: [])]
+    return [
+        (Session, "_send_statuses", mutated),
+        (LocalState, "statuses", lambda self: []),
+        (reconcile, "must_report_again", lambda *_, full: False),
+    ]
 
 
 def _patch_submit_timeout(on_timeout: Callable[[ManagerControl], Result]) -> list[Patch]:

@@ -71,6 +71,14 @@ def adopt(assigned: AssignedTask, existing: LocalTask | None) -> LocalTask:
     return msgspec.structs.replace(existing, assigned=assigned, status=status, unassigned=False)
 
 
+def must_report_again(assigned: AssignedTask, existing: LocalTask, *, full: bool) -> bool:
+    """Return whether a task is assigned anew, or in a `full` assignment, by a leader that lacks its status.
+
+    A restored leader ignores what a node says about a task until it has assigned that task again.
+    """
+    return (full or existing.unassigned) and existing.status.state > assigned.state
+
+
 def after_error(
     local: LocalTask, action: Pull | Create | Start, error: str, *, missing: bool, conflict: bool
 ) -> LocalTask:
