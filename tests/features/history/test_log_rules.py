@@ -88,10 +88,10 @@ def test_a_worker_has_only_its_own_lines():
 
 @given(st.dictionaries(st.sampled_from("abcde"), st.integers(0, 100)), st.integers(0, 300))
 def test_no_service_loses_lines_while_another_holds_more(usage, excess):
-    owed = evictions(usage, excess)
-    left = {name: size - owed.get(name, 0) for name, size in usage.items()}
-    assert min(excess, sum(usage.values())) <= sum(owed.values()) <= excess + len(usage)
-    assert all(left[name] == max(left.values()) for name in owed)
+    to_free = evictions(usage, excess)
+    left = {name: size - to_free.get(name, 0) for name, size in usage.items()}
+    assert min(excess, sum(usage.values())) <= sum(to_free.values()) <= excess + len(usage)
+    assert all(left[name] == max(left.values()) for name in to_free)
 
 
 async def test_the_source_its_copy_and_the_engine_give_each_line_once():

@@ -209,25 +209,27 @@ class LogStore:
         for period in self.files.periods():
             for row in self.rows(period, self.sources(period)):
                 usage[account_of(row.source)] += row.size + ROW_OVERHEAD
-        owed = evictions(usage, int(usage.total() * (1 - self.limit * 0.88 / size)))
+        to_free = evictions(usage, int(usage.total() * (1 - self.limit * 0.88 / size)))
         for period in self.files.periods():
             with suppress(DamagedError):
-                self._evict(period, owed)
+                self._evict(period, to_free)
         self.files.close()
         for period in self.files.periods():  # what is left are the gaps of very many services
             if self.files.size() <= self.limit or self.files.size() < size:
                 break
             self.files.remove(period)
 
-    def _evict(self, period: int, owed: dict[str, int]) -> None:
+    def _evict(self, period: int, to_free: dict[str, int]) -> None:
         """Replace the oldest chunks of the accounts that owe bytes with gaps, and reduce what they owe."""
-        sources = {key: one for key, one in self.sources(period).items() if owed.get(account_of(one), 0) > 0}
+        sources = {
+            key: one for key, one in self.sources(period).items() if to_free.get(account_of(one), 0) > 0
+        }
         evicted = []
         for row in self.rows(period, sources):
-            if owed[account_of(row.source)] > 0:
+            if to_free[account_of(row.source)] > 0:
                 evicted.append(row)
                 if not row.missing:
-                    owed[account_of(row.source)] -= row.size + ROW_OVERHEAD
+                    to_free[account_of(row.source)] -= row.size + ROW_OVERHEAD
         gaps = (row._replace(missing=row.missing or EVICTED).as_chunk() for row in evicted)
         self._replace(period, evicted, fold_gaps(gaps))
 

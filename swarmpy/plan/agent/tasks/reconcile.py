@@ -72,7 +72,7 @@ def adopt(assigned: AssignedTask, existing: LocalTask | None) -> LocalTask:
 
 
 def must_report_again(assigned: AssignedTask, existing: LocalTask, *, full: bool) -> bool:
-    """Return whether a task is assigned anew, or in a `full` assignment, by a leader that lacks its status.
+    """Return whether a task is reassigned, or in a `full` assignment, by a leader that lacks its status.
 
     A restored leader ignores what a node says about a task until it has assigned that task again.
     """
