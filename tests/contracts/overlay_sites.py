@@ -312,6 +312,12 @@ class RealNode(Node):
             while json.loads(run(look))[0]["operstate"] != "UP":
                 assert time.monotonic() < deadline, f"not up: {look}"
                 time.sleep(0.01)
+        # Even without DAD, an IPv6 address gets its local route from a work queue. Until then it can be bound,
+        # but packets for it are dropped.
+        for address in (cidr.partition("/")[0] for cidr in addresses if ":" in cidr):
+            while not run(f"ip -n {space} -6 route show table local {address}"):
+                assert time.monotonic() < deadline, f"no local route: {address}"
+                time.sleep(0.01)
 
     def sandbox(self, sandbox: str) -> str:
         return f"{self.name}{sandbox}"
