@@ -150,8 +150,11 @@ class EventHub:
                 new = await states.get()
                 if new.version <= old.version:  # the Raft log is being replayed
                     continue
-                for event in (*diff_events(old, new), *diff_task_events(old, new)):
-                    self._publish(StackEvent(event, _stack_of(event, new) or _stack_of(event, old)))
+                try:
+                    for event in (*diff_events(old, new), *diff_task_events(old, new)):
+                        self._publish(StackEvent(event, _stack_of(event, new) or _stack_of(event, old)))
+                except Exception:  # otherwise all events would be lost, silently, until the next API request
+                    log.exception("cannot publish cluster events: version=%d", new.version)
                 old = new
         finally:
             unwatch()

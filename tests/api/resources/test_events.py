@@ -1,4 +1,4 @@
-"""Logging by the event hub while cluster events are unavailable."""
+"""The event hub when cluster events are unavailable, or cannot be derived."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ import pytest
 from swarmpy.api.resources import events
 from swarmpy.model.errors import Unavailable
 from swarmpy.ports import ControlPlane
+from tests.plan.harness import PlanHarness, spec
 
 
 class Leaderless:
@@ -37,3 +38,31 @@ async def test_repeated_error_is_logged_once(caplog: pytest.LogCaptureFixture, m
         "cluster events unavailable, retrying: error=nobody leads",
         "cluster events unavailable, retrying: error=the disk is full",
     ]
+
+
+class Watched(PlanHarness):
+    async def read_state(self):
+        return self.state
+
+    def watch(self, watcher):
+        self.notify = lambda: watcher(None, self.state)
+        return lambda: None
+
+
+async def test_an_error_loses_only_the_events_of_its_entry(caplog, monkeypatch) -> None:
+    def fail_once(*_states):
+        monkeypatch.undo()
+        raise KeyError
+
+    monkeypatch.setattr(events, "diff_task_events", fail_once)
+    hub, control = events.EventHub(), Watched()
+    queue = hub.subscribe()
+    hub.watch(control)
+    await hub.wait_started()
+    for name in ("first", "second"):
+        control.create(spec(name=name))
+        control.notify()
+    event = await asyncio.wait_for(queue.get(), 30)
+    await hub.close()
+    assert event["Actor"]["Attributes"]["name"] == "second"
+    assert "cannot publish cluster events" in caplog.text
