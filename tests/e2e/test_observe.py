@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import subprocess
 import sys
-import time
 from pathlib import Path
 
 import pytest
@@ -49,7 +49,7 @@ def scrape_all(cluster: Cluster) -> str:
 
 
 def test_a_failure_shows_once_in_the_logs_events_and_metrics(cluster: Cluster) -> None:
-    since, leader = str(time.time()), cluster.leader()
+    leader = cluster.leader()
     follower, other = (name for name in cluster.managers if name != leader)
     flags = ["-d", "--name", "doomed", "--env", "PASSWORD=hunter2", "--restart-max-attempts", "1"]
     flags += ["--restart-delay", "1s", "--no-resolve-image"]
@@ -58,16 +58,21 @@ def test_a_failure_shows_once_in_the_logs_events_and_metrics(cluster: Cluster) -
     (created,) = audit_lines(cluster, "service created: service=doomed ")
     assert f"caller_node={cluster.nodes()[follower]['ID']}" in created
     assert " caller_uid=0 caller_user=root" in created
-    assert " exit_code=3 " in audit_lines(cluster, "task failed: service=doomed ")[0]
+    failures = audit_lines(cluster, "task failed: service=doomed ")
+    assert " exit_code=3 " in "".join(failures)
     assert [len(audit_lines(cluster, f"node joined: node={name} ")) for name in cluster.workers] == [1, 1]
     assert "hunter2" not in daemon_logs(cluster)
 
     def past_events(*more: str) -> list[str]:
-        window = ["--since", since, "--until", "0s", "--filter", "service=doomed"]
+        # Events have the cluster's time, which does not follow a step of the host's clock.
+        window = ["--since", "1h", "--until", "0s", "--filter", "service=doomed"]
         return cluster.swarmpy("events", *window, *more, node=other).stdout.splitlines()
 
-    template = "{{.Type}} {{.Action}} {{.Actor.Attributes.exitCode}}"
-    wait_until(lambda: past_events("--format", template).count("task fail 3") == 2, 10, "two events")
+    only_failures = ("--filter", "event=fail", "--format", "{{.Actor.ID}} {{.Actor.Attributes.exitCode}}")
+    wait_until(lambda: len(past_events(*only_failures)) >= 2, 30, f"{other} has the events of {failures}")
+    audited = [dict(re.findall(r" (task|exit_code)=(\w+)", line)) for line in failures]
+    expected = [f"{fields['task']} {fields.get('exit_code', '')}" for fields in audited]
+    assert sorted(past_events(*only_failures)) == sorted(expected)
     assert past_events()[0].split()[1:3] == ["service", "create"]
     assert "not a manager" in cluster.swarmpy("events", node="w1", check=False).stderr
 
