@@ -24,6 +24,8 @@ class Floating(StrictStruct, frozen=True, kw_only=True):
     """The VRRP virtual router ID, from 1 to 255."""
     members: dict[str, FloatingMember] = {}
     """By node ID. VRRP elects the holder, so this only records the outcome."""
+    drained_holder: str = ""
+    """The ID of the node that was last drained while it held the address. It may still have connections."""
 
     @property
     def holders(self) -> set[str]:
@@ -49,6 +51,8 @@ class Assignment(msgspec.Struct, frozen=True, kw_only=True):
     """The addresses from which the other members advertise."""
     suspended: bool = False
     """After a restore, a node goes on as it was if it already takes part, and otherwise does not begin."""
+    drained_holder: str = ""
+    """The source address of the member to which the holder relays connections that it does not know."""
 
 
 class FloatingAssignments(msgspec.Struct, frozen=True, kw_only=True, tag="floating-addresses"):

@@ -6,12 +6,17 @@ import asyncio
 import json
 import os
 import shutil
+import socket
 import time
 from collections.abc import Iterator
+from contextlib import ExitStack
+from functools import partial
+from urllib.parse import urlsplit
 
 import pytest
 from playwright.async_api import async_playwright
 
+from swarmpy.adapters.linux.netns import run_in_netns
 from swarmpy.lab import lab as labs
 from swarmpy.lab import nodes
 from swarmpy.lab.layout import CLIENT
@@ -25,6 +30,20 @@ pytestmark = [pytest.mark.lab, pytest.mark.keepalived, pytest.mark.timeout(600)]
 def visit(cluster: Cluster, target: str) -> bool:
     curl = ["curl", "-fsg", "--noproxy", "*", "-m", "1", "-H", "Host: shop.test", f"http://{target}/"]
     return labs.run_on_node(cluster.lab, CLIENT, curl).returncode == 0
+
+
+def begin_request(cluster: Cluster, target: str) -> socket.socket:
+    client = nodes.require_running(cluster.lab, cluster.lab.node(CLIENT)).pid
+    url = urlsplit(f"http://{target}")
+    peer = (url.hostname, url.port or 80)
+    connection = run_in_netns(f"/proc/{client}/ns/net", socket.create_connection, peer, 30)
+    connection.sendall(b"GET / HTTP/1.1\r\nHost: shop.test\r\n")
+    return connection
+
+
+def finish_request(connection: socket.socket) -> int:
+    connection.sendall(b"\r\n")
+    return int(connection.recv(1024).split()[1])
 
 
 def holders(cluster: Cluster, address: str, names: list[str]) -> list[str]:
@@ -52,10 +71,14 @@ def test_routes_and_ports_follow_the_address_through_a_drain(cluster: Cluster) -
     [holder] = holders(cluster, ipv4, cluster.managers + cluster.workers)
     assert said == f"{ipv4} leads to {holder}\n"
     wait_until(lambda: all(visit(cluster, target) for target in targets), 30, "all targets answer")
+    wait_until(lambda: [status for status, _ in listing(cluster)] == ["ok"] * 2, 30, "the elections are over")
 
     [other] = set(cluster.workers) - {holder}
-    cluster.swarmpy("node", "update", "--availability", "drain", holder)
-    wait_until(lambda: listing(cluster) == [("ok", other)] * 2, 30, "both addresses have moved")
+    with ExitStack() as stack:
+        connections = [stack.enter_context(begin_request(cluster, target)) for target in targets]
+        cluster.swarmpy("node", "update", "--availability", "drain", holder)
+        wait_until(lambda: listing(cluster) == [("ok", other)] * 2, 30, "both addresses have moved")
+        assert [finish_request(connection) for connection in connections] == [200] * 4
     assert [target for target in targets if not visit(cluster, target)] == []
 
     cluster.swarmpy("address", "rm", ipv4, ipv6)
@@ -70,6 +93,35 @@ def trio() -> Iterator[Cluster]:
         yield Cluster(lab)
     finally:
         labs.down(lab.name, print)
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("version", [4, 6])
+def test_a_drained_holder_keeps_its_connections_and_those_of_a_dead_one_are_reset(trio: Cluster, version):
+    address = target = trio.lab.floating_address
+    if version == 6:
+        address = f"fd99:0:0:{trio.lab.subnet}::252"
+        target = f"[{address}]"
+    trio.create("shop", "--mode", "global", "--route", "shop.test,tls=off,port=80")
+    trio.wait_running("shop", 3)
+    trio.swarmpy("address", "add", address)
+    [drained] = holders(trio, address, trio.managers)
+    with begin_request(trio, target) as first, begin_request(trio, target) as second:
+        trio.swarmpy("node", "update", "--availability", "drain", drained)
+        wait_until(lambda: not holders(trio, address, [drained]), 30, "the address has moved")
+        assert finish_request(first) == 200
+        [dead] = holders(trio, address, trio.managers)
+        [last] = set(trio.managers) - {drained, dead}
+        with begin_request(trio, target) as third:
+            trio.kill(dead, "node")
+            with pytest.raises(ConnectionResetError):
+                finish_request(third)
+        assert finish_request(second) == 200
+    wait_until(lambda: listing(trio, last), 30, "there is a leader")
+    trio.swarmpy("address", "rm", address, node=last)
+    for name in (drained, last):
+        tables = partial(trio.exec_on, name, "nft", "list", "tables")
+        wait_until(lambda show=tables: "swarmpy_address" not in show().stdout, 30, "the rules are removed")
 
 
 @pytest.mark.full

@@ -213,3 +213,31 @@ async def test_a_holder_does_not_report_the_address_as_its_own(tmp_path):
     await part.restore()
     host = HostUsage(addresses=(HostAddress("eth0", SOURCES["a"]), HostAddress("eth0", IP)))
     assert part.describe(NodeDescription(host=host)).host.lan_addresses == [SOURCES["a"]]
+
+
+def test_connections_are_relayed_to_a_drained_holder_only_while_it_is_up(site):
+    def targets():
+        return {site.sent(name).addresses[0].drained_holder for name in "bc"}
+
+    site.set_node("c", availability="drain")
+    assert targets() == {""}
+    site.set_node("a", availability="drain")
+    assert targets() == {SOURCES["a"]}
+    site.hear(a=f.STANDBY, b=f.HOLDER, c=f.STANDBY)
+    site.set_node("a", availability="active")
+    assert targets() == {SOURCES["a"]}
+    site.set_node("a", state=NodeState.DOWN)
+    assert targets() == {""}
+    site.remove_node("a")
+    assert targets() == {""}
+    site.hear(b=f.HOLDER, c=f.STANDBY)
+    assert targets() == {""}
+
+
+def test_nothing_is_relayed_to_a_node_that_held_the_address_again_and_failed(site):
+    site.set_node("a", availability="drain")
+    site.hear(a=f.STANDBY, b=f.HOLDER, c=f.STANDBY)
+    site.set_node("a", availability="active")
+    for states in ({"a": f.HOLDER, "b": f.STANDBY}, {"b": f.HOLDER}):
+        site.hear(**states, c=f.STANDBY)
+        assert site.sent("b").addresses[0].drained_holder == ""

@@ -24,6 +24,8 @@ RETRY_INTERVAL = 2.0
 SURVEY_INTERVAL = 30.0
 HANDOVER_TIMEOUT = 6.0
 """Seconds after which a leaving holder concludes that no other node will take the address."""
+RELAY_TIMEOUT = 10.0
+"""Seconds without a leader after which nothing is relayed, since nobody would report the receiver as down."""
 OFF_NETWORK = "no interface that is up is on the address's network"
 
 
@@ -68,6 +70,7 @@ class Member:
         self._isolated = Streak()
         self._failing = Streak()
         self._with_leader = Streak()
+        self._without_leader = Streak()
         self._with_majority = Streak()
 
     async def run(self) -> None:
@@ -106,6 +109,16 @@ class Member:
             await self._instance.apply(self.assignment, self._link, insists=not is_isolated)
         # The health path has the last word, because it can tell stopped daemons from a partition.
         await self._renew(contacts, cut_off=is_isolated and self._health_status != 200)
+        await self._relay(self._link, assignment.drained_holder)
+
+    async def _relay(self, link: Link, drained_holder: str) -> None:
+        """Keep the drained holder's connections open. A node that cannot do so can still hold the address."""
+        if self._without_leader.lasts(not self._agent.session.is_responsive, RELAY_TIMEOUT):
+            drained_holder = ""
+        try:
+            await self._instance.relay(link, drained_holder)
+        except VrrpError as error:
+            logger.warning("floating address problem: address=%s error=%s", self._address, error)
 
     async def _check_start(self) -> None:
         """Raise VrrpError if starting would make a second holder. The others learn of this node meanwhile."""

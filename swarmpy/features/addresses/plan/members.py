@@ -7,7 +7,7 @@ from collections.abc import Mapping
 
 from msgspec.structs import replace
 
-from swarmpy.features.addresses.plan.election import PRIORITIES
+from swarmpy.features.addresses.plan.election import CUT_OFF, FAILING, PRIORITIES
 from swarmpy.model import commands as c
 from swarmpy.model.network import floating as f
 from swarmpy.model.objects import Address, Node
@@ -49,11 +49,34 @@ def assignments(state: ClusterState, node: Node) -> f.FloatingAssignments:
             router_id=address.floating.router_id,
             peers=tuple(sorted(peers - {""})),
             suspended=address.suspended,
+            drained_holder=_relay_target(state, address.floating),
         )
         assigned.append(assignment)
     return f.FloatingAssignments(
         addresses=tuple(assigned), draining=bool(assigned) and is_draining(node), ineligible=tuple(ineligible)
     )
+
+
+def _drained_holder(state: ClusterState, floating: f.Floating) -> str:
+    """Return the ID of the node whose connections outlast a move. It is known before the address moves."""
+    for node_id in sorted(floating.holders):
+        node = state.nodes.get(node_id)
+        if node is not None and is_draining(node):
+            return node_id
+    if floating.drained_holder in floating.holders or floating.drained_holder not in floating.members:
+        return ""
+    return floating.drained_holder
+
+
+def _relay_target(state: ClusterState, floating: f.Floating) -> str:
+    """Return the drained holder's source address, or "" if its clients should connect again instead."""
+    node_id = _drained_holder(state, floating)
+    if not is_reachable(state.nodes.get(node_id)):
+        return ""
+    member = floating.members[node_id]
+    if member.state == f.STOPPED or member.health in (CUT_OFF, FAILING):
+        return ""
+    return member.source
 
 
 def record_reports(state: ClusterState, reports: Mapping[str, f.FloatingReport]) -> list[Change]:
@@ -64,7 +87,8 @@ def record_reports(state: ClusterState, reports: Mapping[str, f.FloatingReport])
             continue
         members = _current_members(state, address, address.floating.members, reports)
         if members != address.floating.members:
-            floating = replace(address.floating, members=members)
+            drained_holder = _drained_holder(state, address.floating)
+            floating = replace(address.floating, members=members, drained_holder=drained_holder)
             changes.append(Put(replace(address, floating=floating), "floating address reported"))
     return changes
 

@@ -43,6 +43,9 @@ class Instance(Protocol):
         A holder that `insists` keeps announcing the address, so neighbours that hear two holders prefer it.
         """
 
+    async def relay(self, link: Link, drained_holder: str) -> None:
+        """Pass packets of unknown TCP connections to the member with this source address, or stop with ""."""
+
     def renew(self, priority: int | None) -> None:
         """Set the priority, or keep it if that is None. Without this call for a minute, it drops."""
 

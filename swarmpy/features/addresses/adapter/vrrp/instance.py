@@ -11,7 +11,8 @@ from typing import TypeVar
 
 from msgspec.structs import replace
 
-from swarmpy.features.addresses.adapter.vrrp import config, links, neighbours
+from swarmpy.adapters.nftables import libnftables
+from swarmpy.features.addresses.adapter.vrrp import config, links, neighbours, relay
 from swarmpy.features.addresses.adapter.vrrp.process import Process, find_program
 from swarmpy.features.addresses.plan import election
 from swarmpy.features.addresses.port.vrrp import Link, VrrpError
@@ -36,6 +37,7 @@ class Keepalived:
         self._directory = directory
         self._process = Process(directory)
         self._applied: tuple[Assignment, Link, bool] | None = None
+        self._relayed: tuple[Link, str] | None = None
         self._preambles = [b"", _PROXY_HEADER]
         """What may have to precede a request, with the one that worked last in front."""
 
@@ -93,6 +95,21 @@ class Keepalived:
         elif has_changed:
             self._process.reload()
 
+    async def relay(self, link: Link, drained_holder: str) -> None:
+        """Replace the rules if they have changed. A failure is raised once, and not retried."""
+        if self._relayed == (link, drained_holder):
+            return
+        self._relayed = (link, drained_holder)
+        if drained_holder:
+            rules = relay.render(self._address, link, drained_holder)
+            await _in_thread("keep a drained holder's connections open", lambda: libnftables.run(rules))
+        else:
+            await asyncio.to_thread(self._remove_relay)
+
+    def _remove_relay(self) -> None:
+        with suppress(NetworkError):  # a kernel without nftables has no table to remove
+            libnftables.run(relay.render_removal(self._address))
+
     def renew(self, priority: int | None) -> None:
         """Write the files that keepalived follows. They are in tmpfs, so this does not block."""
         with _failing_to("set keepalived's priority"):
@@ -104,12 +121,14 @@ class Keepalived:
     async def remove(self) -> None:
         """Stop keepalived and remove what it has left. An address that it never managed is not touched."""
         self._applied = None
+        self._relayed = None
         if self._directory.exists():
             await _in_thread("stop keepalived", self._remove)
 
     def _remove(self) -> None:
         self._process.stop()
         links.remove_address(self._address)
+        self._remove_relay()
         shutil.rmtree(self._directory)
 
     def _write(self, name: str, text: str) -> bool:
