@@ -345,24 +345,28 @@ BASELINES: dict[str, Callable[[Lab, Samples], None]] = {
 }
 
 
-def measure(lab: Lab, notes: Samples, rounds: int, cases: list[str]) -> list[str]:
+def measure(
+    lab: Lab, notes: Samples, rounds: int, cases: list[str], heartbeat_timeout: float | None
+) -> list[str]:
     """Run `cases` for `rounds` rounds and return the failures."""
     contenders: list[Contender] = [DockerSwarm(lab), Swarmpy(lab)]
     failed = []
     for number in range(rounds):
         first, second = contenders if number % 2 == 0 else contenders[::-1]
-        failed += _round(first, notes, number + 1, cases)
+        failed += _round(first, notes, number + 1, cases, heartbeat_timeout)
         for case in cases:  # baselines run between the two, close to both, because host speed varies
             if case in BASELINES:
                 BASELINES[case](lab, notes)
-        failed += _round(second, notes, number + 1, cases)
+        failed += _round(second, notes, number + 1, cases, heartbeat_timeout)
     return failed
 
 
-def _round(one: Contender, notes: Samples, number: int, cases: list[str]) -> list[str]:
+def _round(
+    one: Contender, notes: Samples, number: int, cases: list[str], heartbeat_timeout: float | None
+) -> list[str]:
     print(f"round {number}: {one.name}", flush=True)
     failed = []
-    one.form()
+    _form(one, heartbeat_timeout)
     for case in cases:
         try:
             CASES[case](one, notes)
@@ -372,9 +376,15 @@ def _round(one: Contender, notes: Samples, number: int, cases: list[str]) -> lis
             for node in one.lab.members:  # the case may have failed between a kill and the restart
                 _restart(one, node)
             one.dissolve()
-            one.form()
+            _form(one, heartbeat_timeout)
     one.dissolve()
     return failed
+
+
+def _form(one: Contender, heartbeat_timeout: float | None) -> None:
+    one.form()
+    if heartbeat_timeout is not None:
+        one.set_heartbeat_timeout(heartbeat_timeout)
 
 
 def main() -> int:
@@ -387,6 +397,7 @@ def main() -> int:
     parser.add_argument("--managers", type=int, default=3)
     parser.add_argument("--balancer", choices=BALANCERS, default="auto")
     parser.add_argument("--installed-engine", action="store_true", help="Instead of the newest available one")
+    parser.add_argument("--heartbeat-timeout", type=float, help="In seconds, instead of each side's default")
     add_write_option(parser)
     options = parser.parse_args()
     notes, name = Samples(), f"beside-{os.getpid()}"
@@ -397,7 +408,9 @@ def main() -> int:
             name, managers=options.managers, with_cluster=False, balancer=options.balancer
         ) as lab:
             without_live_restore(lab)
-            failed = measure(lab, notes, options.rounds, options.only or list(CORE))
+            failed = measure(
+                lab, notes, options.rounds, options.only or list(CORE), options.heartbeat_timeout
+            )
         for chart, title, panels in CHARTS:
             report.chart(chart, title, notes.figures, *panels)
         report.add(*table(notes.figures, DockerSwarm.name))

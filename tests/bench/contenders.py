@@ -79,9 +79,13 @@ class Contender(ABC):
     @contextmanager
     def losing_after(self, seconds: float) -> Iterator[None]:
         """Set the heartbeat timeout to `seconds` during the block."""
-        usual = self._beat(round(seconds / self.timeout * NANO))
+        usual = self.set_heartbeat_timeout(seconds)
         yield
         self._beat(usual)
+
+    def set_heartbeat_timeout(self, seconds: float) -> int:
+        """Set the heartbeat timeout, and return the previous heartbeat period in ns."""
+        return self._beat(round(seconds / self.timeout * NANO))
 
     def _beat(self, period: int) -> int:
         """Set the heartbeat period in ns, wait for it to reach all nodes, and return the previous value."""

@@ -40,11 +40,14 @@ TIMEOUT_SCALE = 10
 _COMPILED = ".cpython-311.pyc"
 _DEADLINE = 5400.0
 _BENCH_OUTPUT = "/root/figures"
+_BENCH_HEARTBEAT_TIMEOUT = 15 * TIMEOUT_SCALE
+"""Docker Swarm's default, scaled. Emulated nodes of both sides miss heartbeats, and their tasks would be replaced."""
 _BENCH = (
     # The Engine enables forwarding only in its own namespace. New namespaces inherit the host's setting.
     "sysctl -qw net.ipv4.ip_forward=1 && "
     f"{machine.PYTHON} -m tests.bench.beside_swarm --managers 1 --balancer ipvs --rounds 1 --only mesh "
-    f"--only many-services --installed-engine | tee {_BENCH_OUTPUT}"
+    f"--only many-services --installed-engine --heartbeat-timeout {_BENCH_HEARTBEAT_TIMEOUT} "
+    f"| tee {_BENCH_OUTPUT}"
 )
 _STARTED = time.monotonic()
 
