@@ -66,6 +66,7 @@ class DockerClient:
             True: asyncio.Semaphore(MAX_SLOW_REQUESTS),
         }
         self._tasks: set[asyncio.Task[Any]] = set()
+        self._shared: dict[str, asyncio.Task[Any]] = {}
         self._responses: set[aiohttp.ClientResponse] = set()
 
     @property
@@ -116,6 +117,20 @@ class DockerClient:
         self, work: Coroutine[Any, Any, T], on_done: Callable[[], None] = lambda: None
     ) -> T:
         """Run `work` shielded from cancellation and return its result. Call `on_done` when it ends."""
+        return await asyncio.shield(self._start(work, on_done))
+
+    async def run_shared(self, key: str, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
+        """Run `work` shielded from cancellation, or wait for the unfinished run with the same `key`.
+
+        The Engine starts two programs for each GET /version. Callers that time out and ask again would keep
+        an overloaded Engine from recovering.
+        """
+        if key not in self._shared or self._shared[key].done():
+            self._shared[key] = self._start(work(), lambda: None)
+        result: T = await asyncio.shield(self._shared[key])
+        return result
+
+    def _start(self, work: Coroutine[Any, Any, T], on_done: Callable[[], None]) -> asyncio.Task[T]:
         task = asyncio.create_task(work)
         self._tasks.add(task)
 
@@ -126,7 +141,7 @@ class DockerClient:
                 task.exception()  # retrieve it, or asyncio warns if the caller is gone
 
         task.add_done_callback(done_callback)
-        return await asyncio.shield(task)
+        return task
 
     async def _read_json(
         self,
@@ -161,15 +176,13 @@ class DockerClient:
         `request`. `upload` is a streamed body.
         """
         try:
-            if not self._version:
-                self._version = await self._negotiate_version()
-                self.has_answered = True
+            version = self._version or await self.run_shared("negotiation", self._negotiate_version)
             all_headers = dict(headers or {})
             data: bytes | AsyncIterator[bytes] | None = upload
             if body is not None:
                 data = json.dumps(body).encode()
                 all_headers["Content-Type"] = "application/json"
-            path = f"/v{self._version}{path}"
+            path = f"/v{version}{path}"
             async with self._send(method, path, all_headers, query, data, read_timeout) as response:
                 if response.status >= 400:
                     raise self._escalate_outage(decode_error(response.status, await response.read()))
@@ -179,7 +192,8 @@ class DockerClient:
                 finally:
                     self._responses.discard(response)
         except (aiohttp.ClientError, OSError) as error:
-            self._version = ""
+            if not isinstance(error, TimeoutError):
+                self._version = ""
             raise self.gone_error(
                 getattr(error, "strerror", None) or str(error) or type(error).__name__
             ) from error
@@ -202,11 +216,13 @@ class DockerClient:
         try:
             engine = decoding.from_json(raw, dict[str, Any])
             newest = min(str(engine["ApiVersion"]), MAX_API_VERSION, key=_parse_version)
-            return max(newest, str(engine.get("MinAPIVersion") or newest), key=_parse_version)
+            self._version = max(newest, str(engine.get("MinAPIVersion") or newest), key=_parse_version)
         except (msgspec.MsgspecError, KeyError, ValueError):  # something other than an Engine responded
             raise self.gone_error(
                 f"unexpected response to GET /version: {raw[:60]!r}; is it a Docker Engine?"
             ) from None
+        self.has_answered = True
+        return self._version
 
     def _send(
         self,

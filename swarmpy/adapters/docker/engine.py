@@ -91,7 +91,8 @@ class DockerEngine:
 
     async def version(self) -> Mapping[str, Any]:
         """Return GET /version."""
-        result: Mapping[str, Any] = await self._checked(self.client.request("GET", "/version"))
+        request = self.client.run_shared("version", lambda: self.client.request("GET", "/version"))
+        result: Mapping[str, Any] = await self._checked(request)
         return result
 
     async def containers(self, labels: Iterable[str]) -> list[ObservedContainer]:
