@@ -9,8 +9,9 @@ import msgspec
 from swarmpy.agent.parts import AgentPart
 from swarmpy.model import decoding
 from swarmpy.model.calls import DONE, Done
+from swarmpy.model.errors import Unavailable
 from swarmpy.model.streams.failure_logs import KEEP, READ, FailureLogs, Request
-from swarmpy.ports import Disk, RemoteError
+from swarmpy.ports import Disk
 from swarmpy.streams.calls import Handler, answer
 
 PATH = "failure-logs.json"
@@ -28,11 +29,11 @@ class FailureLogStore(AgentPart):
         return [answer(KEEP, self.keep), answer(READ, self.read)]
 
     async def keep(self, logs: FailureLogs) -> Done:
-        """Store a release's logs. Raises RemoteError."""
+        """Store a release's logs. Raises Unavailable."""
         try:
             await self._disk.run_blocking(partial(self._append, logs))
         except OSError as error:
-            raise RemoteError("Unavailable", f"cannot write {PATH}: {error.strerror}") from None
+            raise Unavailable(f"cannot write {PATH}: {error.strerror}") from None
         return DONE
 
     async def read(self, request: Request) -> FailureLogs:

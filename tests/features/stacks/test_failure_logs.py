@@ -6,6 +6,7 @@ from swarmpy.adapters.disk import FileDisk
 from swarmpy.features.stacks import agent
 from swarmpy.features.stacks.plan.releases import progress
 from swarmpy.model import commands as c
+from swarmpy.model.errors import Unavailable
 from swarmpy.model.streams.failure_logs import FailureLogs, Request, TaskLog
 from swarmpy.plan.diagnostics import release_outcome
 from tests.features.stacks.test_releases import JOB, Releases, app
@@ -50,3 +51,10 @@ async def test_the_file_is_bounded_and_survives_damage(tmp_path, monkeypatch):
     assert [(await store.read(Request(release=key))).tasks for key in "abc"] == [(), tasks, tasks]
     await store.wipe()
     assert not (tmp_path / agent.PATH).exists()
+
+
+async def test_a_failed_write_is_reported_with_its_cause(tmp_path):
+    (tmp_path / agent.PATH).mkdir()
+    store = agent.FailureLogStore(FileDisk(tmp_path))
+    with pytest.raises(Unavailable, match="Is a directory"):
+        await store.keep(FailureLogs(release="a"))
