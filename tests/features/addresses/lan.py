@@ -199,8 +199,13 @@ class Lan(Namespace):
     def settled(self, address: str, group: list[Machine] | None = None) -> Machine:
         """Wait until one of the group reports that it holds the address and the others stand by."""
         group = group or self.nodes
-        wanted = [f.HOLDER, *[f.STANDBY] * (len(group) - 1)]
-        wait_until(lambda: sorted(node.report(address).state for node in group) == wanted, 30, "one holds it")
+
+        def is_settled() -> bool:
+            """Reports lag behind the kernel, so they may still name the former holder."""
+            actual = [f.HOLDER if node.has(address) else f.STANDBY for node in group]
+            return actual.count(f.HOLDER) == 1 and [node.report(address).state for node in group] == actual
+
+        wait_until(is_settled, 30, "one holds it")
         [holder] = [node for node in group if node.has(address)]
         wait_until(lambda: self.visitor.visit(address) == holder.name, 10, "the visitor reaches the holder")
         return holder
