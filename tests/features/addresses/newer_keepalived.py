@@ -15,6 +15,8 @@ from tests.haproxies import SUITES, unpack
 
 VARIABLE = "SWARMPY_TEST_KEEPALIVED"
 """Names the directory of the `keepalived` that the tests use instead of this machine's."""
+WORKERS = 4
+"""The tests mostly wait for elections."""
 
 
 def passes(suite: str, arguments: list[str]) -> bool:
@@ -26,7 +28,8 @@ def passes(suite: str, arguments: list[str]) -> bool:
             [Path(place, "keepalived"), "-v"], stderr=subprocess.STDOUT, text=True
         )
         print(shown.splitlines()[0], flush=True)
-        pytest = [sys.executable, "-m", "pytest", Path(__file__).with_name("test_keepalived.py"), *arguments]
+        cases = Path(__file__).with_name("test_keepalived.py")
+        pytest = [sys.executable, "-m", "pytest", f"--numprocesses={WORKERS}", cases, *arguments]
         return subprocess.run(pytest, env=os.environ | {VARIABLE: place}, check=False).returncode == 0
 
 
