@@ -60,6 +60,7 @@ class ServiceMeter:
     def __init__(self, agent: AgentContext) -> None:
         self._agent = agent
         self._readings: dict[str, _Reading] = {}
+        self._read_limit = MAX_READS
         self._sizes: dict[str, int] = {}
         self._sizes_due: dict[str, float] = {}
 
@@ -78,26 +79,36 @@ class ServiceMeter:
             one.id: self._readings.get(one.id) or _Reading(Counters(at=one.started_at)) for _, one in running
         }
         due = sorted(self._readings, key=lambda key: self._readings[key].tried_at)
-        await asyncio.gather(*map(self._read, due[:MAX_READS]))
+        answered = await asyncio.gather(*map(self._read, due[: self._read_limit]))
+        if all(answered):
+            self._read_limit = min(2 * self._read_limit, MAX_READS)
+        else:  # a read that times out still takes CPU from an overloaded Engine
+            self._read_limit = max(self._read_limit // 2, answered.count(True), 1)
         by_service: dict[str, list[tuple[AssignedTask, ObservedContainer]]] = {}
         for task, container in running:
             if self._readings[container.id].is_current:
                 by_service.setdefault(task.service_id, []).append((task, container))
         return {key: self._add_up(tasks) for key, tasks in by_service.items()}
 
-    async def _read(self, container_id: str) -> None:
+    async def _read(self, container_id: str) -> bool:
+        """Update a container's reading, and return whether the Engine answered in time."""
         reading = self._readings[container_id]
         reading.tried_at = self._agent.clock.monotonic()
         reading.is_current = False
-        with suppress(EngineError, TimeoutError):
+        try:
             async with asyncio.timeout(READ_TIMEOUT):
                 new = await self._agent.engine.usage(container_id)
-            if new is not None:
-                old = reading.counters
-                if new.at > old.at and new.cpu_time >= old.cpu_time:
-                    reading.cpu = 10**6 * (new.cpu_time - old.cpu_time) // (new.at - old.at)
-                reading.counters = new
-                reading.is_current = True
+        except TimeoutError:
+            return False
+        except EngineError:
+            return True
+        if new is not None:
+            old = reading.counters
+            if new.at > old.at and new.cpu_time >= old.cpu_time:
+                reading.cpu = 10**6 * (new.cpu_time - old.cpu_time) // (new.at - old.at)
+            reading.counters = new
+            reading.is_current = True
+        return True
 
     def _add_up(self, tasks: list[tuple[AssignedTask, ObservedContainer]]) -> Use:
         cpu = [self._readings[container.id].cpu for _, container in tasks]
