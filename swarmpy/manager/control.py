@@ -130,8 +130,8 @@ class ManagerControl:
         except (Unavailable, TimeoutError) as error:
             if maybe_applied:
                 raise Ambiguous(
-                    "the outcome is unknown: the leader was lost while processing the request; inspect "
-                    "the object before trying again"
+                    "the outcome is unknown: the leader was lost while processing the request, or is "
+                    "overloaded; inspect the object before trying again"
                 ) from None
             if isinstance(error, Unavailable):
                 raise

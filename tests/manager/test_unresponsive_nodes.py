@@ -105,7 +105,7 @@ def test_read_via_unresponsive_leader_times_out(call: str) -> None:
 
 def test_write_via_unresponsive_leader_is_ambiguous() -> None:
     async def write() -> None:
-        with pytest.raises(Ambiguous, match="outcome is unknown"):
+        with pytest.raises(Ambiguous, match=r"outcome is unknown.*overloaded"):
             await stale_follower(BlackHole()).submit(COMMAND)
 
     assert in_virtual_time(write) <= manager_control.REQUEST_TIMEOUT
