@@ -149,9 +149,20 @@ class Contender(ABC):
         version = known["Version"]["Index"]
         self.ask(self.first, "POST", f"/services/{name}/update?version={version}", known["Spec"])
 
+    def delete(self, name: str) -> None:
+        """Delete the service. An emulated manager can miss the API's deadline, so this retries."""
+
+        def is_deleted() -> bool:
+            status, _ = engine_client.request(
+                self.socket(self.first), "DELETE", f"/services/{name}", timeout=WAIT_TIMEOUT
+            )
+            return status in (200, 404)
+
+        wait_until(is_deleted, WAIT_TIMEOUT, f"{name} is deleted")
+
     def remove(self, name: str) -> None:
         """Remove the service and wait until its containers are gone from all Engines."""
-        self.ask(self.first, "DELETE", f"/services/{name}")
+        self.delete(name)
         wait_until(
             lambda: not any(containers(self.lab, member, name) for member in self.lab.members),
             WAIT_TIMEOUT,

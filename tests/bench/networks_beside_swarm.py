@@ -137,7 +137,7 @@ def many(one: Contender, notes: Samples) -> None:
             f"{SERVICES} services of 2 tasks on one network, last container (s)", one.name, last - started
         )
         for name in names:
-            one.ask(one.first, "DELETE", f"/services/{name}")
+            one.delete(name)
         for name in names:
             wait_until(lambda name=name: not _any(one, name), WAIT_TIMEOUT, "the containers are removed")
 
