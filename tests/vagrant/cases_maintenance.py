@@ -35,9 +35,10 @@ def machines(lab: VagrantLab, tmp_path_factory: pytest.TempPathFactory) -> Itera
     folder = tmp_path_factory.mktemp("old")
     subprocess.run(["git", "archive", "-o", folder / "old.tar", COMMITS[LATEST]], cwd=ROOT, check=True)
     lab.up_bare_machines()
+    for name in BARE:
+        lab.upload(name, folder / "old.tar")
 
     def install(name: str) -> None:
-        lab.upload(name, folder / "old.tar")
         lab.follow(name, "mkdir old && tar -C old -xf old.tar && sudo old/deploy/install.sh")
 
     with ThreadPoolExecutor() as pool:
