@@ -4,6 +4,7 @@
 #   SWARMPY_MANAGERS=1 SWARMPY_WORKERS=2 vagrant up     settings are environment variables: vagrant/settings.rb
 
 require_relative "vagrant/settings"
+require_relative "vagrant/machine_names"
 require_relative "vagrant/plugin"
 
 lab = SwarmpyLab::Settings.new(ENV)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import shutil
 import subprocess
@@ -57,6 +58,26 @@ def test_bare_machines_are_defined_on_request(tmp_path: Path) -> None:
     status = vagrant(tmp_path, "status", "--machine-readable", SWARMPY_BARE="2")
     rows = [line.split(",") for line in status.stdout.splitlines()]
     assert [row[1] for row in rows if row[2:3] == ["state"]][-3:] == ["w2", "b1", "b2"]
+
+
+@pytest.mark.slow
+@pytest.mark.vagrant
+def test_a_name_is_not_taken_for_the_id_of_another_projects_machine(tmp_path: Path) -> None:
+    other = tmp_path / "other"
+    other.mkdir()
+    (other / "Vagrantfile").write_text('Vagrant.configure("2") { |config| config.vm.define "theirs" }')
+    entry = {"name": "theirs", "provider": "libvirt", "vagrantfile_path": str(other), "state": "running"}
+    index = tmp_path / "data/machine-index/index"
+    index.parent.mkdir(parents=True)
+
+    def targets(*names: str) -> list[str]:
+        index.write_text(json.dumps({"version": 1, "machines": {"b1" + "0" * 30: entry}}))
+        status = vagrant(tmp_path, "status", "--machine-readable", *names, SWARMPY_BARE="1")
+        rows = [line.split(",") for line in status.stdout.splitlines()]
+        return [row[1] for row in rows if row[2:3] == ["state"]]
+
+    assert targets() == ["m1", "m2", "m3", "w1", "w2", "b1"]
+    assert targets("b1", "b100000") == ["b1", "theirs"]
 
 
 @pytest.mark.slow
