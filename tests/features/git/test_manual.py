@@ -15,6 +15,7 @@ from swarmpy.model.errors import FailedPrecondition, Unavailable
 from swarmpy.model.labels import ROUTES_LABEL, cron
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import FollowSettings, Release, StackGrants
+from swarmpy.plan.volumes.mounts import new_volume
 from swarmpy.state import serialization
 from swarmpy.state.changes import Put
 from tests.features.git.test_plan import REPOSITORY
@@ -25,8 +26,10 @@ ROUTE = "shop.test,tls=off,port=80"
 KINDS = ("maintenance", "stopped", "suspended")
 
 
-def member(name, image, replicas=1, restart="any", env=(), **fields):
+def member(name, image, replicas=1, restart="any", env=(), volume="", **fields):
     container = {"Image": image, "CapabilityDrop": ["CAP_NET_RAW"], "Env": list(env)}
+    if volume:
+        container["Mounts"] = [{"Type": "volume", "Source": volume, "Target": "/data"}]
     template = {"ContainerSpec": container, "RestartPolicy": {"Condition": restart}}
     return service(f"s_{name}", replicas, TaskTemplate=template, **fields)
 
@@ -158,6 +161,26 @@ def test_a_commit_that_changes_the_setting_takes_over(h, counts):
     logs = [h.push(*files(1, count)) for count in counts]
     assert "replaces a manual change (s_worker scaled to 0)" in logs[0]
     assert (h.view("worker").replicas, overrides.active(h.state, "s")) == (counts[-1], ())
+
+
+@pytest.mark.parametrize(("volume", "replicas"), [("s_imported", 1), ("s_new", 0), ("s_uploads", 0)])
+def test_a_service_that_was_stopped_for_an_import_starts_with_that_volume(h, volume, replicas):
+    uploads = member("uploads", "app:1", volume="s_uploads")
+    h.push(*files(1), uploads, member("db", "db:1"))
+    assert h.state.volumes_named("s_uploads")
+    for kind in KINDS:
+        h.switch(kind)
+    h.edit("db", 0)
+    h.put(Put(new_volume(h.state, "s_imported", "node-m1")))
+    database = member("db", "db:1", volume=volume)
+    h.push(*files(1), uploads, database, member("extra", "app:crash"))
+    assert (h.view("db").replicas, h.view("db").task_template.container.mounts) == (0, ())
+    log = h.push(*files(1), uploads, database)
+    assert (h.view("db").replicas, h.in_effect()) == (replicas, set(KINDS))
+    assert ("replaces a manual change (s_db scaled to 0)" in log) == bool(replicas)
+    h.edit("db", 0)
+    h.push(*files(2), uploads, database)
+    assert h.view("db").replicas == 0
 
 
 def test_an_override_after_the_plan_is_not_lost(h):

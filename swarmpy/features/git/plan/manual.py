@@ -22,10 +22,32 @@ from swarmpy.state.cluster_state import ClusterState
 
 
 def surviving(state: ClusterState, stack: Stack) -> tuple[Override, ...]:
-    """Return the overrides of the settings that a commit leaves as they were in the file."""
+    """Return the overrides that a commit does not end, by changing their setting or completing an import."""
     active = overrides.active(state, stack.name)
     carried = overrides.carried(active, (text for text, _ in stack.services))
-    return tuple(item for item in active if item in carried)
+    kept = []
+    for item in active:
+        if item.kind == "stopped" and _gets_imported_volume(state, stack, item.service):
+            continue
+        if item in carried:
+            kept.append(item)
+    return tuple(kept)
+
+
+def _gets_imported_volume(state: ClusterState, stack: Stack, name: str) -> bool:
+    """Return whether a commit gives the service a volume that exists, and that no service mounts yet.
+
+    The operator is told to stop a service while its data is copied to such a volume. It has to start with
+    this commit: before it, it would write to the original, and the release may wait for it.
+    """
+    sources = set[str]()
+    for text, _ in stack.services:
+        spec = service_view(text)
+        if spec.name == name:
+            sources = {mount.source for mount in spec.task_template.container.mounts}
+    for service in state.services:
+        sources -= {mount.source for mount in service.view.task_template.container.mounts}
+    return any(state.volumes_named(source) for source in sources)
 
 
 def respected(state: ClusterState, stack: Stack, build: Build) -> Stack:
@@ -62,7 +84,7 @@ def annotated(state: ClusterState, stack: str, steps: list[Step], kept: tuple[Ov
             continue
         notes = list(overrides.notes(step.name, kept))
         notes += (
-            f"this commit changes the setting, and so replaces a manual change ({overrides.describe(item)})"
+            f"this commit replaces a manual change ({overrides.describe(item)})"
             for item in ended
             if item.service == step.name
         )
