@@ -5,7 +5,7 @@ A name can appear once for each node: as the volumes of replicas or of a global 
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 
 from msgspec.structs import replace
 
@@ -14,8 +14,8 @@ from swarmpy.model.errors import FailedPrecondition, InvalidArgument, NotFound
 from swarmpy.model.objects import Volume, VolumeRestore, VolumeUser
 from swarmpy.model.snapshots import Manifest, SavedVolume
 from swarmpy.plan.nodes.status import is_active, is_reachable
-from swarmpy.plan.volume_lifecycle.moves import volumes_moving_with
-from swarmpy.plan.volumes.mounts import node_name, tasks_using
+from swarmpy.plan.volume_lifecycle.moves import next_tasks, volumes_moving_with
+from swarmpy.plan.volumes.mounts import mounts_volume, node_name, tasks_using, user_of
 from swarmpy.plan.volumes.restores import is_restoring, restore_of
 from swarmpy.plan.volumes.waits import listed
 from swarmpy.state.cluster_state import ClusterState
@@ -147,6 +147,35 @@ def request(
         if found := entry_for(state, manifest, companion):
             restores[other] = replace(restore_from(found, restore_id), overwrite=overwrite)
     return _checked(state, RestoreVolumes(node_id=node_id, restores=restores, target=target))
+
+
+def with_remainder(state: ClusterState, manifest: Manifest, command: RestoreVolumes) -> list[RestoreVolumes]:
+    """Return the command and, if it repeats a restore that failed halfway, one for the volumes still lost.
+
+    They must run in this order: the tasks start once the lost volumes arrive.
+    """
+    name, restore = next(iter(command.restores.items()))
+    volume = state.volume_on(name, command.node_id)
+    if volume is None or not volume.restored_by or not is_reachable(state.nodes.get(volume.node_id)):
+        return [command]
+    for lost in _lost_companions(state, volume):
+        entry = entry_for(state, manifest, lost)
+        if entry is not None:
+            remainder = request(
+                state, manifest, entry, restore.id, target=volume.node_id, overwrite=restore.overwrite
+            )
+            return [command, remainder]
+    return [command]
+
+
+def _lost_companions(state: ClusterState, volume: Volume) -> Iterator[Volume]:
+    """Yield the volumes that this one's slots need from a lost node, and that nothing is restoring."""
+    for task in next_tasks(state, [volume.name], volume.node_id):
+        user = user_of(task)
+        for other in state.volumes_of(user):
+            is_needed = user in _slots(other) and mounts_volume(state, task, other)
+            if is_needed and not is_reachable(state.nodes.get(other.node_id)) and not is_restoring(other):
+                yield other
 
 
 def _any_node(state: ClusterState, name: str) -> str:

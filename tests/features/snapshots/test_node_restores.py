@@ -57,12 +57,15 @@ class Backups(Database):
 
     async def request(self, **options):
         key = f"restore{next(self._ids)}"
-        command = sources.request(await self.state(), self.manifest, self.manifest.volumes[0], key, **options)
+        state = await self.state()
+        command = sources.request(state, self.manifest, self.manifest.volumes[0], key, **options)
 
         async def emit(event):
             self.events.append(event)
 
-        work = run_request(self.control(self.server), command, emit)
+        work = run_request(
+            self.control(self.server), sources.with_remainder(state, self.manifest, command), emit
+        )
         return self.stage.loop.spawn(self.box(self.server).process, work)
 
 

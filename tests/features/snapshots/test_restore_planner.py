@@ -150,6 +150,30 @@ def test_task_of_a_lost_node_starts_once_all_its_volumes_are_restored(cluster, r
     assert cluster.data() == [[f"data@{home}", f"wal@{home}"]]
 
 
+@pytest.mark.parametrize("removed", [False, True])
+@pytest.mark.parametrize("failed", ["data", "wal"])
+def test_repeating_a_restore_that_failed_halfway_completes_it(cluster, failed, removed):
+    def plan_repeat(**options):
+        entry = sources.choose_entry(cluster.state, cluster.manifest, "data", source=home)
+        command = sources.request(cluster.state, cluster.manifest, entry, "again", overwrite=True, **options)
+        return sources.with_remainder(cluster.state, cluster.manifest, command)
+
+    home = deploy_database(cluster)
+    cluster.lose(home)
+    if removed:
+        cluster.remove_node(home)
+    cluster.request()
+    cluster.report_restore(cluster.state.volume_on(failed, f"node-{home}"), phase="failed")
+    cluster.finish_restores()
+    assert len(plan_repeat(new_name="copy")) == 1
+    for command in plan_repeat():
+        assert cluster.data() == []
+        cluster.submit(command)
+        cluster.finish_restores()
+    assert cluster.data() == [[f"data@{home}", f"wal@{home}"]]
+    assert [list(command.restores) for command in plan_repeat()] == [["data"]]
+
+
 def test_node_that_returns_keeps_its_copy_and_does_not_get_the_task(cluster):
     home = deploy_database(cluster)
     cluster.lose(home)

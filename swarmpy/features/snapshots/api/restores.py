@@ -105,11 +105,12 @@ class RestoresApi:
                 new_name=query.get("as", ""),
                 overwrite=overwrite,
             )
-            for warning in _warnings(manifest, entry, command, chosen=bool(query.get("from"))):
+            commands = sources.with_remainder(state, manifest, command)
+            for warning in _warnings(manifest, entry, commands, chosen=bool(query.get("from"))):
                 await output.emit({"warning": warning})
             fields = {"volume": name, "snapshot": entry.snapshot_id, "overwrite": overwrite}
             await audit(request, **fields)
-            await run_request(control, command, output.emit)
+            await run_request(control, commands, output.emit)
         return output.response
 
     async def cancel(self, request: web.Request) -> web.Response:
@@ -195,10 +196,10 @@ def _time(request: web.Request) -> int | None:
 
 
 def _warnings(
-    manifest: Manifest, entry: SavedVolume, command: RestoreVolumes, *, chosen: bool
+    manifest: Manifest, entry: SavedVolume, commands: list[RestoreVolumes], *, chosen: bool
 ) -> Iterator[str]:
     """Unless the user has `chosen` the entry, name the other copies of its data."""
-    restored = {restore.snapshot for restore in command.restores.values()}
+    restored = {restore.snapshot for command in commands for restore in command.restores.values()}
     for other in manifest.volumes:
         if other.restic_id in restored:
             yield from filter(None, [sources.caveat(other)])

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 
 from swarmpy.api import render
@@ -79,19 +79,24 @@ def _named_manifest(error: IncompleteListingError, cluster_id: str, at: int | No
     )
 
 
-async def run_request(control: ControlPlane, command: RestoreVolumes, emit: Emit) -> None:
-    """Submit a restore, and return once its tasks run. It does not depend on this. Raises ClusterError."""
-    restore_id = next(iter(command.restores.values())).id
-    await control.submit(command)
-    state = await control.read_state()
+async def run_request(control: ControlPlane, commands: Sequence[RestoreVolumes], emit: Emit) -> None:
+    """Submit a request's restores in turn, and return once their tasks run. One that is submitted does not
+    depend on this. Raises ClusterError.
+    """
+    restore_id = next(iter(commands[0].restores.values())).id
+    expected = 0
     shown = set[tuple[str, str, int]]()
-    while pending := [item for item in state.restoring_volumes() if restore_of(item).id == restore_id]:
-        for volume in pending:
-            await _show(state, volume, shown, emit)
-        state = await control.wait_changed(state.version, timeout=POLL_INTERVAL)  # outlasts an election
-    restored = [item for item in state.volumes if item.restored_by == restore_id]
-    if len(restored) < len(command.restores):
-        raise FailedPrecondition(f"the restore of volume {', '.join(command.restores)} was cancelled")
+    for command in commands:
+        await control.submit(command)
+        state = await control.read_state()
+        while pending := [item for item in state.restoring_volumes() if restore_of(item).id == restore_id]:
+            for volume in pending:
+                await _show(state, volume, shown, emit)
+            state = await control.wait_changed(state.version, timeout=POLL_INTERVAL)  # outlasts an election
+        restored = [item for item in state.volumes if item.restored_by == restore_id]
+        expected += len(command.restores)
+        if len(restored) < expected:
+            raise FailedPrecondition(f"the restore of volume {', '.join(command.restores)} was cancelled")
     names = tuple(sorted(item.name for item in restored))
     node_id = restored[0].node_id
     node = node_name(state, node_id)
