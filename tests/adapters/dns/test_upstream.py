@@ -38,6 +38,12 @@ async def others():
         await item.stop()
 
 
+@pytest.fixture
+def no_retransmission(upstream) -> None:
+    """For tests that count queries in real time, where a busy host would cause a second one."""
+    upstream._stagger = upstream._deadline
+
+
 def write(resolv_conf, *servers: str) -> None:
     resolv_conf.write_text("# made by a test\nsearch x\n" + "".join(f"nameserver {s}\n" for s in servers))
 
@@ -74,6 +80,7 @@ async def test_answer_can_specify_upstream_servers(server, table, others, resolv
     assert not node.seen
 
 
+@pytest.mark.usefixtures("no_retransmission")
 async def test_upstream_reply_is_passed_through(server, others, resolv_conf) -> None:
     def script(query, tcp):
         reply = dns.message.make_response(query)
@@ -158,6 +165,7 @@ def large(query, tcp):
     return reply
 
 
+@pytest.mark.usefixtures("no_retransmission")
 async def test_truncated_reply_is_retried_over_tcp(server, others, resolv_conf) -> None:
     other = await others(large)
     write(resolv_conf, other.address)
