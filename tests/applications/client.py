@@ -108,6 +108,7 @@ class _User:
         """Keep /live open, and open it again when it closes, as a browser's script would."""
         messages = self._websocket if live == "websocket" else self._events
         release = ""
+        had_message = False
         while True:
             exchange = Exchange("GET /live", self._any_node(), time.time(), closed_release=release)
             opened = asyncio.get_running_loop().create_future()
@@ -120,7 +121,11 @@ class _User:
                         opened.set_result(_ended(exchange))
             except (aiohttp.ClientError, OSError) as error:
                 exchange.body = repr(error)
-            if not opened.done():
+                # A stop-first update closes event streams, which may hit one before its first message.
+                if had_message and exchange.status == 200 and isinstance(error, aiohttp.ClientPayloadError):
+                    exchange.failed = False
+            had_message = opened.done()
+            if not had_message:
                 opened.set_result(_ended(exchange))
                 await asyncio.sleep(1)
 
