@@ -77,7 +77,8 @@ def test_the_first_crash_is_found_after_the_service_is_gone(cluster: Cluster) ->
 
 
 @pytest.mark.full
-def test_a_search_prints_what_the_engine_would(cluster: Cluster) -> None:
+def test_a_search_prints_what_the_engine_would(pair: Cluster) -> None:
+    cluster = pair  # the shared cluster keeps the logs of other tests' services with these names
     script = r"printf 'one\ntwo \377 <b>\n'; echo same; echo same; exec sleep 1000"
     variants = {
         "plain": (),
