@@ -156,6 +156,35 @@ def test_a_killed_restic_blocks_nothing_and_the_advice_for_a_lost_node_works(rep
 
 
 @pytest.mark.full
+@pytest.mark.timeout(600)
+def test_the_advice_after_a_partial_restore_keeps_the_returned_nodes_data(repository):
+    def shell(script):
+        return cluster.swarmpy("exec", "db", "sh", "-c", script).stdout
+
+    def explain():
+        return " ".join(cluster.swarmpy("explain", "db", check=False).stdout.split())
+
+    with new_lab("partial", workers=2) as cluster:
+        mounts = ("--mount", "source=data,target=/data", "--mount", "source=wal,target=/wal")
+        cluster.create("db", *mounts, "--constraint", "node.role==worker")
+        home = cluster.wait_running("db", 1)[0]["Node"]
+        shell("echo saved | tee /data/file /wal/file")
+        settings = ("--schedule", "none", "--exclude", "wal", "--repo", *repository)
+        cluster.swarmpy("snapshot", "configure", *settings, seconds=120)
+        cluster.swarmpy("snapshot", "create", seconds=240)
+        shell("echo later | tee /data/file /wal/file")
+        cluster.kill(home, "node")
+        wait_until(lambda: "before the loss" in explain(), 180, "the node is down")
+        cluster.swarmpy("snapshot", "restore", "--from", home, "data", seconds=240, check=False)
+        cluster.start(home, "node")
+        wait_until(lambda: "different times" in explain(), 120, "the node is back")
+        print(advice := explain())
+        cluster.swarmpy(*re.search(r"original data with 'swarmpy ([^']+)'", advice)[1].split(), seconds=120)
+        cluster.wait_running("db", 1)
+        assert shell("cat /data/file /wal/file") == "later\nlater\n"
+
+
+@pytest.mark.full
 @pytest.mark.postgres
 @pytest.mark.timeout(900)
 def test_application_is_served_again_from_the_repository_and_its_password(repository, tmp_path):

@@ -185,7 +185,7 @@ class VolumePlacement:
                     return waits.for_lost_node(state, [name], other)
                 if other != node_id:
                     return waits.for_reunion(
-                        state, waits.located(state, names, node_id), node_id, name, other
+                        state, task, waits.located(state, names, node_id), node_id, name, other
                     )
         return self._at_home(task, required, node_id, names, pinned=pinned)
 

@@ -20,6 +20,7 @@ from swarmpy.plan.volumes.affinity import affinity_of
 from swarmpy.plan.volumes.copies import is_occupied
 from swarmpy.plan.volumes.mounts import is_local, node_name, task_volumes, tasks_using, user_of
 from swarmpy.plan.volumes.shared import followed_volumes
+from swarmpy.plan.volumes.waits import partial_restore_advice
 from swarmpy.state.cluster_state import ClusterState
 
 
@@ -133,8 +134,11 @@ def choose_target(
 ) -> str:
     """Return the ID of the least loaded node that fits the volumes' users. Nodes in `failed_on` come last,
     and before them those with data of their own, which refuse the move, and those with a nearly full disk.
-    Raises FailedPrecondition if no node fits.
+    Raises FailedPrecondition if no node fits, or the volumes must not move unasked.
     """
+    for task in next_tasks(state, names, source):
+        if advice := partial_restore_advice(state, task):
+            raise FailedPrecondition(advice)
     infos = [node_info(state, node, arriving.get(node.id, [])) for node in state.nodes if node.id != source]
     last_failure = {node_id: number for number, node_id in enumerate(failed_on, 1)}
 

@@ -6,7 +6,9 @@ A restore is part of the record of the copy whose place it takes, usually one on
 from __future__ import annotations
 
 from swarmpy.model.objects import Task, Volume, VolumeRestore
-from swarmpy.plan.volumes.mounts import task_volumes, user_of
+from swarmpy.plan.nodes.status import is_reachable
+from swarmpy.plan.volumes.lineage import predecessors
+from swarmpy.plan.volumes.mounts import mounts_volume, task_volumes, user_of
 from swarmpy.state.cluster_state import ClusterState
 
 
@@ -44,6 +46,32 @@ def _waits_for(state: ClusterState, task: Task, volume: Volume) -> bool:
     if user in volume.users or any(user in item.users for item in others):
         return user in volume.users
     return bool(restore.target) or not any(item.restored_by for item in others)
+
+
+def originals_of_partial_restore(state: ClusterState, task: Task) -> list[Volume]:
+    """Return the copies that a restore replaced, if their node has returned with the task's other volumes.
+
+    A move would then combine a snapshot's data with later data, such as a database with a newer WAL.
+    """
+    user = user_of(task)
+    mounted = [item for item in state.volumes_of(user) if mounts_volume(state, task, item)]
+    current = [item for item in mounted if user in item.users]
+    node_ids = {item.node_id for item in current if is_reachable(state.nodes.get(item.node_id))}
+    originals = []
+    for volume in current:
+        for node_id in sorted(predecessors(state, volume) & node_ids):
+            original = state.volume_on(volume.name, node_id)
+            if original and user in original.left_by and not _was_used_after(state, volume, original):
+                originals.append(original)
+    return originals
+
+
+def _was_used_after(state: ClusterState, volume: Volume, original: Volume) -> bool:
+    """Return whether a task may have written to the volume since it took the original's place."""
+    return any(
+        task.updated_at >= (original.used_until or original.updated_at) and mounts_volume(state, task, volume)
+        for task in state.tasks_on(volume.node_id)
+    )
 
 
 def name_for(state: ClusterState, task: Task, volume: Volume, node_id: str) -> str:

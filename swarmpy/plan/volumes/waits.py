@@ -8,8 +8,8 @@ from dataclasses import dataclass
 from swarmpy.model import status_text
 from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import Task, Volume
-from swarmpy.plan.volumes import recovery
-from swarmpy.plan.volumes.mounts import node_name
+from swarmpy.plan.volumes import recovery, restores
+from swarmpy.plan.volumes.mounts import node_name, user_of
 from swarmpy.state.cluster_state import ClusterState
 
 ELSEWHERE = "to start elsewhere, on an empty volume or an older copy"
@@ -120,11 +120,28 @@ def for_choice(state: ClusterState, copies: Sequence[Volume]) -> Wait:
     )
 
 
-def for_reunion(state: ClusterState, where: str, node_id: str, name: str, other_node_id: str) -> Wait:
+def for_reunion(
+    state: ClusterState, task: Task, where: str, node_id: str, name: str, other_node_id: str
+) -> Wait:
     """Return the wait for a task's volume `name` to join those at `where`, on the node `node_id`."""
     source = node_name(state, other_node_id)
     target = node_name(state, node_id)
     return Wait(
         f"{where} and {located(state, [name], other_node_id)} to be on one node",
-        f"run 'swarmpy volume move --node {source} {name} --to {target}', or {GIVE_UP}",
+        partial_restore_advice(state, task)
+        or f"run 'swarmpy volume move --node {source} {name} --to {target}', or {GIVE_UP}",
+    )
+
+
+def partial_restore_advice(state: ClusterState, task: Task) -> str:
+    """Say how to undo a restore of only some of the task's volumes, or return "" if that does not apply."""
+    commands = [
+        f"'swarmpy volume use --node {node_name(state, item.node_id)} {item.name}'"
+        for item in restores.originals_of_partial_restore(state, task)
+    ]
+    if not commands:
+        return ""
+    return (
+        f"only some volumes of {user_of(task).name} were restored, so they are from different times; "
+        f"go back to the original data with {' and '.join(commands)}"
     )

@@ -174,6 +174,47 @@ def test_repeating_a_restore_that_failed_halfway_completes_it(cluster, failed, r
     assert [list(command.restores) for command in plan_repeat()] == [["data"]]
 
 
+@pytest.mark.parametrize("drained", [None, "home", "target"])
+@pytest.mark.parametrize(("restored", "failed"), [("data", "wal"), ("wal", "data")])
+def test_node_that_returns_after_half_a_restore_does_not_mix_old_and_new(cluster, restored, failed, drained):
+    home = deploy_database(cluster)
+    nodes = {"home": home, "target": other_than(home)}
+    cluster.lose(home)
+    cluster.request(node=nodes["target"])
+    cluster.report_restore(cluster.state.volume_on(failed, f"node-{home}"), phase="failed")
+    cluster.finish_restores()
+    cluster.advance(3600)
+    cluster.advance_restores()
+    cluster.set_node(home, state=NodeState.READY)
+    if drained:
+        cluster.set_node(nodes[drained], availability="drain")
+    cluster.settle()
+    assert not cluster.state.moving_volumes()
+    warnings = cluster.deploy(stateful(mounts=[mount("data"), mount("wal")], image="app:2"))
+    for text in (cluster.reasons(), " ".join(warnings)):
+        assert f"'swarmpy volume use --node {home} {restored}'" in text
+        assert "volume move" not in text
+    cluster.submit(c.RecordVolume(name=restored, node_id=f"node-{home}"))
+    cluster.settle()
+    if drained == "home":
+        home = cluster.finish_move()
+    assert cluster.where() == [home]
+    assert cluster.data() == [[None, None]]
+
+
+def test_restored_volume_that_was_written_to_is_not_given_up_for_its_original(cluster):
+    home = deploy_database(cluster)
+    cluster.deploy(stateful())
+    cluster.lose(home)
+    cluster.request()
+    cluster.finish_restores()
+    assert cluster.data() == [[f"data@{home}"]]
+    cluster.set_node(home, state=NodeState.READY)
+    cluster.deploy(stateful(mounts=[mount("data"), mount("wal")]))
+    cluster.settle()
+    assert f"'swarmpy volume move --node {home} wal --to" in cluster.reasons()
+
+
 def test_node_that_returns_keeps_its_copy_and_does_not_get_the_task(cluster):
     home = deploy_database(cluster)
     cluster.lose(home)

@@ -100,7 +100,7 @@ def _parted_from_data(state: ClusterState, new: Service) -> Iterator[str]:
         if home is not None and home.elsewhere and pinned:
             where = located(state, (item.name for item in home.volumes), home.node_id)
             other = home.elsewhere[0]
-            wait = for_reunion(state, where, home.node_id, other.name, other.node_id)
+            wait = for_reunion(state, task, where, home.node_id, other.name, other.node_id)
             yield f"{user_of(task).name} will be {wait.reason}"
         if home is None or not (obstacle := obstacle_at_home(state, task, home.node_id)):
             continue
