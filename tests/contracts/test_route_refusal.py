@@ -10,6 +10,8 @@ import pytest
 from swarmpy.adapters.linux.netns import run_in_netns
 from swarmpy.adapters.nftables import libnftables
 from swarmpy.features.routes.adapter.proxy.proxy import HAProxy
+from swarmpy.features.routes.adapter.proxy.sessions import Sessions
+from swarmpy.features.routes.port.proxy import ProxyError
 from tests.contracts.proxy_site import REMOTE, REMOTE_ADDRESS
 from tests.contracts.test_route_gaps import certificates, until_ended, until_open, versions
 from tests.contracts.test_routes import A, both, root, site
@@ -96,6 +98,26 @@ async def test_a_held_post_that_was_reset_never_reaches_a_task(site, version):
     await site.apply({"a.test": "t1"})
     await asyncio.sleep(0.5)
     assert ((await site.curl("https://a.test")).task, site.fatal) == ("t1", [])
+
+
+@root
+@versions
+async def test_held_requests_are_ended_even_if_the_first_attempt_times_out(site, version, monkeypatch):
+    async def time_out(*_):
+        raise ProxyError("HAProxy did not answer within 5 s")
+
+    await site.apply({"a.test": ""}, certificates())
+    held = asyncio.create_task(site.curl("https://a.test/die", version, "-d", "x"))
+    await until_open(site, 1)
+    with monkeypatch.context() as patch:
+        patch.setattr(Sessions, "end_all", time_out)
+        with pytest.raises(ProxyError):
+            await until_ended(site, held, {"a.test": ""}, node=REFUSING)
+    assert (await held).status == 0
+    await site.apply({"a.test": ""}, node=REFUSING)
+    await site.apply({"a.test": "t1"})
+    await asyncio.sleep(0.5)
+    assert site.fatal == []
 
 
 @root

@@ -113,6 +113,7 @@ class HAProxy:
             await _in_thread(self._refusal.reset_clients)
             for pid in await self._workers():
                 await self._sessions.end_all(pid)
+            self._refusal.finish_reset()
 
     async def probe(self, namespace: str, addresses: Collection[str], timeout: float) -> frozenset[str]:
         """See `Proxy.probe`."""

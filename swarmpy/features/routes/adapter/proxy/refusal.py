@@ -102,8 +102,11 @@ class Refusal:
 
     def reset_clients(self) -> None:
         """Reset the connections to the refused ports, in all workers and whatever their protocol."""
-        self._has_clients = False
         try:
             run_in_netns(self._namespace, connections.abort_accepted, self._ports or frozenset())
         except (NetworkError, OSError) as error:
             logger.warning("cannot reset the proxy's client connections: error=%s", error)
+
+    def finish_reset(self) -> None:
+        """Record that the clients' sessions have ended too. Until then the reset stays due."""
+        self._has_clients = False
