@@ -190,6 +190,34 @@ async def test_without_lua_routes_are_served_but_nothing_is_held(site, monkeypat
     assert [(await site.get(host)).status for host in ("a.test", "b.test")] == [200, 503]
 
 
+@root
+@pytest.mark.full
+async def test_after_a_burst_the_proxy_closes_idle_connections_before_the_task_does(site):
+    gunicorn_keep_alive = 2
+    burst = asyncio.Barrier(200)
+    closed_by = asyncio.Queue()
+
+    async def serve(reader, writer):
+        with contextlib.closing(writer), contextlib.suppress(EOFError, ConnectionError):  # health checks
+            await reader.readuntil(b"\r\n\r\n")
+            await burst.wait()
+            writer.write(b"HTTP/1.1 204 No Content\r\n\r\n")
+            await asyncio.sleep(gunicorn_keep_alive)
+            closed_by.put_nowait("proxy" if reader.at_eof() or reader.exception() else "task")
+
+    listener = site.socket()
+    listener.bind(("", 9))
+    async with await asyncio.start_server(serve, sock=listener, backlog=burst.parties):
+        await site.apply({A: DEAD})
+        with contextlib.ExitStack() as clients:
+            for _ in range(burst.parties):
+                client = clients.enter_context(site.socket())
+                client.connect(("127.0.0.1", 80))
+                client.sendall(b"GET / HTTP/1.1\r\nHost: a.test\r\n\r\n")
+            async with asyncio.timeout(TIMEOUT):
+                assert {await closed_by.get() for _ in range(burst.parties)} == {"proxy"}
+
+
 # ---------------------------------------------------------------- streams
 
 

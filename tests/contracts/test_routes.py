@@ -314,7 +314,8 @@ async def test_connections_to_a_task_are_reused_however_it_was_added(site):
         await site.apply({A: task})
         async with site.client() as client:
             seen = [await (await client.get("/")).json() for _ in range(5)]
-        assert ({one["task"] for one in seen}, len({one["peer-port"] for one in seen})) == ({task}, 1)
+        assert {one["task"] for one in seen} == {task}
+        assert len({one["peer-port"] for one in seen}) <= 2, "one may be purged if this process stalls"
         assert not await site.proxy.busy_tasks()
 
 

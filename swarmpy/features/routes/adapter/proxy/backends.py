@@ -35,10 +35,11 @@ _COMPRESSED_TYPES = (
     " application/json application/xml application/atom+xml application/rss+xml application/wasm"
 )
 
-_CONNECTION_POOL = "pool-max-conn -1 pool-purge-delay 250ms"
+_CONNECTION_POOL = "pool-max-conn -1 pool-purge-delay 100ms"
 """Idle connections are closed before applications do so, after 2 s or more. Otherwise a request could meet
-one that is just being closed, which is the same to the proxy as a crash. Version 2.6 has no pool for a server
-from `add server` unless both are given.
+one that is just being closed, which is the same to the proxy as a crash. Each delay closes at most half of
+them, so a burst's 200 connections take ten delays. Version 2.6 has no pool for a server from `add server`
+unless both are given.
 """
 _PASSIVE_CHECK = (
     "check inter 1m fastinter 100ms downinter 200ms rise 1 fall 1"
