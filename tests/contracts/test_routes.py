@@ -320,6 +320,17 @@ async def test_connections_to_a_task_are_reused_however_it_was_added(site):
 
 
 @root
+async def test_the_master_ends_its_reply_for_a_running_worker_and_for_one_that_has_exited(site):
+    await site.apply({A: "t1"})
+    [worker] = await site.workers()
+    batch = ["show version"] * runtime.COMMANDS_PER_LINE
+    for _ in range(200):  # HAProxy 3 hung only if it read the command and the EOF together
+        [reply] = await runtime.ask_worker(site.process.socket, os.getpid(), ["show sess"])
+        assert "Can't find the target PID" in reply
+        assert len(await runtime.ask_worker(site.process.socket, worker, batch)) == len(batch)
+
+
+@root
 async def test_a_refused_configuration_is_explained_and_the_last_one_keeps_serving(site, monkeypatch):
     await site.apply({A: "t1"})
     workers = await site.workers()

@@ -13,6 +13,10 @@ from swarmpy.features.routes.port.proxy import ProxyError
 from swarmpy.model.streams.traffic import BUCKETS, STATUS_CLASSES, Counts
 
 TIMEOUT = 5.0
+MAX_EOF_DELAY = 0.5
+"""Seconds to wait for a reply to begin before sending EOF. If the master of HAProxy 3 reads the EOF together
+with a command for a worker that has exited, it never closes the connection, and it accepts only ten.
+"""
 COMMANDS_PER_LINE = 40
 """A line must fit into HAProxy's buffer of 16 KiB."""
 ServerKey = tuple[str, str]
@@ -35,8 +39,13 @@ async def ask(socket: Path, command: str) -> list[str]:
     """Return the lines of a command's reply. Raises ProxyError."""
     async with _connected(socket) as (reader, writer), asyncio.timeout(TIMEOUT):
         writer.write(f"{command}\n".encode())
+        reply = b""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(MAX_EOF_DELAY):
+                reply = await reader.read(1)
         writer.write_eof()  # otherwise the master waits for more commands
-        return [line for line in (await reader.read()).decode(errors="replace").split("\n") if line]
+        reply += await reader.read()
+        return [line for line in reply.decode(errors="replace").split("\n") if line]
 
 
 async def follow(socket: Path, command: str) -> AsyncGenerator[str]:
