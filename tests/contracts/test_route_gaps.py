@@ -35,6 +35,7 @@ async def logged(site):
 
 
 async def until_logged(site, count):
+    """HAProxy logs a request after it has sent the response."""
     async with asyncio.timeout(TIMEOUT):
         while len(entries := await logged(site)) < count:
             await asyncio.sleep(0.02)
@@ -84,7 +85,8 @@ async def test_a_request_waits_only_for_the_routes_timeout(site):
     await site.apply({f"{A},hold-timeout=1s": "", "b.test,tls=off,hold-timeout=0": ""})
     held = asyncio.create_task(site.get("a.test", "/held"))
     assert [(await request).status for request in (site.get("b.test"), held)] == [503, 503]
-    assert set(await logged(site)) == {("/", 503, "", NO_TASK), ("/held", 503, "", HELD_TOO_LONG)}
+    entries = await until_logged(site, 2)
+    assert set(entries) == {("/", 503, "", NO_TASK), ("/held", 503, "", HELD_TOO_LONG)}
 
 
 @both
@@ -260,6 +262,7 @@ async def test_streams_end_in_a_gap_but_a_request_in_progress_finishes(site):
 async def test_a_request_that_a_task_has_taken_gets_502_and_only_a_get_is_repeated(site, version, ending):
     await site.apply({"a.test": "t1 t2 t3"}, certificates())
     options = (version, "-sik", "--noproxy", "*", "--connect-to", "::127.0.0.1:")
+    sent = 0
     for method, times in {"POST": 1, "PUT": 1, "PATCH": 1, "DELETE": 1, "GET": 2}.items():
         for earlier in (0, 6):  # without, and with connections that have been used
             first = [word for _ in range(earlier) for word in ("-o", "/dev/null", "https://a.test/")]
@@ -268,7 +271,8 @@ async def test_a_request_that_a_task_has_taken_gets_502_and_only_a_get_is_repeat
             site.fatal.clear()
             reply = await site.curl(f"https://a.test/die{ending}", version, *first, "-X", method, *body)
             assert (reply.status, site.fatal) == (502, [method] * times)
-            path, status, task, reason = (await logged(site))[-1]
+            sent += earlier + 1
+            path, status, task, reason = (await until_logged(site, sent))[-1]
             assert (path, status, task[0], "without an answer" in reason) == ("/die", 502, "t", True)
 
 

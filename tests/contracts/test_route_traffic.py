@@ -3,13 +3,14 @@
 import asyncio
 import gzip
 import ssl
+from contextlib import aclosing
 
 import pytest
 
 from swarmpy.model.labels.routes import HEALTH_PATH
 from swarmpy.model.routes import Certificates
 from tests.contracts.proxy_site import DEAD, PAGE, self_signed
-from tests.contracts.test_route_gaps import certificates, logged, until_logged, versions
+from tests.contracts.test_route_gaps import TIMEOUT, certificates, logged, until_logged, versions
 from tests.contracts.test_routes import PASSWORD, A, both, root, site
 
 __all__ = ["site"]
@@ -38,7 +39,9 @@ async def test_large_headers_pass_in_both_directions_up_to_the_limit(site, versi
     await site.apply({"a.test": "t1"}, max_header_size=16 * 1024)
     replies = [await site.curl("https://a.test", version, *cookies(size)) for size in (16_000, 18_000)]
     assert [reply.status for reply in replies] == [200, 431]
-    assert "--route-max-header-size" in (await logged(site))[-1][3]
+    async with asyncio.timeout(TIMEOUT), aclosing(site.proxy.access_log(follow=True)) as entries:
+        refused = await anext(entry async for entry in entries if entry.status == 431)
+    assert "--route-max-header-size" in refused.reason
 
 
 @root
