@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 DEFAULT_HOST = "unix:///run/swarmpy/swarmpy.sock"
 REQUEST_TIMEOUT = 60.0
-"""Response timeout in seconds. The daemon's own timeout is 20 s, but a join may take the full 60 s."""
+"""Response timeout in seconds. The daemon's own timeout is 20 s."""
 
 
 class ApiError(CommandError):

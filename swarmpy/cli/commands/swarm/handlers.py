@@ -23,6 +23,10 @@ DEFAULT_PORT = "2377"
 EXIT_INTERRUPTED = 130
 LEAVE_TIMEOUT = 300.0
 """Seconds. A leaving node first gives its tasks a minute to stop, then cleans up."""
+START_TIMEOUT = 300.0
+"""Seconds for a request that starts a manager or an agent. The daemon goes on without its client, so an
+`init` that gave up would create a cluster without showing its unlock key or sending its ACME settings.
+"""
 
 
 def _availability(parsed: ParsedArgs) -> str:
@@ -45,7 +49,7 @@ def listen_address(parsed: ParsedArgs) -> str:
 def connect_or_start_daemon(parsed: ParsedArgs) -> Client:
     """Return a client for the daemon, starting the daemon if it is on this machine and not running."""
     if is_remote(parsed.host):
-        return Client(parsed.host)
+        return Client(parsed.host, timeout=START_TIMEOUT)
     if problem := kernel_problem(os.uname().release):
         warn(f"WARNING: {problem}. Overlay networks and published ports may not work on this node.")
     client = Client(parsed.host)
@@ -55,7 +59,7 @@ def connect_or_start_daemon(parsed: ParsedArgs) -> Client:
         from swarmpy.cli.commands.swarm.start_daemon import start_daemon
 
         start_daemon(client.host)
-    return client
+    return Client(parsed.host, timeout=START_TIMEOUT)
 
 
 def report_interrupted(action: str) -> int:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import getpass
 import sys
 
-from swarmpy.cli.commands.swarm.handlers import unlock_instructions, update_query
+from swarmpy.cli.commands.swarm.handlers import START_TIMEOUT, unlock_instructions, update_query
 from swarmpy.cli.format.output import echo
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.client.api import Client
@@ -25,7 +25,7 @@ def unlock(parsed: ParsedArgs) -> int:
     key = _read_key()
     if not key:
         raise CommandError("no unlock key was given: enter it at the prompt, or pass it on stdin")
-    client.call("POST", "/swarm/unlock", {"UnlockKey": key})
+    Client(parsed.host, timeout=START_TIMEOUT).call("POST", "/swarm/unlock", {"UnlockKey": key})
     return 0
 
 
