@@ -16,6 +16,7 @@ from swarmpy.client.errors import (
     CommandError,
     ConnectionLostError,
     DaemonUnreachableError,
+    RequestTimeoutError,
     error_reason,
     rewrite_docker_commands,
 )
@@ -270,7 +271,7 @@ class Client:
                 f"permission denied while connecting to the swarmpy daemon at {self.host}: {hint}"
             )
         if isinstance(error, TimeoutError):
-            return CommandError(
+            return RequestTimeoutError(
                 f"the daemon at {self.host} did not respond to {request} within "
                 f"{self._timeout:.0f} seconds; the request may still take effect"
             )

@@ -49,6 +49,10 @@ class ConnectionLostError(CommandError):
     """The connection to the daemon broke during a request."""
 
 
+class RequestTimeoutError(CommandError):
+    """The daemon did not respond in time. The request may still take effect."""
+
+
 class DaemonUnreachableError(CommandError):
     """No daemon is listening at the address."""
 

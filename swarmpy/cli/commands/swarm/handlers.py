@@ -14,7 +14,12 @@ from swarmpy.cli.format.output import echo, warn
 from swarmpy.cli.parser.definitions import ParsedArgs
 from swarmpy.cli.token_file import read_token_file
 from swarmpy.client.api import Client, is_remote, is_tcp
-from swarmpy.client.errors import CommandError, DaemonUnreachableError
+from swarmpy.client.errors import (
+    CommandError,
+    ConnectionLostError,
+    DaemonUnreachableError,
+    RequestTimeoutError,
+)
 from swarmpy.host.versions import kernel_problem
 from swarmpy.model.labels import releases
 from swarmpy.model.labels.ingress import ISOLATION_LABEL
@@ -62,9 +67,9 @@ def connect_or_start_daemon(parsed: ParsedArgs) -> Client:
     return Client(parsed.host, timeout=START_TIMEOUT)
 
 
-def report_interrupted(action: str) -> int:
+def report_interrupted(action: str, advice: str = "") -> int:
     """Warn that the daemon may still carry out `action`, and return the exit code."""
-    warn(f"\nInterrupted: the daemon may still {action}; run `swarmpy info` to check its state.")
+    warn(f"\nInterrupted: the daemon may still {action}; run `swarmpy info` to check its state.{advice}")
     return EXIT_INTERRUPTED
 
 
@@ -103,7 +108,9 @@ def init(parsed: ParsedArgs) -> int:
     try:
         node = client.call("POST", "/swarm/init", body)
     except KeyboardInterrupt:
-        return report_interrupted("create the cluster")
+        return report_interrupted("create the cluster", _remaining_steps(parsed))
+    except (ConnectionLostError, RequestTimeoutError) as error:
+        raise CommandError(error.message + _remaining_steps(parsed)) from None
     underlay.confirm_created(client, parsed)
     echo(f"Swarm initialized: current node ({node}) is now a manager.\n")
     _print_join_command(client, node, "worker")
@@ -114,6 +121,17 @@ def init(parsed: ParsedArgs) -> int:
         client.call("POST", acme.PATH, acme_settings)
     listener.apply(client, parsed)
     return 0
+
+
+def _remaining_steps(parsed: ParsedArgs) -> str:
+    """Return how to do by hand what `init` does after the daemon's reply, as lines to append to a message."""
+    steps = ""
+    if parsed.get_bool("autolock"):
+        steps += "\n  Store the key from `swarmpy swarm unlock-key`: the manager cannot restart without it."
+    if unsent := parsed.given & (acme.FLAG_NAMES | listener.FLAG_NAMES):
+        flags = ", ".join(f"--{name}" for name in sorted(unsent))
+        steps += f"\n  Repeat these flags with `swarmpy swarm update`: {flags}"
+    return f"\nIf the cluster is created:{steps}" if steps else ""
 
 
 def _print_unlock_key(client: Client) -> None:
