@@ -1,3 +1,3 @@
 """swarmpy: a Swarm-compatible container orchestrator."""
 
-__version__ = "0.5.0"
+__version__ = "0.6.0"
