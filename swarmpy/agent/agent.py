@@ -16,6 +16,7 @@ from swarmpy.agent.cleanup import force_remove_containers
 from swarmpy.agent.dependencies import AgentPorts, Membership
 from swarmpy.agent.description import describe_node
 from swarmpy.agent.devices import DeviceGrants
+from swarmpy.agent.health import NodeHealth
 from swarmpy.agent.host_monitor import HostMonitor
 from swarmpy.agent.image_volumes import ImageVolumeStreams
 from swarmpy.agent.local_state import LocalState
@@ -34,7 +35,6 @@ from swarmpy.agent.tasks.worker import Trigger, Worker
 from swarmpy.agent.usage import UsageStreams
 from swarmpy.agent.volumes import VolumeStreams
 from swarmpy.model import messages as m
-from swarmpy.model.lifecycle import MESSAGE_SHUTTING_DOWN
 from swarmpy.model.network.tables import encrypted_port
 from swarmpy.model.objects import NodeDescription
 from swarmpy.model.streams import traffic
@@ -77,6 +77,7 @@ class Agent:
         self._described = asyncio.Event()
         self._session_started = False
         self._stall_reason = ""
+        self._health = NodeHealth(self._describe_parts)
         self._devices = DeviceGrants(ports.devices)
         self._features = frozenset[str]()
         self._tasks: list[asyncio.Task[None]] = []
@@ -125,6 +126,7 @@ class Agent:
             clock=ports.clock,
             entropy=ports.entropy,
             state=state,
+            health=self._health,
             facts=self._node_facts,
             description_changed=self._describe_parts,
             tasks_changed=trigger.wake,
@@ -276,8 +278,7 @@ class Agent:
         """Stop all tasks for a host shutdown, and start none from now on. Return whether all have stopped."""
         if not self._tasks:
             return False
-        self.description = replace(self.description, problem=MESSAGE_SHUTTING_DOWN)
-        self._session.report_description()
+        self._health.begin_shutdown()
         for part in self._parts:
             await part.hand_over()
         have_stopped = await shutdown.stop_tasks(self._worker, self._session)
@@ -422,7 +423,6 @@ class Agent:
                 last_logged = str(error)
             else:
                 last_logged = ""
-                updated = replace(updated, problem=self.description.problem)  # set by the worker
                 if updated != self.description:
                     self.description = updated
                     self._session.report_description()
@@ -431,9 +431,8 @@ class Agent:
 
     def _on_engine_status(self, error: str) -> None:
         """Report an Engine outage ("" when it ends), during which the node gets no new tasks."""
-        if self._described.is_set() and self.description.problem not in (error, MESSAGE_SHUTTING_DOWN):
-            self.description = replace(self.description, problem=error)
-            self._session.report_description()
+        if self._described.is_set():
+            self._health.set_engine_error(error)
 
     def _vxlan_ports(self) -> set[int]:
         ports = {table.port for table in self._reconciler.tables.values()}
@@ -447,7 +446,7 @@ class Agent:
     def _with_parts(self, description: NodeDescription) -> NodeDescription:
         for part in self._parts:
             description = part.describe(description)
-        return description
+        return self._health.describe(description)
 
     def _describe_parts(self) -> None:
         self.description = self._with_parts(self.description)

@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
+from swarmpy.agent.health import NodeHealth
 from swarmpy.agent.local_state import LocalState
 from swarmpy.agent.network.probes import PeerMonitor
 from swarmpy.agent.network.reconciler import NetworkReconciler
@@ -34,6 +35,7 @@ class AgentContext:
     clock: NodeClock
     entropy: Entropy
     state: LocalState
+    health: NodeHealth
     facts: Callable[[], NodeContext]
     """Returns what is known about the node so far."""
     description_changed: Callable[[], None]

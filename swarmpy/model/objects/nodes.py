@@ -5,6 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from swarmpy.model.codec import StrictStruct
+from swarmpy.model.conditions import Condition
 from swarmpy.model.disks import DiskPressure
 from swarmpy.model.lifecycle import MESSAGE_LEFT, NodeState, Role
 from swarmpy.model.network.host_usage import HostUsage
@@ -89,6 +90,11 @@ class NodeDescription(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """
     replication: ReplicaSupport | None = None
     """None for a node that knows no replicated volumes."""
+    conditions: tuple[Condition, ...] = ()
+
+    def condition(self, kind: str) -> Condition | None:
+        """Return the node's condition of this kind, if it has one."""
+        return next((one for one in self.conditions if one.kind == kind), None)
 
     @property
     def balancer(self) -> str:

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 
 from msgspec.structs import replace
 
+from swarmpy.model import conditions
 from swarmpy.model.commands import (
     DaemonStopping,
     JoinNode,
@@ -234,6 +235,8 @@ def observe(now: int, cluster_state: ClusterState, command: ObserveNode) -> Admi
         description = replace(description, devices=devices.sanitize(description.devices))
     if description.disk is not None:
         description = replace(description, disk=description.disk.sanitized())
+    if description.conditions:
+        description = replace(description, conditions=conditions.sanitize(description.conditions))
     updated = replace(node, status=new_status, description=description)
     if updated == node:
         return [], Result(id=node.id)

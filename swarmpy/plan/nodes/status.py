@@ -74,7 +74,7 @@ def tunnel_problem(node: Node) -> str:
 
 def is_last_resort(node: Node) -> bool:
     """Return whether the node should get only the tasks that fit nowhere else."""
-    return is_nearly_full(node) or bool(tunnel_problem(node))
+    return is_nearly_full(node) or bool(tunnel_problem(node) or node.description.conditions)
 
 
 def is_usable(node: Node | None) -> bool:

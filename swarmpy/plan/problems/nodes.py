@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Set
 
+from swarmpy.model import conditions
 from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import Node, Service
 from swarmpy.model.reasons import ProblemReason
@@ -70,6 +71,8 @@ def node_problems(facts: Facts) -> Iterator[Problem]:
         )
         if status.severity is None:
             continue
+        if node.status.state == NodeState.READY and node.description.condition(conditions.DISK_FAILURE):
+            continue  # `condition_problems` has the fix
         fix = f"run 'swarmpy doctor' on {node.hostname}"
         if node.status.state == NodeState.DOWN:
             demote = f"'swarmpy node demote {node.hostname}' and " if node.manager_address else ""
@@ -85,6 +88,23 @@ def node_problems(facts: Facts) -> Iterator[Problem]:
             link=f"nodes/{node.id}",
             delay=NOTIFY_DELAY if node.status.state in (NodeState.READY, NodeState.DOWN) else UNDECIDED_DELAY,
         )
+
+
+def condition_problems(facts: Facts) -> Iterator[Problem]:
+    """Yield the conditions that nodes report. A node that is down keeps its last ones."""
+    for node in facts.state.nodes:
+        for condition in node.description.conditions:
+            yield Problem(
+                kind=condition.kind,
+                subject=node.id,
+                name=node.hostname,
+                severity="warning" if condition.kind == conditions.MEMORY_PRESSURE else "critical",
+                label=conditions.LABELS.get(condition.kind, condition.kind),
+                detail=condition.detail,
+                fix=condition.fix,
+                link=f"nodes/{node.id}",
+                node_id=node.id,
+            )
 
 
 def without_planned(facts: Facts, problems: Iterable[Problem]) -> list[Problem]:

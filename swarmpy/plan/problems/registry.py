@@ -11,6 +11,7 @@ from swarmpy.plan.rules import Rules
 PROBLEMS: tuple[Source, ...] = (
     nodes.quorum_problems,
     nodes.node_problems,
+    nodes.condition_problems,
     reboots.reboot_problems,
     services.service_problems,
     services.job_problems,

@@ -1,0 +1,40 @@
+"""Node conditions: faults of a machine that stays up, which its agent detects and reports."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+import msgspec
+
+DISK_FAILURE = "disk-failure"
+"""A disk fails, hangs or has turned read-only. The node starts no task."""
+MEMORY_PRESSURE = "memory-pressure"
+ENGINE_FIREWALL = "engine-firewall"
+"""The Engine's firewall rules are gone, so containers cannot reach the outside."""
+
+LABELS = {
+    DISK_FAILURE: "Disk failure",
+    MEMORY_PRESSURE: "Short of memory",
+    ENGINE_FIREWALL: "No outbound traffic",
+}
+"""The label of each kind's problem."""
+MAX_TEXT = 500
+
+
+class Condition(msgspec.Struct, frozen=True, gc=False):
+    """A fault that lasts. Whoever may list nodes sees its texts, and each change is a Raft log write."""
+
+    kind: str
+    detail: str = ""
+    fix: str = ""
+
+
+def printable(text: str) -> str:
+    """Return a node's text as one line of bounded length."""
+    return "".join(filter(str.isprintable, text[:MAX_TEXT]))
+
+
+def sanitize(reported: Iterable[Condition]) -> tuple[Condition, ...]:
+    """Return a node's report with at most one condition of each known kind, and with bounded texts."""
+    known = {one.kind: one for one in reported if one.kind in LABELS}
+    return tuple(Condition(kind, printable(one.detail), printable(one.fix)) for kind, one in known.items())
