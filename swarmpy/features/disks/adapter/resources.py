@@ -10,6 +10,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
+from swarmpy.adapters.linux.meminfo import read_memory
 from swarmpy.model.streams.disks import CONTAINERD, ENGINE, STATE, DiskUsage, NodeUsage
 
 CONTAINERD_ROOT = "/var/lib/containerd"
@@ -45,11 +46,11 @@ class ProcResources:
         """Return the current use. A file system can block, so it is read in a thread."""
         directories = self._engine_dirs | {STATE: self._state_dir}
         disks = await asyncio.to_thread(tuple, _read_disks(directories))
-        total, available = _read_memory()
+        memory = read_memory()
         return NodeUsage(
             cpu_percent=self._read_cpu(),
-            memory_used_bytes=total - available,
-            memory_total_bytes=total,
+            memory_used_bytes=memory.total - memory.available,
+            memory_total_bytes=memory.total,
             disks=disks,
         )
 
@@ -84,13 +85,6 @@ def _read_disks(directories: Mapping[str, str]) -> Iterator[DiskUsage]:
                 used_inodes=max(0, found.f_files - found.f_ffree),
                 free_inodes=found.f_favail if found.f_files else 0,
             )
-
-
-def _read_memory() -> tuple[int, int]:
-    """Return the total and the available bytes."""
-    with open("/proc/meminfo", "rb") as file:
-        kibibytes = {name: int(value) for name, value, *_ in map(bytes.split, file)}
-    return kibibytes[b"MemTotal:"] << 10, kibibytes[b"MemAvailable:"] << 10
 
 
 def _log_sizes(folders: list[Path]) -> Iterator[int]:
