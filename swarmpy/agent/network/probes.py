@@ -60,6 +60,8 @@ class PeerMonitor:
         self._on_silent_changed = on_silent_changed
         self.silent = frozenset[str]()
         """The addresses of the peers that have stopped replying, even if all have."""
+        self.broken = frozenset[str]()
+        """The addresses of the peers to which the overlay path is proven broken."""
         self._detector = p.DetectorState()
         self._seq = int.from_bytes(entropy.token(8))
         self._sent: dict[int, tuple[str, float]] = {}
