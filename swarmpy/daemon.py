@@ -46,6 +46,7 @@ from swarmpy.adapters.linux.sockets import ProcSockets
 from swarmpy.adapters.linux.systemd import ReadinessNotifier
 from swarmpy.adapters.linux.task_mounts import ProtocolFactory, TmpfsMounts, remove_all_mounts
 from swarmpy.adapters.nftables import NftBalancer, NftFirewall, NftMesh
+from swarmpy.adapters.nftables.dns_bypass import DnsBypassBalancer
 from swarmpy.adapters.nftables.listeners import can_redirect
 from swarmpy.adapters.overlay import KernelOverlay
 from swarmpy.adapters.overlay.path_probes import KernelPathProber
@@ -137,7 +138,7 @@ def make_balancer(option: str, disk: Disk) -> Balancer:
     """Create the load balancer for a value of --balancer. Call it before a new node can join a cluster."""
     first = preferred_name(disk, in_cluster=disk.exists(record.FILE))
     names = sorted(BALANCERS, key=lambda name: name != first) if option == "auto" else [option]
-    return FallbackBalancer(disk, *(BALANCERS[name]() for name in names))
+    return FallbackBalancer(disk, *(DnsBypassBalancer(BALANCERS[name]()) for name in names))
 
 
 @cache

@@ -59,7 +59,7 @@ class RuleManager:
     async def preprogram(self, path: str, table: SandboxTable) -> None:
         """Program the VIPs and isolation in a sandbox that the Engine is still setting up."""
         # The link for routing mesh replies does not exist yet, so return routes are added after the start.
-        table = SandboxTable(services=table.services, ingress_peers=table.ingress_peers)
+        table = SandboxTable(services=table.services, ingress_peers=table.ingress_peers, dns=table.dns)
         current = self.tables().get(path)
         if current and (current.services, current.ingress_peers) == (table.services, table.ingress_peers):
             return

@@ -117,12 +117,21 @@ class Return:
 
 
 @dataclass(frozen=True, slots=True)
+class DnsPath:
+    """A container's IPv4 address on one of its networks, and that network's DNS server."""
+
+    client: str
+    server: str
+
+
+@dataclass(frozen=True, slots=True)
 class SandboxTable:
     """Desired load balancer state of a container's namespace.
 
     `ingress_address` and `ingress_address6` are the container's addresses on the ingress network ("" if
     none). Return routes use the interface that has `ingress_address`. `ingress_peers`, if there are any, are
-    the MAC addresses of the nodes: only they may open connections on the ingress network.
+    the MAC addresses of the nodes: only they may open connections on the ingress network. Queries take `dns`
+    while the Engine's resolver does not answer.
     """
 
     services: tuple[VirtualService, ...] = ()
@@ -130,6 +139,7 @@ class SandboxTable:
     returns: tuple[Return, ...] = ()
     ingress_address6: str = ""
     ingress_peers: tuple[str, ...] = ()
+    dns: DnsPath | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,7 +8,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace as with_
 
-from swarmpy.model.network.dataplane import ObservedLink, SandboxTable, VethPort, VirtualService
+from swarmpy.model.network.dataplane import DnsPath, ObservedLink, SandboxTable, VethPort, VirtualService
 from swarmpy.model.network.tables import (
     Endpoint,
     IngressNode,
@@ -126,6 +126,7 @@ def test_converges_from_empty_in_order():
         ),
         ingress_address="10.0.0.2",
         returns=kernel.state.programmed["/ns/t2"].returns,
+        dns=DnsPath("10.0.1.2", "10.0.1.1"),
     )
     assert [item.number for item in kernel.state.programmed["/ns/t2"].returns] == [2, 3]
     assert kernel.state.dns_addresses == {"n1": ("10.0.1.1",)}

@@ -15,6 +15,7 @@ import msgspec
 
 from swarmpy.model.network import addressing
 from swarmpy.model.network.dataplane import (
+    DnsPath,
     Link,
     MeshPort,
     MeshTable,
@@ -223,6 +224,16 @@ def _return_routes(table: NetworkTable, *, ipv6: bool) -> tuple[Return, ...]:
     )
 
 
+def _dns_path(attachments: Iterable[tuple[NetworkTable, Endpoint]]) -> DnsPath | None:
+    """Return the path to the first network's DNS server. Each answers for all of a container's networks."""
+    for table, endpoint in attachments:
+        client = _first_address(4, endpoint.addresses)
+        server = _first_address(4, dns_addresses(table))
+        if client and server:
+            return DnsPath(client, server)
+    return None
+
+
 class SandboxTables:
     """Builds sandbox tables, caching the parts shared by containers on the same networks."""
 
@@ -255,9 +266,8 @@ class SandboxTables:
                 address6 = _first_address(6, endpoint.addresses)
                 returns = self._cached_return_routes(table, ipv6=bool(address6))
                 peers = tuple(item.mac for item in returns) if table.isolated else ()
-        return SandboxTable(
-            self._cached_services([table for table, _ in attachments]), address, returns, address6, peers
-        )
+        services = self._cached_services([table for table, _ in attachments])
+        return SandboxTable(services, address, returns, address6, peers, _dns_path(attachments))
 
     def difference(self, current: SandboxTable | None, desired: SandboxTable) -> Difference:
         """Compare a sandbox's table with the desired one, which must come from this instance."""
