@@ -34,6 +34,10 @@ class ListenSockets:
     udp: socket.socket
     tcp: socket.socket
 
+    def dup(self) -> ListenSockets:
+        """Return new descriptors for the same sockets."""
+        return ListenSockets(self.address, self.udp.dup(), self.tcp.dup())
+
     def close(self) -> None:
         """Close both sockets."""
         self.udp.close()

@@ -3,7 +3,7 @@
 It holds copies of the daemon's sockets, but does not read them while the daemon does. When the daemon exits
 or crashes, their connection closes and the standby server starts answering from the tables that the daemon
 persisted. A restarted daemon takes the networks back one at a time. No query hits a closed port, and none is
-answered twice.
+answered twice. For a daemon that only stalls, see stall.py.
 """
 
 from __future__ import annotations
@@ -19,16 +19,14 @@ from swarmpy.adapters.dns import handover
 from swarmpy.adapters.dns.handover import Binding, Reply, Request
 from swarmpy.adapters.dns.servers import NetworkDnsServers
 from swarmpy.adapters.dns.sockets import ListenSockets
+from swarmpy.adapters.dns.stall import ResolverLoader, serve_during_stalls
 from swarmpy.model import codec
-from swarmpy.ports.network import ResolveFunc
 
 logger = logging.getLogger(__name__)
 
 PATH_CHECK_INTERVAL = 5.0
 """Seconds between checks that the socket path still belongs to this process."""
 
-ResolverLoader = Callable[[], tuple[ResolveFunc, Collection[str]]]
-"""Returns a resolver function and the IDs of the networks that it covers."""
 DaemonEvent = tuple[socket.socket, bytes | None, list[socket.socket]]
 """(connection, data, sockets). `data` is a message, b"" on disconnect, or None on connect."""
 
@@ -49,6 +47,8 @@ class StandbyServer:
         self._bindings: dict[str, tuple[Binding, list[ListenSockets]]] = {}
         self._servers = make_servers()
         self._serving: set[str] = set()
+        self._watchers: dict[str, asyncio.Task[None]] = {}
+        """For each network that the daemon serves, the task that watches for a stall."""
         self._daemon: socket.socket | None = None
         self._events: asyncio.Queue[DaemonEvent] = asyncio.Queue()
         self._ended = False
@@ -80,6 +80,8 @@ class StandbyServer:
             loop.remove_reader(listener)
             listener.close()
             self._detach_daemon()
+            for network_id in list(self._watchers):
+                await self._unwatch(network_id)
             await self._servers.stop()
             for network_id in list(self._bindings):
                 self._close(network_id)
@@ -152,6 +154,7 @@ class StandbyServer:
                 pairs = handover.pair_sockets(request.binding.addresses, sockets)
                 await self._drop(request.binding.network_id)
                 self._bindings[request.binding.network_id] = (request.binding, pairs)
+                await self._watch(request.binding.network_id)
                 if request.serve:
                     await self._serve({request.binding.network_id})
             case "take" if request.binding is not None:
@@ -159,6 +162,7 @@ class StandbyServer:
                 if known is not None and known[0] == request.binding:
                     self._serving.discard(request.binding.network_id)
                     await self._servers.release(request.binding.network_id)
+                    await self._watch(request.binding.network_id)
                     return known[1]
                 await self._drop(request.binding.network_id)
             case "drop":
@@ -182,13 +186,25 @@ class StandbyServer:
             logger.info("standby DNS server taking over: networks=%d", len(chosen))
             for network_id in chosen:
                 binding, pairs = self._bindings[network_id]
-                copies = [ListenSockets(pair.address, pair.udp.dup(), pair.tcp.dup()) for pair in pairs]
+                await self._unwatch(network_id)
+                copies = [pair.dup() for pair in pairs]
                 self._serving.add(network_id)
                 await self._servers.adopt(network_id, (binding.namespace_id, binding.addresses), copies)
         except Exception:
             logger.exception("standby DNS server cannot serve queries")  # exiting would lose the sockets
 
+    async def _watch(self, network_id: str) -> None:
+        await self._unwatch(network_id)
+        watcher = serve_during_stalls(*self._bindings[network_id], self._servers, self._load)
+        self._watchers[network_id] = asyncio.create_task(watcher, name="dns stall watcher")
+
+    async def _unwatch(self, network_id: str) -> None:
+        if watcher := self._watchers.pop(network_id, None):
+            watcher.cancel()
+            await asyncio.wait([watcher])
+
     async def _drop(self, network_id: str) -> None:
+        await self._unwatch(network_id)
         if network_id in self._serving:
             self._serving.discard(network_id)
             await self._servers.withdraw(network_id)

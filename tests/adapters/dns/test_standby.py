@@ -23,7 +23,7 @@ import dns.query
 import pytest
 
 from swarmpy.adapters.disk import FileDisk
-from swarmpy.adapters.dns import NetworkDnsServers, StandbySupervisor, handover, supervisor
+from swarmpy.adapters.dns import NetworkDnsServers, StandbySupervisor, handover, stall, supervisor
 from swarmpy.adapters.dns.handover import Binding, Reply, Request
 from swarmpy.adapters.dns.sockets import ListenSockets, bind_sockets
 from swarmpy.adapters.dns.standby import StandbyServer
@@ -142,6 +142,22 @@ async def test_standby_answers_without_gap_while_daemon_is_down(world: StandbyHa
     await asyncio.wait_for(world.running[0], 5)
     with pytest.raises(ConnectionRefusedError):
         await ask(where, "web", tcp=True)
+
+
+@pytest.mark.parametrize("tcp", [False, True])
+async def test_standby_answers_only_while_the_daemon_stalls(world: StandbyHarness, tcp: bool) -> None:
+    where, daemon = address(), world.daemon()
+    await daemon.serve("net1", OWN_NETNS, [where])
+    await settled(daemon)
+    zone = daemon._served["net1"].zone
+    zone.stop_reading()
+    assert await query_address(where, tcp=tcp) == STANDIN
+    await asyncio.sleep(stall.TURN + 0.1)
+    assert await query_address(where, tcp=tcp) == STANDIN
+    zone.open(zone._pairs)
+    await asyncio.sleep(stall.TURN + 0.1)
+    assert [await query_address(where) for _ in range(50)] == [DAEMON] * 50
+    await daemon.wipe()
 
 
 @pytest.mark.parametrize("turns", range(8))
