@@ -23,6 +23,7 @@ from swarmpy.agent.local_state import LocalState
 from swarmpy.agent.logs import LogSender
 from swarmpy.agent.network.attachments import AttachmentManager
 from swarmpy.agent.network.endpoints import AgentEndpointHandler
+from swarmpy.agent.network.engine_firewall import EngineFirewallMonitor
 from swarmpy.agent.network.engine_networks import remove_engine_networks
 from swarmpy.agent.node_network import NodeNetwork
 from swarmpy.agent.parts import AgentContext, AgentPart
@@ -252,7 +253,7 @@ class Agent:
             asyncio.create_task(supervise(self._worker.run), name="worker"),
             asyncio.create_task(supervise(self._worker.readiness.run), name="readiness"),
             asyncio.create_task(supervise(self._run_session), name="session"),
-            asyncio.create_task(self._record_baseline(), name="diagnostics-baseline"),
+            asyncio.create_task(supervise(self._watch_engine_firewall), name="engine-firewall"),
             asyncio.create_task(supervise(self._reconciler.run), name="network"),
             asyncio.create_task(supervise(self._network.peer_monitor.run), name="peer-monitor"),
             asyncio.create_task(supervise(self.attachments.run), name="attachments"),
@@ -470,9 +471,9 @@ class Agent:
             stalled=self._stall_reason,
         )
 
-    async def _record_baseline(self) -> None:
+    async def _watch_engine_firewall(self) -> None:
         await self._described.wait()
-        await self._network.diagnostics.record_baseline()
+        await EngineFirewallMonitor(self._ports.network.path_prober, self._ports.engine, self._health).run()
 
     async def _run_session(self) -> None:
         await self._described.wait()

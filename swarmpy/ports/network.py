@@ -295,9 +295,10 @@ class PathProber(Protocol):
     ) -> frozenset[str]:
         """Return the `addresses` in `namespace` at which a DNS server answers a query for `name`."""
 
-    async def has_engine_rules(self) -> bool | None:
-        """Return whether the Engine's firewall rules for container egress and published ports are present, or
-        None if that cannot be determined now.
+    async def lacks_engine_rules(self, *, fresh: bool) -> bool | None:
+        """Return whether the Engine should have firewall rules and has none, or None if that is unknown.
+
+        Without `fresh`, the call is cheap enough for polling, but may miss a change made by iptables-legacy.
         """
 
     async def mesh_blockers(self) -> Sequence[str]:

@@ -11,22 +11,19 @@ from __future__ import annotations
 import asyncio
 import ctypes
 import os
-import shutil
 import socket
 import struct
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from subprocess import DEVNULL
 
 from swarmpy.adapters.linux.descriptors import wait_readable
 from swarmpy.adapters.linux.netns import run_in_netns
 from swarmpy.adapters.nftables import conflicts
+from swarmpy.adapters.nftables.engine_rules import EngineRules
 from swarmpy.adapters.overlay.naming import VXLAN
 from swarmpy.ports import L2Endpoint, NetworkError
 
-_XTABLES_WAIT = "2"
-"""Seconds to wait for the xtables lock."""
 _RETRY_INTERVAL = 0.3
 """Seconds between retransmissions."""
 _ETH_HLEN, _IPV4, _ICMP = 14, 0x0800, 1
@@ -42,6 +39,9 @@ _ICMP_FILTER = (  # BPF: ICMP over IPv4 only, so that other traffic cannot flood
 class KernelPathProber:
     """Implements ports.PathProber."""
 
+    def __init__(self) -> None:
+        self._engine_rules = EngineRules()
+
     async def probe_overlay(
         self, namespace: str, source: L2Endpoint, targets: Sequence[L2Endpoint], size: int, timeout: float
     ) -> frozenset[L2Endpoint]:
@@ -54,18 +54,9 @@ class KernelPathProber:
         """Return the DNS servers among `addresses` that answer a query for `name`."""
         return await _run_probe(_query_dns, namespace, tuple(addresses), name, timeout)
 
-    async def has_engine_rules(self) -> bool | None:
-        """Return whether the DOCKER nat chain exists (legacy or nft iptables), or None if unknown."""
-        program = shutil.which("iptables", path=os.defpath + ":/usr/sbin:/sbin")
-        if program is None:
-            return None
-        try:
-            process = await asyncio.create_subprocess_exec(
-                program, "-w", _XTABLES_WAIT, "-t", "nat", "-S", "DOCKER", stdout=DEVNULL, stderr=DEVNULL
-            )
-        except OSError:  # out of memory or file descriptors
-            return None
-        return {0: True, 1: False}.get(await process.wait())  # 4: the xtables lock is held
+    async def lacks_engine_rules(self, *, fresh: bool) -> bool | None:
+        """See ports.PathProber."""
+        return await self._engine_rules.are_missing(fresh=fresh)
 
     async def mesh_blockers(self) -> Sequence[str]:
         """Return the other firewall chains that block the routing mesh. See

@@ -11,6 +11,7 @@ import logging
 from collections.abc import Awaitable, Callable, Collection, Mapping
 from typing import TypeVar
 
+from swarmpy.agent.network.engine_firewall import confirm_loss
 from swarmpy.agent.network.probes import PeerMonitor
 from swarmpy.agent.network.reconciler import NetworkReconciler
 from swarmpy.model import codec
@@ -69,14 +70,6 @@ class NodeDiagnostics:
         self._peer_monitor = peer_monitor
         self._running_standalones = running_standalones
         self._running: set[asyncio.Task[None]] = set()
-        self._had_engine_rules = False
-        """Whether the Engine ever had firewall rules. It can be configured to create none."""
-
-    async def record_baseline(self) -> None:
-        """Record whether the Engine has firewall rules, so that their loss can be detected."""
-        self._had_engine_rules = self._had_engine_rules or bool(
-            await self._reconciler.ports.path_prober.has_engine_rules()
-        )
 
     def start(self, request: DiagnoseRequest) -> None:
         """Run diagnostics in the background and report to the requesting manager."""
@@ -245,20 +238,8 @@ class NodeDiagnostics:
         return findings
 
     async def _check_engine_rules(self) -> list[NetworkProblem]:
-        await self.record_baseline()
-        if (
-            not self._had_engine_rules
-            or await self._reconciler.ports.path_prober.has_engine_rules() is not False
-        ):
-            return []
-        return [
-            NetworkProblem(
-                "",
-                "the Engine's firewall rules are missing (nft flush ruleset?): containers have no "
-                "outbound connectivity, and ports published with mode=host are unreachable",
-                "restart the Engine on that node to recreate them (systemctl restart docker)",
-            )
-        ]
+        loss = await confirm_loss(self._reconciler.ports.path_prober, self._engine)
+        return [NetworkProblem("", loss.detail, loss.fix)] if loss else []
 
     async def _check_mesh_forwarding(self) -> list[NetworkProblem]:
         return [

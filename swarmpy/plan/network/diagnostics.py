@@ -11,6 +11,7 @@ from functools import cached_property
 
 from msgspec.structs import replace
 
+from swarmpy.model.conditions import ENGINE_FIREWALL, Condition
 from swarmpy.model.lifecycle import NodeState
 from swarmpy.model.network.dataplane import L2Endpoint
 from swarmpy.model.network.diagnostics import Finding, NodeReport, UnderlayPath, mtu_error_message
@@ -37,6 +38,19 @@ RESTART_HINT = (
 )
 TUNNEL_HINT = "check the WireGuard path between the nodes: swarmpy net peers"
 NAT_HINT = "run the overlays over WireGuard, which crosses NAT: swarmpy swarm update --underlay wireguard"
+
+
+def engine_firewall_condition(*, live_restore: bool) -> Condition:
+    """Describe the loss of the Engine's firewall rules, with a fix that stops no container."""
+    detail = (
+        "the Engine's firewall rules are missing (nft flush ruleset?): containers have no outbound "
+        "connectivity, and ports published with mode=host are unreachable"
+    )
+    fix = "on that node, restore any rules of your own in DOCKER-USER; "
+    if not live_restore:
+        fix += 'set "live-restore": true in /etc/docker/daemon.json and run `systemctl reload docker`; '
+    fix += "then run `systemctl restart docker`, which leaves the containers running"
+    return Condition(ENGINE_FIREWALL, detail, fix)
 
 
 def probe_targets(table: NetworkTable, node_id: str) -> tuple[L2Endpoint | None, dict[str, L2Endpoint]]:

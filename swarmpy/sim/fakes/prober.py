@@ -143,7 +143,7 @@ class NullPathProber:
         """Raise NetworkError."""
         raise NetworkError(f"cannot send DNS queries in {namespace}: packets are not simulated")
 
-    async def has_engine_rules(self) -> bool | None:
+    async def lacks_engine_rules(self, *, fresh: bool) -> bool | None:
         """Return False: the simulated Engine installs no rules."""
         return False
 

@@ -16,7 +16,7 @@ from swarmpy.model.network.dataplane import L2Endpoint
 from swarmpy.model.network.diagnostics import NodeReport
 from swarmpy.model.network.host_usage import HostUsage
 from swarmpy.model.network.tables import digest
-from swarmpy.ports import NetworkError, TransportError
+from swarmpy.ports import EngineUnavailableError, NetworkError, TransportError
 from swarmpy.sim.fakes.prober import SimProber, Underlay
 from swarmpy.sim.runtime.clock import SimEntropy
 from tests.agent.network.test_reconciler import (
@@ -37,7 +37,7 @@ class FakePathProber:
     def __init__(self) -> None:
         self.widest, self.servers = 1450, frozenset({"10.0.1.100"})
         self.refused = False
-        self.rules: bool | None = True
+        self.lacks_rules: bool | None = False
         self.blockers: tuple[str, ...] = ()
         self.asked: list[tuple[str, tuple[str, ...], int]] = []
 
@@ -54,18 +54,24 @@ class FakePathProber:
     ) -> frozenset[str]:
         return self.servers & set(addresses)
 
-    async def has_engine_rules(self) -> bool | None:
-        return self.rules
+    async def lacks_engine_rules(self, *, fresh: bool) -> bool | None:
+        return self.lacks_rules
 
     async def mesh_blockers(self) -> Sequence[str]:
         return self.blockers
 
 
 class FakeEngine:
-    """A fake Engine that only lists networks."""
+    """A fake Engine that only lists networks and describes itself."""
 
     def __init__(self) -> None:
         self.known: dict[str, str] = {"front": "n" * 25}
+        self.is_starting, self.live_restore = False, True
+
+    async def info(self) -> Mapping[str, Any]:
+        if self.is_starting:
+            raise EngineUnavailableError("not listening")
+        return {"LiveRestoreEnabled": self.live_restore}
 
     async def networks(self) -> Mapping[str, str]:
         return self.known
@@ -177,8 +183,7 @@ def test_report_lists_problems():
             patient.ways.widest = 1000
             patient.ways.servers = frozenset()
             patient.engine.known = {}
-            await patient.doctor.record_baseline()
-            patient.ways.rules = False
+            patient.ways.lacks_rules = True
             patient.ways.blockers = ("inet admin forward",)
             patient.underlay.mtu = 1400
             report = await patient.doctor.diagnose(())
