@@ -72,6 +72,7 @@ nav:
           - docs/how-to/drain.md
           - docs/how-to/log-history.md
           - docs/how-to/disk-space.md
+          - docs/how-to/memory.md
           - docs/how-to/upgrade.md
           - docs/how-to/autolock.md
           - docs/how-to/rotate-ca.md
@@ -132,6 +133,7 @@ nav:
           - docs/design/backup.md
           - docs/design/log-history.md
           - docs/design/disks.md
+          - docs/design/memory.md
           - docs/design/security.md
           - docs/design/problems.md
           - docs/design/maintenance.md

@@ -78,6 +78,8 @@ from swarmpy.features.images.adapter.engine import DockerImages
 from swarmpy.features.images.adapter.store import FileBlobStore
 from swarmpy.features.images.feature import Images
 from swarmpy.features.images.port import ImagePorts
+from swarmpy.features.memory.adapter import KernelMemory
+from swarmpy.features.memory.feature import Memory
 from swarmpy.features.notifications.adapter.messenger import AppriseMessenger
 from swarmpy.features.notifications.feature import Notifications
 from swarmpy.features.oneoff.adapter import EngineConsoles
@@ -222,6 +224,7 @@ class SystemDependencies:
             Snapshots(self.snapshots.restic, self.snapshots.live_volumes, blobs),
             Replication(drbd),
             Checkpoints(lambda: make_checkpoint_ports(self.engine.client, self.volumes.replacers)),
+            Memory(KernelMemory()),
             Notifications(AppriseMessenger(), self.disk),
             Git(
                 lambda: make_git_ports(self.engine, self._engine_url, self._state_dir, space.record_build),

@@ -6,7 +6,7 @@ lets the reconciler be constructed first.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 
 from msgspec.structs import replace
@@ -39,6 +39,8 @@ class LocalState:
     """The replicated volumes on which tasks may start. The part that mounts them writes this."""
     has_frozen_volume: bool = False
     """Whether writes to any of them are waiting for the other copy."""
+    builds: list[Callable[[str], None]] = field(default_factory=list)
+    """For each running build, oldest first, what ends it with a reason. Whoever calls one removes it."""
 
     standalone_sandboxes: dict[str, Sandbox] = field(default_factory=dict)
     """Network namespaces of running standalone containers, by ID."""
@@ -46,6 +48,10 @@ class LocalState:
     """Upstream DNS servers configured for standalone containers, by ID."""
     standalone_polled_at: float = -1.0
     """Event loop time at which their last successful poll began; negative before the first."""
+
+    def record_kill(self, task_id: str, reason: str) -> None:
+        """Have the worker report `reason` with the exit of a task that a part of the agent has killed."""
+        self.tasks[task_id] = replace(self.tasks[task_id], stop_reason=reason)
 
     def sandboxes(self) -> Mapping[str, Sandbox] | None:
         """Return the namespaces of all running containers, or None while those of tasks are unknown."""

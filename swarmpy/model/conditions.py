@@ -19,6 +19,14 @@ LABELS = {
 }
 """The label of each kind's problem."""
 MAX_TEXT = 500
+MAX_TASKS = 4
+
+
+class TaskNote(msgspec.Struct, frozen=True, gc=False):
+    """A text that follows a task's name. Only those who may see the task are told either."""
+
+    task_id: str
+    text: str
 
 
 class Condition(msgspec.Struct, frozen=True, gc=False):
@@ -27,6 +35,7 @@ class Condition(msgspec.Struct, frozen=True, gc=False):
     kind: str
     detail: str = ""
     fix: str = ""
+    tasks: tuple[TaskNote, ...] = ()
 
 
 def printable(text: str) -> str:
@@ -37,4 +46,9 @@ def printable(text: str) -> str:
 def sanitize(reported: Iterable[Condition]) -> tuple[Condition, ...]:
     """Return a node's report with at most one condition of each known kind, and with bounded texts."""
     known = {one.kind: one for one in reported if one.kind in LABELS}
-    return tuple(Condition(kind, printable(one.detail), printable(one.fix)) for kind, one in known.items())
+    return tuple(map(_bounded, known.values()))
+
+
+def _bounded(condition: Condition) -> Condition:
+    notes = (TaskNote(printable(note.task_id), printable(note.text)) for note in condition.tasks[:MAX_TASKS])
+    return Condition(condition.kind, printable(condition.detail), printable(condition.fix), tuple(notes))

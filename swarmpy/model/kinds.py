@@ -37,6 +37,7 @@ from swarmpy.model.objects import (
     Volume,
 )
 from swarmpy.model.specs import TaskTemplate
+from swarmpy.model.status_text import is_memory_kill
 
 T = TypeVar("T", bound=Object)
 
@@ -145,6 +146,7 @@ TASK: Kind[Task] = Kind(
         "node": _by_node,
         "network": _by_network,
         "one-off": lambda item: ("",) if item.one_off else (),
+        "out-of-memory": lambda item: ("",) if is_memory_kill(item.status.err) else (),
         "unplaced": lambda item: ("",) if item.status.state < TaskState.ASSIGNED else (),
     },
     redacted=("auth",),

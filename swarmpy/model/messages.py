@@ -190,6 +190,7 @@ class Welcome(msgspec.Struct, frozen=True, kw_only=True, tag="welcome"):
     """See `ClusterUpdate.role_version`."""
     probe_key: bytes = b""
     """Key that authenticates probes between nodes (pki/probe_key)."""
+    memory_guard: bool = False
     disk_threshold: int = 0
     rotation: RotationStep | None = None
     tunnel: TunnelConfig | None = None
@@ -293,6 +294,7 @@ class ClusterUpdate(msgspec.Struct, frozen=True, kw_only=True, tag="cluster"):
     """Identifies the role change that set `node_role`; see `objects.Node.role_version`."""
     heartbeat_seconds: float = msgspec.field(default=0.0, name="beat_seconds")
     """The new heartbeat interval in seconds; 0 from an older leader."""
+    memory_guard: bool = False
     disk_threshold: int = 0
     """The percentage past which the node reports that a disk is filling; 0 for the default."""
     rotation: RotationStep | None = None

@@ -8,7 +8,8 @@ tests/upgrade/test_reasons.py checks both sides against what a release wrote.
 
 from __future__ import annotations
 
-from typing import Literal
+import re
+from typing import Literal, NamedTuple
 
 INSUFFICIENT_RESOURCES = "insufficient resources"
 HOST_PORT_IN_USE = "host-mode port already in use"
@@ -21,6 +22,10 @@ CLEAN_EXIT = "exit code 0"
 """The cause that the API gives for a crash loop whose tasks end without an error."""
 _WAITING = "waiting for"
 _DUPLICATE = "a copy of this node at "
+OUT_OF_MEMORY = "out of memory"
+"""The cause of an exit after a kill by the kernel."""
+_GUARD_KILL = "killed before its node ran out of memory: "
+_EXIT = re.compile(r"^task: non-zero exit \(-?\d+\): ")
 
 PendingReason = Literal[
     "volume-busy", "volume-blocked", "resources", "host-port", "max-replicas", "constraints", "other"
@@ -87,3 +92,29 @@ def duplicate_address(message: str) -> str | None:
     if not message.startswith(_DUPLICATE):
         return None
     return message.removeprefix(_DUPLICATE).partition(" ")[0]
+
+
+class GuardKill(NamedTuple):
+    """The parts of a `memory_kill_error`."""
+
+    evidence: str
+    remedy: str
+
+
+def memory_kill_error(evidence: str, remedy: str) -> str:
+    """Return why the memory guard has killed a task. `evidence` has no semicolon."""
+    return f"{_GUARD_KILL}{evidence}; {remedy}"
+
+
+def guard_kill(error: str) -> GuardKill | None:
+    """Return what a task's error says about a kill by the memory guard, or None if it has another cause."""
+    cause = _EXIT.sub("", error)
+    if not cause.startswith(_GUARD_KILL):
+        return None
+    evidence, _, remedy = cause.removeprefix(_GUARD_KILL).partition("; ")
+    return GuardKill(evidence, remedy)
+
+
+def is_memory_kill(error: str) -> bool:
+    """Return whether the kernel or the memory guard has killed the task with this error."""
+    return bool(error) and _EXIT.sub("", error).startswith((OUT_OF_MEMORY, _GUARD_KILL))

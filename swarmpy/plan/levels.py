@@ -117,6 +117,7 @@ STORED_ENV = FeatureGate("stored env files and changes of single variables", 4)
 PROJECT_MOUNTS = FeatureGate("volumes and folders for a project's relative paths", 4)
 FILE_SYSTEM_REPORTS = FeatureGate("reports of the file system for replicated volumes", 4)
 BUILD_INPUTS = FeatureGate("records of what an image was built from", 4)
+MEMORY_GUARD = FeatureGate("kills by the memory guard", 5)
 
 LABEL_FEATURES = {
     ROUTES_LABEL: ROUTES,

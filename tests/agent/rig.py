@@ -12,6 +12,7 @@ import msgspec
 from swarmpy.agent.agent import Agent
 from swarmpy.agent.dependencies import AgentPorts, Membership
 from swarmpy.agent.network.attachments import CallLeader
+from swarmpy.agent.parts import AgentContext, AgentPart
 from swarmpy.model import messages as m
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.network.tables import NetworkTable, compute_delta
@@ -251,6 +252,7 @@ class AgentRig:
         self.boot_count = 0
         self.mounts = SimMounts()
         self.removed: list[int] = []
+        self.parts: list[Callable[[AgentContext], AgentPart | None]] = []
         self.agent: Agent
         self.process: Process
 
@@ -296,7 +298,7 @@ class AgentRig:
             network=self.kernel.ports(self.process),
             volumes=SimVolumes(VolumeStorage(), self.dockerd),
         )
-        self.agent = Agent(node, ports)
+        self.agent = Agent(node, ports, self.parts)
         await self.loop.spawn(self.process, self.agent.start(engine))
 
     def crash(self) -> None:

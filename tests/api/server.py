@@ -10,6 +10,7 @@ from swarmpy.features.git.feature import Git
 from swarmpy.features.git.port import GitPorts
 from swarmpy.features.history.feature import Charts, History
 from swarmpy.features.images.feature import Images
+from swarmpy.features.memory.feature import Memory
 from swarmpy.features.notifications.adapter.messenger import AppriseMessenger
 from swarmpy.features.notifications.feature import Notifications
 from swarmpy.features.oneoff.feature import OneOffs
@@ -48,6 +49,7 @@ def api_server(local, engine_url, clock=None, listener=LOOPBACK, images=None):
         Snapshots(lambda: restic(), live_volumes=None, blobs=None),  # noqa: PLW0108  tests replace it
         Replication(None),
         Checkpoints(ports=None),
+        Memory(host=None),
         Notifications(AppriseMessenger(), disk=None),
         Git(lambda: GitPorts(SimGit(), SimGit()), images=None),
     ]

@@ -8,6 +8,7 @@ from swarmpy.features.disks.feature import Disks
 from swarmpy.features.git.feature import Git
 from swarmpy.features.history.feature import Charts, History
 from swarmpy.features.images.feature import Images
+from swarmpy.features.memory.feature import Memory
 from swarmpy.features.notifications.feature import Notifications
 from swarmpy.features.oneoff.feature import OneOffs
 from swarmpy.features.replication.feature import Replication
@@ -33,6 +34,7 @@ FEATURES = [
     Snapshots,
     Replication,
     Checkpoints,
+    Memory,
     Notifications,
     Git,
 ]

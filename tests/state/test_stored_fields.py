@@ -18,6 +18,7 @@ import msgspec
 from msgspec import inspect
 
 from swarmpy.model.codec import StrictStruct
+from swarmpy.model.conditions import Condition, TaskNote
 from swarmpy.model.disks import DiskPressure
 from swarmpy.model.network.host_usage import HostAddress, HostPort, HostRoute, HostUsage
 from swarmpy.model.objects import (
@@ -44,6 +45,8 @@ NODE_REPORTED = {
     HostPort,
     HostAddress,
     HostRoute,
+    Condition,
+    TaskNote,
 }
 """Structs that nodes report again to each new leader, so a dropped field is restored."""
 EMPTY = ("''", "0", "()", "{}", "None", "False", "b''")

@@ -92,6 +92,7 @@ class ExtensionsApi:
             "tasks_running": sum(task.status.state == TaskState.RUNNING for task in state.tasks),
             "volume_affinity": affinity_of(state, None),
             "ingress_isolation": is_ingress_isolated(state),
+            "memory_guard": bool(state.cluster and state.cluster.memory_guard),
             "history_bytes": state.cluster.history_bytes if state.cluster else 0,
         }
         return render.json_response(result)

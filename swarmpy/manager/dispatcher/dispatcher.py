@@ -321,6 +321,7 @@ class Dispatcher:
             probe_key=derive_probe_key(ca_rotation.authorities(state.cluster).key) if state.cluster else b"",
             rotation=cluster.rotation,
             disk_threshold=cluster.disk_threshold,
+            memory_guard=cluster.memory_guard,
             tunnel=cluster.tunnel,
         )
 
@@ -332,6 +333,7 @@ class Dispatcher:
             heartbeat_seconds=self._heartbeats.period / HEARTBEATS_PER_PERIOD,
             rotation=_rotation_step(state.cluster),
             disk_threshold=disks.threshold(state),
+            memory_guard=bool(state.cluster and state.cluster.memory_guard),
         )
         for feed in self.feeds:
             update = feed.amend(state, node, update)

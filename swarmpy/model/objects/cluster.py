@@ -103,6 +103,8 @@ class Cluster(Object, frozen=True, kw_only=True, tag="cluster"):
     history_bytes: int = 0
     """The size of the logs that each node keeps. 0 turns the history off, as in a cluster before 0.5.0."""
     history_purges: tuple[HistoryPurge, ...] = ()
+    memory_guard: bool = False
+    """Whether nodes kill what is about to exhaust their memory. Off in a cluster from before 0.6.0."""
 
     @property
     def view(self) -> SwarmSpec:

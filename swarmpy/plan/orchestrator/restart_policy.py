@@ -10,6 +10,8 @@ from itertools import pairwise
 
 from swarmpy.model.lifecycle import SELF_TERMINATED, TaskState
 from swarmpy.model.objects import RUN_ENDED, Task
+from swarmpy.model.specs import SECOND
+from swarmpy.model.status_text import guard_kill
 from swarmpy.plan.orchestrator.enforcer import is_evicted
 from swarmpy.plan.orchestrator.moves import is_withdrawn
 from swarmpy.plan.orchestrator.slots import Slot
@@ -18,6 +20,10 @@ MAX_COUNTED_ATTEMPTS = 1000
 """A larger MaxAttempts is treated as unlimited, because each counted attempt retains a task."""
 SCHEDULED_ATTEMPTS = 3
 """MaxAttempts of a scheduled job that sets none. A run that retried forever would block all later ones."""
+MEMORY_BACKOFF = (0, 0, 15 * SECOND, 30 * SECOND, 60 * SECOND, 120 * SECOND)
+"""The least restart delay, by the number of consecutive kills by the memory guard."""
+MEMORY_BACKOFF_RESET = 600 * SECOND
+"""A task that has run this long starts the count again."""
 
 
 def max_attempts(task: Task) -> int:
@@ -47,6 +53,18 @@ def may_restart(slot: Slot, task: Task) -> bool:
     if policy.window > 0:
         attempts = [attempt for attempt in attempts if attempt.created_at > task.state_since - policy.window]
     return len(attempts) < limit
+
+
+def memory_backoff(slot: Slot, task: Task) -> int:
+    """Return the least delay (ns) before `task` is replaced. Each attempt empties its node's page cache."""
+    kills = 0
+    for earlier in reversed(slot.version_run(task)):
+        if not guard_kill(earlier.status.err):
+            break
+        kills += 1
+        if earlier.ran_for >= MEMORY_BACKOFF_RESET:
+            break
+    return MEMORY_BACKOFF[min(kills, len(MEMORY_BACKOFF) - 1)]
 
 
 def exited_on_its_own(task: Task) -> bool:

@@ -100,11 +100,18 @@ def condition_problems(facts: Facts) -> Iterator[Problem]:
                 name=node.hostname,
                 severity="warning" if condition.kind == conditions.MEMORY_PRESSURE else "critical",
                 label=conditions.LABELS.get(condition.kind, condition.kind),
-                detail=condition.detail,
+                detail="; ".join((condition.detail, *_task_notes(facts.state, condition))),
                 fix=condition.fix,
                 link=f"nodes/{node.id}",
                 node_id=node.id,
             )
+
+
+def _task_notes(state: ClusterState, condition: conditions.Condition) -> Iterator[str]:
+    """Yield what a condition says about tasks. A user's view of the state lacks those of other stacks."""
+    for note in condition.tasks:
+        if task := state.tasks.get(note.task_id):
+            yield f"{task.name.removesuffix(f'.{task.id}')} {note.text}"
 
 
 def without_planned(facts: Facts, problems: Iterable[Problem]) -> list[Problem]:

@@ -19,6 +19,7 @@ from swarmpy.features.git.feature import Git
 from swarmpy.features.git.port import GitPorts
 from swarmpy.features.history.feature import Charts, History
 from swarmpy.features.images.feature import Images
+from swarmpy.features.memory.feature import Memory
 from swarmpy.features.notifications.feature import Notifications
 from swarmpy.features.oneoff.feature import OneOffs
 from swarmpy.features.replication.feature import Replication
@@ -202,6 +203,7 @@ class SimDependencies:
             Snapshots(lambda: self.restic, lambda: self.live_volumes, blobs=None),
             Replication(machine.replicas),
             Checkpoints(lambda: checkpoint_ports(machine.volumes, machine.dockerd)),
+            Memory(host=None),
             Notifications(machine.sim.messenger, self.disk),
             Git(lambda: GitPorts(machine.sim.git, machine.sim.git), images=None),
         ]

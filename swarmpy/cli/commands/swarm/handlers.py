@@ -23,6 +23,7 @@ from swarmpy.client.errors import (
 from swarmpy.host.versions import kernel_problem
 from swarmpy.model.labels import releases
 from swarmpy.model.labels.ingress import ISOLATION_LABEL
+from swarmpy.model.labels.memory import GUARD_LABEL
 
 DEFAULT_PORT = "2377"
 EXIT_INTERRUPTED = 130
@@ -73,9 +74,10 @@ def report_interrupted(action: str, advice: str = "") -> int:
     return EXIT_INTERRUPTED
 
 
-def _apply_isolation(spec: dict[str, Any], parsed: ParsedArgs) -> None:
-    if parsed.has("ingress-isolation"):
-        ensure_section(spec, "Labels")[ISOLATION_LABEL] = parsed.get_str("ingress-isolation")
+def _apply_switches(spec: dict[str, Any], parsed: ParsedArgs) -> None:
+    for flag, label in (("ingress-isolation", ISOLATION_LABEL), ("memory-guard", GUARD_LABEL)):
+        if parsed.has(flag):
+            ensure_section(spec, "Labels")[label] = parsed.get_str(flag)
 
 
 def init(parsed: ParsedArgs) -> int:
@@ -86,7 +88,7 @@ def init(parsed: ParsedArgs) -> int:
     apply_fields(spec, SPEC_FLAGS, parsed)
     apply_route_settings(spec, parsed)
     apply_disk_settings(spec, parsed)
-    _apply_isolation(spec, parsed)
+    _apply_switches(spec, parsed)
     if parsed.has("autolock"):
         spec["EncryptionConfig"] = {"AutoLockManagers": parsed.get_bool("autolock")}
     pools = [pool for text in parsed.get_list("default-addr-pool") for pool in text.split(",") if pool]
@@ -271,7 +273,7 @@ def update(parsed: ParsedArgs) -> int:
     apply_fields(spec, command.flags, parsed)
     apply_volume_affinity(spec, parsed)
     apply_disk_settings(spec, parsed)
-    _apply_isolation(spec, parsed)
+    _apply_switches(spec, parsed)
     apply_route_settings(spec, parsed)
     if parsed.has("release-history-limit"):
         ensure_section(spec, "Labels")[releases.LABEL] = str(parsed.values["release-history-limit"])

@@ -6,7 +6,7 @@ from swarmpy.cli.commands.service.routes import SETTING_FLAGS
 from swarmpy.cli.commands.swarm.disks import FLAGS as DISK_FLAGS
 from swarmpy.cli.parser.definitions import Command, CommandGroup, Flag, FlagType
 from swarmpy.cli.parser.values import BOOL, DURATION, INT, LIST, STRING, STRINGS, UINT, UINT32, choice
-from swarmpy.model.labels import ingress
+from swarmpy.model.labels import ingress, memory
 
 
 def _parse_api_port(text: str) -> int:
@@ -56,6 +56,11 @@ SPEC_FLAGS = (
         "ingress-isolation",
         choice(ingress.ON, ingress.OFF),
         'Keep tasks from connecting to each other over the ingress network ("on", "off"; swarmpy extension)',
+    ),
+    Flag(
+        "memory-guard",
+        choice(memory.ON, memory.OFF),
+        'End a build or task that is about to exhaust its node\'s memory ("on", "off"; swarmpy extension)',
     ),
     Flag(
         "max-snapshots",

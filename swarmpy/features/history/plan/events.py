@@ -167,7 +167,7 @@ def _tasks(old: ClusterState, new: ClusterState) -> Iterator[Event]:
             continue
         node = new.nodes.get(task.node_id)
         at = task.state_since or task.updated_at
-        yield Event(
+        event = Event(
             kind=TASK,
             subject=subjects.of_service(service),
             variant=f"{task.spec_version} {task.status.state.api_name} {task.status.exit_code}",
@@ -178,6 +178,11 @@ def _tasks(old: ClusterState, new: ClusterState) -> Iterator[Event]:
             nodes=(node.hostname,) if node else (),
             task=log_task(task),
         )
+        kill = status_text.guard_kill(task.status.err)
+        if kill and node:
+            text = "out of memory: the memory guard killed a task"
+            event = replace(event, kind=MEMORY, variant="guard", text=text, details=_details(*kill))
+        yield event
 
 
 def _node_event(kind: str, node: Node, at: int, text: str) -> Event:

@@ -25,6 +25,7 @@ _NOUNS = {
     "canary": "service",
     "update": "service",
     "errors": "service",
+    "memory-kill": "service",
     "job": "job",
     "restore": "volume",
     "user": "user",

@@ -306,8 +306,10 @@ def finite_task_ids(tasks: Mapping[str, LocalTask]) -> frozenset[str]:
 def report_lost_exit(now: int, local: LocalTask) -> Report:
     """Report a container that exited during an Engine outage, so its exit status is unknown.
 
-    As with a reboot, this does not count against restart or update limits.
+    As with a reboot, this does not count against restart or update limits, unless the memory guard caused it.
     """
+    if status_text.guard_kill(local.stop_reason):
+        return _report_error(now, local, local.stop_reason)
     message = "the container exited while the container engine was unavailable"
     return Report(local.id, _next_status(now, local, TaskState.SHUTDOWN, message, None))
 
@@ -484,7 +486,7 @@ def _report_details(now: int, local: LocalTask, container: Container, message: s
 
 def _report_exit(now: int, local: LocalTask, container: Container) -> Report:
     code = container.exit_code
-    cause = local.stop_reason or ("out of memory" if container.oom_killed else container.error)
+    cause = local.stop_reason or (status_text.OUT_OF_MEMORY if container.oom_killed else container.error)
     if code == 0 and not local.stop_reason:
         return Report(local.id, _next_status(now, local, TaskState.COMPLETE, "finished", container))
     err = f"task: non-zero exit ({code})" + (f": {cause}" if cause else "")

@@ -1,0 +1,139 @@
+"""Watches a node's memory, reports a lasting shortage, and ends a build or task before the node stalls."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
+
+from swarmpy.agent import journal
+from swarmpy.agent.parts import AgentContext, AgentPart
+from swarmpy.features.memory.plan import culprit, growth, pressure, reports
+from swarmpy.features.memory.plan.pressure import Danger, Reading
+from swarmpy.features.memory.port import HostMemory
+from swarmpy.model import status_text
+from swarmpy.model.conditions import MEMORY_PRESSURE
+from swarmpy.model.lifecycle import TERMINAL
+from swarmpy.model.messages import ClusterUpdate, LeaderMessage, Welcome
+from swarmpy.plan.agent.tasks.container import TASK_LABEL
+
+logger = logging.getLogger(__name__)
+
+SETTING_FILE = f"{journal.DIRECTORY}/memory-guard"
+SETTLE_TIME = {Danger.IMMINENT: 2.0, Danger.EXHAUSTED: 0.3}
+"""Seconds after a kill in which its memory may come back, before the next one."""
+
+
+class MemoryGuard(AgentPart):
+    """Nothing is awaited between a reading and a kill."""
+
+    def __init__(self, agent: AgentContext, host: HostMemory) -> None:
+        self._agent = agent
+        self._state = agent.state
+        self._host = host
+        self._is_on = False
+        self._setting_changed = asyncio.Event()
+        self._recent: list[Reading] = []
+        self._history: list[growth.Sample] = []
+        self._shortage = reports.Shortage()
+        self._killed_at = float("-inf")
+
+    async def restore(self) -> None:
+        """Read the last setting, so that it also applies while there is no leader."""
+        disk = self._agent.disk
+        with suppress(OSError):
+            self._is_on = await disk.run_blocking(lambda: disk.read(SETTING_FILE)) == b"on"
+
+    def loops(self) -> Mapping[str, Callable[[], Awaitable[None]]]:
+        """Return the loops. Saving has its own, since a disk can hang."""
+        return {"memory": self._watch, "memory-setting": self._keep_setting}
+
+    def on_message(self, message: LeaderMessage) -> None:
+        """Apply the cluster's setting."""
+        if isinstance(message, Welcome | ClusterUpdate) and message.memory_guard != self._is_on:
+            self._is_on = message.memory_guard
+            self._setting_changed.set()
+
+    async def _keep_setting(self) -> None:
+        while True:
+            await self._setting_changed.wait()
+            self._setting_changed.clear()
+            try:
+                await self._agent.disk.run_blocking(self._save_setting)
+            except OSError as error:
+                logger.warning("cannot save the memory guard's setting: error=%s", error)
+
+    def _save_setting(self) -> None:
+        self._agent.disk.mkdir(journal.DIRECTORY)
+        self._agent.disk.replace(SETTING_FILE, b"on" if self._is_on else b"off")
+
+    async def _watch(self) -> None:
+        while True:
+            reading = self._host.read(self._agent.clock.monotonic())
+            self.check(reading)
+            await asyncio.sleep(pressure.interval(reading))
+
+    def check(self, reading: Reading) -> None:
+        """Act on one reading. Raises OSError."""
+        self._recent = pressure.with_reading(self._recent, reading)
+        danger = pressure.danger(self._recent)
+        if growth.is_due(self._history, reading, danger):
+            self._sample(reading)
+            if danger and self._is_on and reading.at - self._killed_at >= SETTLE_TIME[danger]:
+                self._relieve(reading, danger)
+        self._shortage = reports.follow(self._shortage, reading, self._history)
+        if self._shortage.condition:
+            self._agent.health.report(self._shortage.condition)
+        else:
+            self._agent.health.clear(MEMORY_PRESSURE)
+
+    def _sample(self, reading: Reading) -> None:
+        started = {
+            local.status.container_id: local
+            for local in self._state.tasks.values()
+            if local.status.container_id and local.status.state not in TERMINAL
+        }
+        uses = self._host.uses({key: local.status.pid for key, local in started.items()})
+        tasks = {started[key].id: use for key, use in uses.items()}
+        if self._has_adopted(reading, tasks):
+            self._history = []
+        self._history = growth.with_sample(self._history, growth.Sample(reading.at, reading.available, tasks))
+
+    def _has_adopted(self, reading: Reading, tasks: Mapping[str, int]) -> bool:
+        """Return whether a task is new to the samples but has long been running, as after the loss of the
+        journal. Its whole size would count as growth.
+        """
+        if not self._history:
+            return False
+        last = self._history[-1]
+        new = tasks.keys() - last.tasks.keys()
+        long_ago = self._agent.clock.now() - (reading.at - last.at + growth.BURST) * 1e9
+        listed = self._state.task_containers
+        return any(one.labels.get(TASK_LABEL) in new and 0 < one.started_at < long_ago for one in listed)
+
+    def _relieve(self, reading: Reading, danger: Danger) -> None:
+        if self._state.builds:
+            self._killed_at = reading.at
+            end_build = self._state.builds.pop()
+            end_build(reports.build_reason(reading))
+            logger.warning("build ended for lack of memory: available=%d", reading.available)
+        elif key := culprit.choose(self._history, self._candidates(), danger, reading.total):
+            self._killed_at = reading.at
+            local = self._state.tasks[key]
+            use = self._history[-1].use(key)
+            self._host.kill(local.status.container_id)
+            self._state.record_kill(key, reports.task_reason(use, reading))
+            self._agent.tasks_changed()
+            logger.warning(
+                "task killed for lack of memory: task=%s use=%d available=%d",
+                local.assigned.name,
+                use,
+                reading.available,
+            )
+
+    def _candidates(self) -> list[culprit.Candidate]:
+        measured = (self._state.tasks[key] for key in self._history[-1].tasks)
+        alive = [local.assigned for local in measured if not status_text.guard_kill(local.stop_reason)]
+        volumes = {one.labels.get(TASK_LABEL, ""): one.written_volumes for one in self._state.task_containers}
+        return culprit.candidates(alive, volumes)

@@ -1,0 +1,1 @@
+"""Decides when a node is short of memory, and who has caused that."""

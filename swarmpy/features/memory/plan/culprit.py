@@ -1,0 +1,101 @@
+"""Chooses the task to kill on a node that is about to stall. docs/design/memory.md gives the reasons."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+
+from swarmpy.features.memory.plan import growth
+from swarmpy.features.memory.plan.growth import OTHER, Sample
+from swarmpy.features.memory.plan.pressure import MIB, Danger
+from swarmpy.model.messages import AssignedTask
+from swarmpy.model.specs import template_view
+
+MIN_GROWTH = 16 * MIB
+"""A service whose tasks on the node have together grown by less is steady."""
+MIN_CAUSE = 32 * MIB
+"""Less growth than this explains no shortage."""
+MIN_WRITER_GROWTH = 96 * MIB
+"""A steady database takes less for a while, as PostgreSQL takes 64 MiB to build an index."""
+STILL_GROWING = 2.0
+"""Seconds within which a volume's only writer must have grown."""
+NEVER_KILL = -1000
+
+
+@dataclass(frozen=True, slots=True)
+class Candidate:
+    """What matters about a running task, apart from its use."""
+
+    id: str
+    service_id: str
+    reservation: int = 0
+    oom_score_adj: int = 0
+    is_only_writer: bool = False
+
+
+def candidates(tasks: Sequence[AssignedTask], volumes: Mapping[str, Sequence[str]]) -> list[Candidate]:
+    """Describe the running tasks. `volumes` has those that the Engine has mounted read-write, by task ID."""
+    written = {task.id: {*volumes.get(task.id, ()), *_written_paths(task)} for task in tasks}
+    writers = Counter(name for names in written.values() for name in names)
+    found = []
+    for task in tasks:
+        template = template_view(task.template)
+        writes_alone = any(writers[name] == 1 for name in written[task.id])
+        candidate = Candidate(
+            task.id,
+            task.service_id,
+            reservation=template.resources.reservations.memory_bytes,
+            oom_score_adj=template.container.oom_score_adj,
+            is_only_writer=writes_alone or bool(task.exclusive_volumes),
+        )
+        found.append(candidate)
+    return found
+
+
+def _written_paths(task: AssignedTask) -> list[str]:
+    mounts = template_view(task.template).container.mounts
+    return [mount.source for mount in mounts if mount.type == "bind" and not mount.read_only]
+
+
+def choose(history: Sequence[Sample], tasks: Sequence[Candidate], danger: Danger, total: int) -> str | None:
+    """Return the ID of the task to kill, or None if none of `tasks` is the cause. `total` is the node's."""
+    if not danger:
+        return None
+    grown = growth.growths(history)
+    growing = _growing([task for task in tasks if _may_kill(task, history[-1])], grown)
+    spared = [grown[key] for key in grown.keys() - {task.id for task in growing}]
+    needed = max(MIN_CAUSE, *spared)
+
+    suspects = [task for task in growing if not task.is_only_writer]
+    explained = sum(grown[task.id] for task in suspects)
+    writers = [task for task in growing if task.is_only_writer and _is_running_away(history, task, grown)]
+    by_writers = sum(grown[task.id] for task in writers)
+    if danger is Danger.EXHAUSTED:
+        explained += by_writers
+        suspects = suspects or writers
+    else:  # a database that fills its buffers may stop in time, and then nobody has to go
+        needed = max(needed, by_writers)
+    if explained < needed:
+        return None
+    return max(suspects, key=lambda task: grown[task.id] + task.oom_score_adj * total // 1000).id
+
+
+def _may_kill(task: Candidate, sample: Sample) -> bool:
+    return task.oom_score_adj != NEVER_KILL and sample.use(task.id) > task.reservation
+
+
+def _growing(tasks: Sequence[Candidate], grown: Mapping[str, int]) -> list[Candidate]:
+    """Judge by service, because a leak may be spread over many replicas."""
+    by_service: Counter[str] = Counter()
+    for task in tasks:
+        by_service[task.service_id] += grown[task.id]
+    return [task for task in tasks if grown[task.id] and by_service[task.service_id] >= MIN_GROWTH]
+
+
+def _is_running_away(history: Sequence[Sample], task: Candidate, grown: Mapping[str, int]) -> bool:
+    """Return whether a writer still grows, and has taken more than what is no task, such as a snapshot."""
+    last = history[-1]
+    by_others = last.use(OTHER) - growth.decline(history)[0].use(OTHER)
+    still_grows = last.use(task.id) > growth.before(history, STILL_GROWING).use(task.id)
+    return still_grows and grown[task.id] > max(by_others, MIN_WRITER_GROWTH)
