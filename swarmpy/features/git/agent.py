@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack
 from functools import partial
 
-from swarmpy.features.git.port import PRIVATE_IMAGE, GitPorts
+from swarmpy.features.git.port import PRIVATE_IMAGE, GitPorts, OutOfMemory
 from swarmpy.features.images import streams as transfer
 from swarmpy.features.images.port import ImagePorts
 from swarmpy.model import decoding
@@ -55,7 +55,8 @@ class BuildStream:
         except EngineUnavailableError as error:
             raise Unavailable(str(error)) from None
         except (EngineError, FailedPrecondition) as error:
-            await self._send(Event(failed=str(error)[:1000] or "no reason was given"))
+            reason = str(error)[:1000] or "no reason was given"
+            await self._send(Event(failed=reason, out_of_memory=isinstance(error, OutOfMemory)))
         finally:
             if exported is not None:
                 exported |= self._store.digests() - stored

@@ -166,11 +166,13 @@ class Builder(Protocol):
         """Build an image from the local images `bases`. Return a reference that lasts as long as `kept`."""
 
 
-def out_of_memory(limits: BuildLimits) -> FailedPrecondition:
+class OutOfMemory(FailedPrecondition):
+    """A build has reached its memory limit."""
+
+
+def out_of_memory(limits: BuildLimits) -> OutOfMemory:
     """Return a builder's error for a step that the kernel has killed."""
-    return FailedPrecondition(
-        f"it needed more than {limits.memory >> 20:,} MiB of memory: raise --build-memory"
-    )
+    return OutOfMemory(f"it needed more than {limits.memory >> 20:,} MiB of memory: raise --build-memory")
 
 
 @dataclass(frozen=True, slots=True)

@@ -58,6 +58,8 @@ class Event(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     output: str = ""
     image: Image | None = None
     failed: str = ""
+    out_of_memory: bool = False
+    """Whether it `failed` at its memory limit. Nodes before 0.6.0 do not tell."""
 
 
 class BuildKitStatus(msgspec.Struct, frozen=True, kw_only=True):

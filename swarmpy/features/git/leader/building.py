@@ -7,10 +7,14 @@ from collections.abc import Mapping
 from contextlib import AsyncExitStack
 from dataclasses import dataclass, field
 
+from msgspec.structs import replace
+
 from swarmpy.features.git.leader import images as built_images
 from swarmpy.features.git.leader.log import BuildLog
+from swarmpy.features.git.leader.memory import BuildMemory
 from swarmpy.features.git.plan import builders, builds, reuse
-from swarmpy.features.git.port import Checkout, Registries
+from swarmpy.features.git.plan.memory import Demand
+from swarmpy.features.git.port import Checkout, OutOfMemory, Registries
 from swarmpy.features.images.port import BlobStore
 from swarmpy.features.images.streams import replicate
 from swarmpy.manager.leader_loop import LeaderContext
@@ -36,6 +40,7 @@ class ImageBuilds:
     user: User
     logins: Mapping[str, str]
     limits: BuildLimits
+    memory: BuildMemory
     log: BuildLog
     _digests: dict[str, str] = field(default_factory=dict)
     _answers: dict[str, str] = field(default_factory=dict)
@@ -54,6 +59,11 @@ class ImageBuilds:
                     image = await self._provide(job, nodes, built, checkout)
                     built |= dict.fromkeys(map(canonical_name, job.section.names), image)
         except TimeoutError:
+            if self.memory.waits_for:
+                raise FailedPrecondition(
+                    f"the build was still waiting for memory after {self.limits.timeout // SECOND} s: "
+                    "free some, add a worker, or raise --build-timeout"
+                ) from None
             raise FailedPrecondition(
                 f"the build took more than {self.limits.timeout // SECOND} s: raise --build-timeout, or "
                 f"--build-cpus from {self.limits.nano_cpus / 10**9:g}"
@@ -90,40 +100,80 @@ class ImageBuilds:
         return self._digests[name]
 
     async def _build(self, job: builds.Job, nodes: list[Node], plain: Recipe, checkout: Checkout) -> Image:
-        if not reuse.is_only_in_classic_cache(self.leader.state, job):
-            return await self._run(job, *await self._choose(job, nodes, plain), checkout)
-        try:
-            return await self._run(job, builders.classic_node(nodes), plain, checkout)
-        except FailedPrecondition as error:
-            node, recipe = await self._choose(job, nodes, plain)
-            if recipe == plain:
-                raise
-            self.log.say(f"Trying again, as {error}")
-        return await self._run(job, node, recipe, checkout)
+        """Build an image. If its node could not spare enough memory, try again when one has more."""
+        demand = Demand(self.limits.memory)
+        needs_old_cache = reuse.is_only_in_classic_cache(self.leader.state, job)
+        while True:
+            if needs_old_cache:
+                node, recipe = await self._with_old_cache(nodes, demand), plain
+            else:
+                node, recipe = await self._choose(job, nodes, plain, demand)
+            limit = min(demand.limit, self.memory.spare(node.id))
+            if limit < demand.least:  # another build has started meanwhile
+                continue
+            try:
+                return await self._run(job, node, recipe, limit, checkout)
+            except OutOfMemory:
+                if limit == demand.limit:
+                    raise
+                self.log.say(
+                    f"The build needs more than the {limit >> 20:,} MiB that node {node.hostname} can spare"
+                )
+                demand = Demand(demand.limit, exceeded=limit)
+            except FailedPrecondition as error:
+                if not needs_old_cache or (await self._choose(job, nodes, plain, demand))[1] == plain:
+                    raise
+                self.log.say(f"Trying again, as {error}")
+            needs_old_cache = False
 
-    async def _choose(self, job: builds.Job, nodes: list[Node], plain: Recipe) -> tuple[Node, Recipe]:
-        """Return the first node that offers BuildKit, or else one whose classic builder will do."""
-        need = job.dockerfile.need
-        for node in builders.worth_asking(nodes, need):
+    async def _with_old_cache(self, nodes: list[Node], demand: Demand) -> Node:
+        """Return the node whose classic builder has built the stack so far, unless it is short of memory."""
+        usual = builders.classic_node(nodes)
+        ranked = await self.memory.wait(nodes, demand)
+        return usual if usual in ranked else ranked[0]
+
+    async def _choose(
+        self, job: builds.Job, nodes: list[Node], plain: Recipe, demand: Demand
+    ) -> tuple[Node, Recipe]:
+        """Return the best node with enough memory and BuildKit, or one whose classic builder will do."""
+        if need := job.dockerfile.need:
+            remaining = builders.worth_asking(nodes, need)
+            while remaining:
+                ranked = await self.memory.wait(remaining, demand)
+                if node := await self._with_buildkit(ranked):
+                    return node, builds.for_buildkit(job, plain)
+                remaining = [one for one in remaining if one not in ranked]
+            raise builders.refusal(nodes, job.section.where, need, self._answers)
+        builders.classic_node(nodes)  # raises if none is available
+        ranked = await self.memory.wait(nodes, demand)
+        if node := await self._with_buildkit(builders.worth_asking(ranked, None)):
+            return node, builds.for_buildkit(job, plain)
+        if problem := builders.version_problem(ranked[0], None):
+            self.log.say(f"Not using BuildKit: node {ranked[0].hostname} {problem}")
+        return ranked[0], builds.for_classic(job, plain)
+
+    async def _with_buildkit(self, nodes: list[Node]) -> Node | None:
+        for node in nodes:
             if node.id not in self._answers:
                 for problem in (await ask_each([node], self._ask)).values():
                     self.log.say(f"Not using BuildKit: {problem}")
             if self._answers.get(node.id) == "":
-                return node, builds.for_buildkit(job, plain)
-        if need:
-            raise builders.refusal(nodes, job.section.where, need, self._answers)
-        node = builders.classic_node(nodes)
-        if problem := builders.version_problem(node, None):
-            self.log.say(f"Not using BuildKit: node {node.hostname} {problem}")
-        return node, builds.for_classic(job, plain)
+                return node
+        return None
 
     async def _ask(self, node: Node) -> str:
         status = await call_node(self.leader.open_stream, node, CHECK_BUILDKIT, Empty())
         self._answers[node.id] = status.problem[:MAX_ERROR_LENGTH]
         return f"node {node.hostname} {status.problem}" if status.problem else ""
 
-    async def _run(self, job: builds.Job, node: Node, recipe: Recipe, checkout: Checkout) -> Image:
+    async def _run(
+        self, job: builds.Job, node: Node, recipe: Recipe, limit: int, checkout: Checkout
+    ) -> Image:
         builder = "BuildKit" if recipe.cache else "the classic builder"
         self.log.say(f"Building {job.section.names[0]} on node {node.hostname} with {builder}")
+        if limit < self.limits.memory:
+            self.log.say(f"Its memory is limited to {limit >> 20:,} MiB: the node cannot spare more")
+            recipe = replace(recipe, limits=replace(self.limits, memory=limit))
         context = checkout.context(job.index)
-        return await built_images.build(self.leader, self.store, node, recipe, context, self.log.write)
+        with self.memory.booked(node.id, limit):
+            return await built_images.build(self.leader, self.store, node, recipe, context, self.log.write)

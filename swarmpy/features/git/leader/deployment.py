@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections import Counter
 from contextlib import AsyncExitStack, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Literal
 
 import msgspec
 
 from swarmpy.features.git.leader.building import ImageBuilds
 from swarmpy.features.git.leader.log import BuildLog
+from swarmpy.features.git.leader.memory import BuildMemory
 from swarmpy.features.git.leader.pinning import Pinning
 from swarmpy.features.git.plan import (
     builds,
@@ -66,6 +68,7 @@ class Site:
     admit: AdmitStep
     ports: GitPorts
     store: BlobStore | None
+    promised_memory: Counter[str] = field(default_factory=Counter)
 
 
 class Deployment:
@@ -88,6 +91,7 @@ class Deployment:
         self._project = Project(author=build.author, subject=build.subject)
         self._digests: dict[str, str] = {}
         self._waits_for = ""
+        self._memory = BuildMemory(site.leader, build.stack, site.promised_memory)
         self._found_overrides: tuple[Override, ...] = ()
         self._kept_overrides: tuple[Override, ...] = ()
 
@@ -135,7 +139,7 @@ class Deployment:
         while True:
             await asyncio.sleep(LOG_INTERVAL)
             log = self._log.encode()
-            reason = self._waits_for or status.earlier_wait(self._build, log)
+            reason = self._waits_for or self._memory.waits_for or status.earlier_wait(self._build, log)
             if (log, reason) != reported:
                 with suppress(ClusterError):
                     await self._report("", reason)
@@ -239,6 +243,7 @@ class Deployment:
             user=user,
             logins=self._logins,
             limits=self._settings.limits,
+            memory=self._memory,
             log=self._log,
         ).run(checkout, holds)
 

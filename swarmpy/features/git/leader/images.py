@@ -9,6 +9,7 @@ from contextlib import suppress
 
 import msgspec
 
+from swarmpy.features.git.port import OutOfMemory
 from swarmpy.features.images import streams as transfer
 from swarmpy.features.images.port import BlobStore
 from swarmpy.manager.leader_loop import LeaderContext
@@ -70,7 +71,8 @@ def _read(message: Body, node: Node, output: Callable[[str], None]) -> Image | N
     except msgspec.ValidationError:
         raise Unavailable(f"node {node.hostname} sent a malformed message") from None
     if event.failed:
-        raise FailedPrecondition(f"the build failed on node {node.hostname}: {event.failed}")
+        kind = OutOfMemory if event.out_of_memory else FailedPrecondition
+        raise kind(f"the build failed on node {node.hostname}: {event.failed}")
     output(event.output)
     return event.image
 

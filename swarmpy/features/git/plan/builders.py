@@ -39,7 +39,7 @@ def candidates(state: ClusterState, stack: str, wanted_platforms: Sequence[str])
     if not nodes:
         raise FailedPrecondition(f"no node can build for {', '.join(sorted(names))}: add one, or change it")
     nodes = [one for one in nodes if one.role is Role.WORKER] or nodes
-    nodes.sort(key=lambda one: (not _is_available(one), is_nearly_full(one), derive_id(stack, one.id)))
+    nodes.sort(key=lambda one: (not is_available(one), is_impaired(one), derive_id(stack, one.id)))
     best = (worth_asking(nodes, None) or nodes)[0]
     return [one for one in nodes if architecture(one) == architecture(best)]
 
@@ -50,16 +50,16 @@ def architecture(node: Node) -> str:
 
 
 def worth_asking(nodes: Sequence[Node], need: Need | None) -> list[Node]:
-    """Return the candidates whose versions allow BuildKit. Without a `need`, free space matters more."""
-    found = [one for one in nodes if _is_available(one) and not version_problem(one, need)]
-    return [one for one in found if need or is_nearly_full(one) == is_nearly_full(nodes[0])]
+    """Return the candidates whose versions allow BuildKit. Without a `need`, a healthy node matters more."""
+    found = [one for one in nodes if is_available(one) and not version_problem(one, need)]
+    return [one for one in found if need or is_impaired(one) == is_impaired(nodes[0])]
 
 
 def classic_node(nodes: Sequence[Node]) -> Node:
     """Return the candidate whose classic builder is used."""
-    if not _is_available(nodes[0]):
+    if not is_available(nodes[0]):
         raise Unavailable(
-            f"no {_kind(nodes)} that could build is ready, active and at version 0.4.0 or later"
+            f"no {_kind(nodes)} that could build is ready, active, healthy and at version 0.4.0 or later"
         )
     return nodes[0]
 
@@ -95,9 +95,15 @@ def version_problem(node: Node, need: Need | None) -> str:
     return engine_problem(node.description.engine_version, need.engine if need else BUILDKIT_ENGINE)
 
 
-def _is_available(node: Node) -> bool:
-    is_ready = node.status.state is NodeState.READY and is_active(node)
+def is_available(node: Node) -> bool:
+    """Return whether a node can build now. One with a failed disk or a hung Engine cannot."""
+    is_ready = node.status.state is NodeState.READY and is_active(node) and not node.description.problem
     return is_ready and levels.node_level(node.description) >= BUILD.level
+
+
+def is_impaired(node: Node) -> bool:
+    """Return whether a node should build only if no other can."""
+    return is_nearly_full(node) or bool(node.description.conditions)
 
 
 def _kind(nodes: Sequence[Node]) -> str:
