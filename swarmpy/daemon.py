@@ -598,6 +598,7 @@ def main(argv: list[str] | None = None) -> int:
         return 1
     faulthandler.enable()  # a crash in native code would otherwise leave nothing in the log
     priority.set_niceness(NICENESS)
+    priority.protect_self()
     descriptors.raise_nofile_limit()
     try:
         return uvloop.run(

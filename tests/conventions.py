@@ -13,7 +13,7 @@ import tokenize
 from collections.abc import Iterator
 from pathlib import Path
 
-from tests import plain_statements
+from tests import plain_statements, process_starts
 
 ROOT = Path(__file__).resolve().parent.parent
 FUNCTION_LINES = 60
@@ -100,7 +100,25 @@ def dense_expressions() -> Iterator[str]:
             yield f"{_where(path, line)} {complaint}"
 
 
-RULES = (function_lengths, module_docstrings, comments, banned_calls, references, dense_expressions)
+def child_priorities() -> Iterator[str]:
+    """Report the daemon's modules that start a process without choosing its priority."""
+    for path in sources("swarmpy"):
+        name = path.relative_to(ROOT / "swarmpy")
+        if process_starts.OUTSIDE_THE_DAEMON & set(name.parts) or str(name) in process_starts.OWN_STARTS:
+            continue
+        if process_starts.starts_processes(path.read_text()):
+            yield f"{_where(path)} starts a process: use children.start, or list it in tests/process_starts.py"
+
+
+RULES = (
+    function_lengths,
+    module_docstrings,
+    comments,
+    banned_calls,
+    references,
+    dense_expressions,
+    child_priorities,
+)
 
 if __name__ == "__main__":
     found = [complaint for rule in RULES for complaint in rule()]

@@ -6,13 +6,16 @@ import asyncio
 import sys
 from contextlib import suppress
 
+from swarmpy.adapters.linux import children
+
 
 async def run_module(module: str, *args: str, stdin: bytes = b"", timeout: float) -> bytes:
     """Return the standard output of `python -m module`. Raises OSError or TimeoutError.
 
     Its error output is discarded, since a traceback may quote its input.
     """
-    process = await asyncio.create_subprocess_exec(
+    process = await children.start(
+        children.BRIEF,
         *(sys.executable, "-P", "-m", module, *args),
         stdin=asyncio.subprocess.PIPE,
         stdout=asyncio.subprocess.PIPE,

@@ -88,7 +88,6 @@ def confine(directory: str, basis: str, *, writable: bool) -> None:
 def main(access: str, directory: str, basis: str, *command: str) -> None:
     """Replace this process with the confined command."""
     try:
-        os.nice(max(0, -os.nice(0)))  # bulk work must not inherit the daemon's raised priority
         if access == "nofollow":
             forbid_links(os.path.realpath(directory))
         else:

@@ -12,6 +12,7 @@ from collections.abc import AsyncIterator, Callable, Container
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
+from swarmpy.adapters.linux import children
 from swarmpy.adapters.volumes import confine
 from swarmpy.ports import MAX_CHUNK_BYTES, VolumeError
 
@@ -111,7 +112,8 @@ async def run(
     pipe = asyncio.subprocess.PIPE
     access = "rw" if writable else "ro"
     try:
-        process = await asyncio.create_subprocess_exec(
+        process = await children.start(
+            children.BULK,
             sys.executable,
             "-I",
             "-S",
@@ -126,7 +128,6 @@ async def run(
             stderr=pipe,
             env={"LC_ALL": "C", "PATH": PATH},
             limit=MAX_CHUNK_BYTES,
-            start_new_session=True,
         )
     except OSError as error:
         raise VolumeError(f"cannot start {program}: {error}") from error

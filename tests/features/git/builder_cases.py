@@ -129,6 +129,12 @@ async def memory_is_limited(shop):
     assert "exit 3" in await shop.failure(shop.recipe("FROM web:1\nRUN exit 3"))
 
 
+async def steps_are_killed_first(shop):
+    wait = "until busybox grep -x 1000 /proc/self/oom_score_adj; do sleep 0.1; done"
+    text = f"FROM web:1\nRUN mkdir /out; busybox timeout 60 sh -c '{wait}' >/out/score"
+    assert await shop.build(shop.recipe(text)) == {"score": "1000\n"}
+
+
 async def processes_are_limited(shop):
     usual = cgroup.MAX_PROCESSES
     cgroup.MAX_PROCESSES = 40
@@ -172,6 +178,7 @@ async def main():
         problem = await shop.builder.buildkit_problem()
         assert not problem, problem
         await memory_is_limited(shop)
+        await steps_are_killed_first(shop)
         await cpu_is_limited_until_the_build_is_cancelled(shop, _reload_systemd)
         await processes_are_limited(shop)
         assert await shop.build(shop.recipe("FROM web:1\nRUN <<EOF\necho a >/out\nEOF")) == {"out": "a\n"}

@@ -140,7 +140,12 @@ async def test_buildkit_is_not_used_without_its_guards(url, tmp_path, monkeypatc
 
 @pytest.mark.parametrize(
     "case",
-    [cases.memory_is_limited, cases.processes_are_limited, cases.cpu_is_limited_until_the_build_is_cancelled],
+    [
+        cases.memory_is_limited,
+        cases.steps_are_killed_first,
+        cases.processes_are_limited,
+        cases.cpu_is_limited_until_the_build_is_cancelled,
+    ],
 )
 async def test_limits(url, case):
     async with cases.workshop(url) as shop:

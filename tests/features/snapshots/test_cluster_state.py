@@ -10,7 +10,7 @@ import tarfile
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.adapters.linux.background import NICENESS
+from swarmpy.adapters.linux.children import BACKGROUND
 from swarmpy.features.images.adapter.archive import unpack
 from swarmpy.features.images.adapter.store import FileBlobStore
 from swarmpy.features.snapshots.adapter.restic import make_restic, process
@@ -100,4 +100,4 @@ async def test_images_are_stored_at_low_priority(tmp_path, monkeypatch):
     await save_cluster(restic, repository, state, store, now=DAY, **options)
 
     niceness = [int(run.split()[0]) for run in log.read_text().splitlines() if "images.tar" in run]
-    assert niceness == [max(NICENESS, os.nice(0))]
+    assert niceness == [max(BACKGROUND.niceness or 0, os.nice(0))]

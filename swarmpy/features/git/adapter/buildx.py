@@ -12,6 +12,7 @@ from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
+from swarmpy.adapters.linux import children
 from swarmpy.features.git.port import Output
 from swarmpy.model.streams.builds import RESERVED_ARGUMENTS, Recipe
 
@@ -77,7 +78,7 @@ class Buildx:
         (own / "Dockerfile").write_bytes(dockerfile.encode())
         (self.directory / "policy.json").write_text(source_policy(allowed))
         # The Engine stops a build whose client has gone, so the client ends with the daemon.
-        command = [shutil.which("setpriv") or "setpriv", "--pdeathsig=KILL", self.program, "build"]
+        command = [*children.ends_with_daemon("KILL"), self.program, "build"]
         command += ["--progress=plain", f"--file={own}/Dockerfile", *flags, *recipe_flags(recipe)]
         with ExitStack() as files:
             descriptors = []
@@ -86,7 +87,8 @@ class Buildx:
                 file.write(value)
                 descriptors.append(file.fileno())
                 command.append(f"--secret=id={name},src=/proc/self/fd/{file.fileno()}")
-            process = await asyncio.create_subprocess_exec(
+            process = await children.start(
+                children.BULK,
                 *command,
                 str(self.context),
                 cwd=own,

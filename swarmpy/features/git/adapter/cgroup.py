@@ -12,6 +12,7 @@ from collections.abc import AsyncIterator
 from contextlib import ExitStack, asynccontextmanager, suppress
 from pathlib import Path
 
+from swarmpy.adapters.linux import priority
 from swarmpy.model.objects import BuildLimits
 
 ROOT = Path("/sys/fs/cgroup")
@@ -23,6 +24,7 @@ CPU_SHARES = 256
 """A quarter of the default, so that services come first."""
 _CONTROLLERS = ("memory", "cpu", "pids")
 _REMOVAL_TRIES = 100
+_SCORE_INTERVAL = 0.2
 
 
 def cpu_quota(limits: BuildLimits) -> int:
@@ -43,6 +45,7 @@ class BuildCgroup:
     async def limited(self, limits: BuildLimits) -> AsyncIterator[None]:
         """Let the cgroup exist for the duration of the block."""
         await self._remove()  # a daemon that was killed leaves it behind
+        scoring = asyncio.create_task(self._raise_oom_scores())
         try:
             with ExitStack() as descriptors:
                 for controller in _CONTROLLERS:
@@ -54,6 +57,7 @@ class BuildCgroup:
                 self._write("pids.max", MAX_PROCESSES)
                 yield
         finally:
+            scoring.cancel()
             await self._remove()
 
     def was_used(self) -> bool:
@@ -73,6 +77,18 @@ class BuildCgroup:
         """Return whether the build has reached `MAX_PROCESSES`. Kernels before 6.1 do not tell."""
         peak = self._file("pids.peak")
         return peak.exists() and int(peak.read_text()) >= MAX_PROCESSES
+
+    async def _raise_oom_scores(self) -> None:
+        """Have the kernel kill steps first. They inherit the Engine's protection, which no option changes."""
+        raised: set[int] = set()
+        while True:
+            await asyncio.sleep(_SCORE_INTERVAL)
+            with suppress(OSError):  # a step has just ended
+                lists = self._directory("memory").rglob("cgroup.procs")
+                running = {int(pid) for path in lists for pid in path.read_text().split()}
+                for pid in running - raised:
+                    priority.set_oom_score(pid, priority.KILLED_FIRST)
+                raised = running
 
     def _limit_v2(self, limits: BuildLimits) -> None:
         for directory in (ROOT, ROOT / PARENT):

@@ -14,6 +14,8 @@ import sys
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 
+from swarmpy.adapters.linux import priority
+
 USER_ID = 65533
 """The sandbox's user and group ID. It is not `nobody`, whose host processes could read the files."""
 CPU_SECONDS = 300
@@ -79,7 +81,7 @@ def enter(shared: Mapping[str, str]) -> None:
     _set(_SET_DEATH_SIGNAL, signal.SIGKILL)
     os.umask(0o022)
     os.nice(max(0, 10 - os.nice(0)))
-    Path("/proc/self/oom_score_adj").write_text("1000", encoding="ascii")
+    priority.set_oom_score(os.getpid(), priority.KILLED_FIRST)
     for limit, value in ((resource.RLIMIT_CPU, CPU_SECONDS), (resource.RLIMIT_DATA, MAX_DATA_BYTES)):
         resource.setrlimit(limit, (value, value))
     _check(_libc.unshare(_NEW_MOUNTS | _NEW_IPC | _NEW_PIDS), "unshare")

@@ -12,6 +12,7 @@ from pathlib import Path
 import msgspec
 
 import swarmpy
+from swarmpy.adapters.linux import children
 from swarmpy.features.git.adapter.jail import CPU_SECONDS, MAX_DATA_BYTES
 from swarmpy.features.git.adapter.protocol import LENGTH, MAX_FRAME_BYTES, Reply, Request, frame
 from swarmpy.features.git.port import Checkout, Listing, LoadOptions
@@ -73,7 +74,7 @@ class _Sandbox:
 
 
 @asynccontextmanager
-async def _sandbox(repository: GitRepository) -> AsyncIterator[_Sandbox]:
+async def _sandbox(repository: GitRepository, priority: children.Priority) -> AsyncIterator[_Sandbox]:
     programs = ("git",) if repository.url.startswith("https:") else ("git", "ssh")
     for program in programs:
         if shutil.which(program, path="/usr/local/bin:/usr/bin:/bin") is None:
@@ -81,8 +82,16 @@ async def _sandbox(repository: GitRepository) -> AsyncIterator[_Sandbox]:
     pipe = asyncio.subprocess.PIPE
     environment = {"PYTHONPATH": str(Path(swarmpy.__file__).parent.parent), "PYTHONUTF8": "1"}
     try:
-        process = await asyncio.create_subprocess_exec(
-            sys.executable, "-P", "-m", _MODULE, stdin=pipe, stdout=pipe, stderr=pipe, env=environment
+        process = await children.start(
+            priority,
+            sys.executable,
+            "-P",
+            "-m",
+            _MODULE,
+            stdin=pipe,
+            stdout=pipe,
+            stderr=pipe,
+            env=environment,
         )
     except OSError as error:
         raise Unavailable(f"cannot start a process for git: {error}") from None
@@ -103,7 +112,7 @@ class GitRepositories:
     async def list_branches(self, repository: GitRepository) -> Listing:
         """Ask for the branches."""
         try:
-            async with _sandbox(repository) as sandbox:
+            async with _sandbox(repository, children.BRIEF) as sandbox:
                 return (await sandbox.ask(Request(repository), LIST_TIMEOUT)).listing
         except ClusterError as error:
             return Listing(error=error.message)
@@ -113,7 +122,7 @@ class GitRepositories:
         self, repository: GitRepository, commit: str, options: LoadOptions
     ) -> AsyncIterator[Checkout]:
         """Fetch and load a commit."""
-        async with _sandbox(repository) as sandbox:
+        async with _sandbox(repository, children.BULK) as sandbox:
             reply = await sandbox.ask(Request(repository, commit, options), CHECKOUT_TIMEOUT)
             if reply.project is None:
                 raise Unavailable(f"cannot fetch the commit: {reply.listing.error}")

@@ -109,7 +109,6 @@ def _shorten(text: str, ending: str, size: Callable[[str], int], room: int) -> s
 def main() -> None:
     """Answer one request."""
     signal.alarm(MAX_SECONDS)
-    os.nice(max(0, -os.nice(0)))  # the daemon's priority is for its own deadlines
     try:
         with redirect_stdout(sys.stderr):
             reply = serve(json.load(sys.stdin))

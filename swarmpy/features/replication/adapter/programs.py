@@ -10,11 +10,14 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
+from swarmpy.adapters.linux import children
 from swarmpy.features.replication.port import ReplicaError
 from swarmpy.ports import EngineError, NetworkError, VolumeError
 
 PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 _MAX_MESSAGE_LENGTH = 400
+_BULK_PROGRAMS = ("rm",)
+"""A failover may wait for any other."""
 
 
 @contextmanager
@@ -34,14 +37,14 @@ async def start(program: str, *arguments: str | int | Path) -> asyncio.subproces
     if path is None:
         raise ReplicaError(f"{program} is not installed: run `swarmpy doctor` on that node")
     pipe = asyncio.subprocess.PIPE
-    return await asyncio.create_subprocess_exec(
+    return await children.start(
+        children.BULK if program in _BULK_PROGRAMS else children.ESSENTIAL,
         path,
         *map(str, arguments),
         stdin=asyncio.subprocess.DEVNULL,
         stdout=pipe,
         stderr=pipe,
         env={"LC_ALL": "C", "PATH": PATH},
-        start_new_session=True,
     )
 
 

@@ -14,6 +14,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
 
+from swarmpy.adapters.linux import priority
 from swarmpy.features.wireguard.adapter.backend import KEEPALIVE_SECONDS, DeviceState, PeerChange
 from swarmpy.model.network.tunnels import ObservedPeer, join_endpoint, split_endpoint
 
@@ -64,6 +65,7 @@ class UserspaceBackend:
             reply = self._request(["get=1"])
         except (FileNotFoundError, ConnectionRefusedError):
             return None
+        priority.protect_running("wireguard-go", self._device)
         try:
             return parse_state(reply)
         except ValueError:  # its message could quote a key

@@ -89,6 +89,7 @@ class Keepalived:
         self._directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         self._write(config.SCRIPT_FILE, config.SCRIPT)
         has_changed = self._write(config.MAIN_FILE, text)
+        self._process.protect()
         if not self._process.is_running():
             self.renew(election.PRIORITIES[election.FAILING])
             self._process.start()

@@ -13,6 +13,7 @@ import time
 from contextlib import suppress
 from pathlib import Path
 
+from swarmpy.adapters.linux import priority
 from swarmpy.adapters.linux.descriptors import wait_readable
 from swarmpy.features.addresses.adapter.vrrp.config import MAIN_FILE
 from swarmpy.features.addresses.plan.election import NO_KEEPALIVED
@@ -84,6 +85,10 @@ class Process:
             if time.monotonic() > deadline:
                 raise VrrpError(f"keepalived did not start: {_SEE_LOG}")
             time.sleep(0.05)
+
+    def protect(self) -> None:
+        """Give the daemon's OOM score to a keepalived that an earlier daemon has started."""
+        priority.protect_running("keepalived", str(self._config))
 
     def reload(self) -> None:
         """Have keepalived read its configuration again. A holder keeps the address."""

@@ -15,6 +15,7 @@ from collections.abc import Generator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
+from swarmpy.adapters.linux import priority
 from swarmpy.adapters.linux.descriptors import wait_readable
 from swarmpy.adapters.linux.netns import run_in_netns
 from swarmpy.features.routes.adapter.proxy.config import MAIN_FILE
@@ -39,8 +40,9 @@ class MasterProcess:
         self._pid_file = directory / "run/pid"
 
     def prepare(self) -> None:
-        """Create the directory. Its files inherit the proxy's group."""
+        """Create the directory, whose files inherit the proxy's group, and protect a proxy that runs."""
         user = _user()
+        priority.protect_running("haproxy", str(self.socket), user.pw_uid)
         for path, owner, mode in ((self.directory, 0, 0o2750), (self.socket.parent, user.pw_uid, 0o700)):
             path.mkdir(mode=0o700, exist_ok=True)
             os.chown(path, owner, user.pw_gid)

@@ -19,7 +19,7 @@ from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from pathlib import Path
 
 from swarmpy.adapters.docker.client import DockerClient
-from swarmpy.adapters.linux.background import launcher
+from swarmpy.adapters.linux import children
 from swarmpy.adapters.volumes import files
 from swarmpy.features.snapshots.adapter.live_volumes import FROZEN_FILE, freezer, mirror
 from swarmpy.features.snapshots.port.live_volumes import DisturbedError, Freeze, Writer
@@ -41,12 +41,10 @@ _INSTEAD = "or give its service a --snapshot-command, which needs neither a copy
 Process = asyncio.subprocess.Process
 
 
-async def _start(*command: str | Path) -> Process:
+async def _start(priority: children.Priority, *command: str | Path) -> Process:
     pipe = asyncio.subprocess.PIPE
     try:
-        return await asyncio.create_subprocess_exec(
-            *command, stdin=pipe, stdout=pipe, stderr=pipe, start_new_session=True
-        )
+        return await children.start(priority, *command, stdin=pipe, stdout=pipe, stderr=pipe)
     except OSError as error:
         raise VolumeError(f"cannot start a process: {error}") from error
 
@@ -64,8 +62,9 @@ async def _finish(process: Process) -> tuple[bytes, bytes]:
 @asynccontextmanager
 async def _mirror(*arguments: str | Path, urgent: bool = False) -> AsyncIterator[Process]:
     """Run mirror.py, at low priority unless containers will be waiting for it."""
-    prefix = ("setpriv", "--pdeathsig", "KILL") if urgent else await asyncio.to_thread(launcher)
-    process = await _start(*prefix, *_PYTHON, mirror.__file__, *arguments)
+    priority = children.URGENT if urgent else children.BACKGROUND
+    prefix = children.ends_with_daemon("KILL" if urgent else "INT")
+    process = await _start(priority, *prefix, *_PYTHON, mirror.__file__, *arguments)
     try:
         yield process
     finally:
@@ -124,7 +123,7 @@ class _Freeze:
         except OSError as error:
             raise VolumeError(f"cannot write {self._owner.record}: {error.strerror}") from error
         arguments = self._owner.socket, str(self._limit), *self._containers
-        self._freezer = await _start(*_PYTHON, freezer.__file__, *arguments)
+        self._freezer = await _start(children.ESSENTIAL, *_PYTHON, freezer.__file__, *arguments)
         try:
             async with asyncio.timeout_at(self._began + self._limit):
                 answer = await _read_line(self._freezer)
@@ -294,7 +293,11 @@ class EngineLiveVolumes:
         """Unpause the containers of a freeze whose freezer was killed, retrying until the Engine answers."""
         with suppress(FileNotFoundError):
             for container in (await asyncio.to_thread(self.record.read_text)).split():
-                await _finish(await _start(*_PYTHON, freezer.__file__, self.socket, "thaw", container))
+                await _finish(
+                    await _start(
+                        children.ESSENTIAL, *_PYTHON, freezer.__file__, self.socket, "thaw", container
+                    )
+                )
                 logger.warning("container thawed after an interrupted snapshot: container=%s", container)
             self.record.unlink()
 

@@ -10,7 +10,7 @@ from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
 import swarmpy
-from swarmpy.adapters.linux.background import launcher
+from swarmpy.adapters.linux import children
 from swarmpy.features.snapshots.adapter.restic import extras
 from swarmpy.features.snapshots.adapter.restic.extras import Entry, Extras
 from swarmpy.features.snapshots.adapter.restic.process import PYTHON
@@ -30,11 +30,9 @@ LARGE_HOLE_BYTES = 256 << 20
 async def run_script(failure: str, *arguments: str, stdin: bytes = b"") -> bytes:
     """Run extras.py at low priority and return its output. Raises ResticError, beginning with `failure`."""
     pipe = asyncio.subprocess.PIPE
-    prefix = await asyncio.to_thread(launcher)
+    command = (*children.ends_with_daemon("INT"), *SCRIPT, *arguments)
     try:
-        process = await asyncio.create_subprocess_exec(
-            *prefix, *SCRIPT, *arguments, stdin=pipe, stdout=pipe, stderr=pipe, start_new_session=True
-        )
+        process = await children.start(children.BACKGROUND, *command, stdin=pipe, stdout=pipe, stderr=pipe)
     except OSError as error:
         raise ResticError(f"{failure}: {error}") from error
     try:

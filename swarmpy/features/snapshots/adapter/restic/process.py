@@ -17,7 +17,7 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import ExitStack, asynccontextmanager, suppress
 from pathlib import Path
 
-from swarmpy.adapters.linux.background import launcher
+from swarmpy.adapters.linux import children
 from swarmpy.adapters.volumes import confine
 from swarmpy.features.snapshots.adapter.restic import hostname
 from swarmpy.features.snapshots.port.restic import ResticError
@@ -261,13 +261,13 @@ async def run(
     with ExitStack() as files:
         try:
             await asyncio.to_thread(cache.mkdir, mode=0o700, parents=True, exist_ok=True)
-            prefix = await asyncio.to_thread(launcher, low=background)
-            prefix += (*wrapper, *PYTHON, hostname.__file__, name)
+            prefix = (*children.ends_with_daemon("INT"), *wrapper, *PYTHON, hostname.__file__, name)
             if untrusted:
                 prefix += (*PYTHON, confine.__file__, "nofollow", untrusted, "")
             ssh_log = memory_file(files, "")  # restic may exit before it has passed on ssh's error
             options = ("--cache-dir", str(cache), *_repository_options(files, repository, ssh_log))
-            started = await asyncio.create_subprocess_exec(
+            started = await children.start(
+                children.BACKGROUND if background else children.BULK,
                 *prefix,
                 program,
                 *options,
@@ -278,7 +278,6 @@ async def run(
                 env=repository.env | env,
                 cwd=directory,
                 limit=MAX_CHUNK_BYTES,
-                start_new_session=True,
             )
         except (OSError, ValueError) as error:
             raise ResticError(f"cannot start restic: {error}") from error

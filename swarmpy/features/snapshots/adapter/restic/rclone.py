@@ -18,7 +18,7 @@ from urllib.parse import unquote
 import aiohttp
 import msgspec
 
-from swarmpy.adapters.linux.background import launcher
+from swarmpy.adapters.linux import children
 from swarmpy.features.snapshots.adapter.restic.process import PATH, memory_file, read_line
 from swarmpy.features.snapshots.port.restic import ResticError
 from swarmpy.model import decoding
@@ -147,15 +147,14 @@ async def _started(
         try:
             remote, env = configure(files, repository)
             remote = posixpath.join(remote, directory)
-            prefix = await asyncio.to_thread(launcher, low=True)
-            process = await asyncio.create_subprocess_exec(
-                *(*prefix, program, *arguments, "--", remote),
+            process = await children.start(
+                children.BACKGROUND,
+                *(*children.ends_with_daemon("INT"), program, *arguments, "--", remote),
                 stdin=asyncio.subprocess.DEVNULL,
                 stdout=pipe,
                 stderr=pipe,
                 env=env | dict(extra),
                 cwd="/",
-                start_new_session=True,
             )
         except OSError as error:
             raise ResticError(f"cannot start rclone: {error}") from error
@@ -185,8 +184,8 @@ async def output(repository: Repository, directory: str, *arguments: str) -> byt
 async def _flush(path: str) -> None:
     """Have a file or directory written to disk. On a dead mount, a thread would be lost to the daemon."""
     try:
-        process = await asyncio.create_subprocess_exec(
-            "sync", "--", path, stderr=asyncio.subprocess.PIPE, env={"PATH": PATH}
+        process = await children.start(
+            children.BRIEF, "sync", "--", path, stderr=asyncio.subprocess.PIPE, env={"PATH": PATH}
         )
     except OSError as error:
         raise ResticError(f"cannot start sync: {error}") from error
