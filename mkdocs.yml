@@ -97,6 +97,7 @@ nav:
           - docs/reference/certificates.md
           - docs/reference/dns-records.md
           - docs/reference/update-traffic.md
+          - docs/reference/failing-replicas.md
           - docs/reference/canary-traffic.md
       - Cluster:
           - docs/reference/nodes.md

@@ -34,6 +34,7 @@ from swarmpy.model.objects import (
     Receiver,
     Release,
     RootRotation,
+    RouteHealth,
     Snapshot,
     SnapshotSettings,
     Task,
@@ -180,6 +181,12 @@ class JudgeUpdate(Command, frozen=True, kw_only=True, tag="judge-update"):
     service: str
     check: TrafficCheck
     failed: bool = False
+
+
+class RecordRouteHealth(Command, frozen=True, kw_only=True, tag="record-route-health"):
+    """The leader's record of a service's failing routes and ejected tasks. An empty one is deleted."""
+
+    health: RouteHealth
 
 
 class AutoscaleService(Command, frozen=True, kw_only=True, tag="autoscale-service"):
@@ -948,6 +955,7 @@ AnyCommand = (
     | ControlUpdate
     | DecideCanary
     | JudgeUpdate
+    | RecordRouteHealth
     | RunJob
     | CreateOneOff
     | AdvanceOneOff

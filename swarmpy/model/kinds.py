@@ -27,6 +27,7 @@ from swarmpy.model.objects import (
     Release,
     ReleaseSpec,
     ReplicatedVolume,
+    RouteHealth,
     Secret,
     Service,
     Snapshot,
@@ -257,6 +258,9 @@ CHECKPOINT: Kind[Checkpoint] = Kind(
         "unexposed": lambda item: ("",) if item.phase == "trial" and not item.reason else (),
     },
 )
+ROUTE_HEALTH: Kind[RouteHealth] = Kind(
+    "route-health", RouteHealth, lambda item: item.id, plural="route_health"
+)
 
 REGISTRY: dict[str, Kind[Any]] = {
     kind.name: kind
@@ -272,6 +276,7 @@ REGISTRY: dict[str, Kind[Any]] = {
         REPLICATED_VOLUME,
         CHECKPOINT,
         ADDRESS,
+        ROUTE_HEALTH,
     )
 }
 """By name, in the order in which snapshots store them."""

@@ -118,6 +118,7 @@ PROJECT_MOUNTS = FeatureGate("volumes and folders for a project's relative paths
 FILE_SYSTEM_REPORTS = FeatureGate("reports of the file system for replicated volumes", 4)
 BUILD_INPUTS = FeatureGate("records of what an image was built from", 4)
 MEMORY_GUARD = FeatureGate("kills by the memory guard", 5)
+EJECTION = FeatureGate("the settings and records of ejected tasks", 5)
 
 LABEL_FEATURES = {
     ROUTES_LABEL: ROUTES,
@@ -163,10 +164,13 @@ def used_by_routes(spec: ServiceSpec) -> list[FeatureGate]:
     """Return the features that a service's routes use, beyond ROUTES."""
     if not spec.routes:
         return []
-    from swarmpy.model.labels.older_routes import new_options
+    from swarmpy.model.labels.older_routes import new_options, option_names
 
     names = new_options(spec.labels[ROUTES_LABEL])
-    return [FeatureGate(f"routes with {name}", ROUTE_OPTIONS.level) for name in names]
+    used = [FeatureGate(f"routes with {name}", ROUTE_OPTIONS.level) for name in names]
+    if "eject" in option_names(spec.labels[ROUTES_LABEL]):
+        used.append(FeatureGate("routes with eject", EJECTION.level))
+    return used
 
 
 def is_in_use(state: ClusterState, feature: FeatureGate) -> bool:

@@ -31,6 +31,7 @@ from swarmpy.model.objects import (
     Release,
     ReleaseSpec,
     ReplicatedVolume,
+    RouteHealth,
     Secret,
     Service,
     Snapshot,
@@ -83,6 +84,7 @@ class ClusterState:
     builds: Table[Build] = field(default_factory=Table)
     replicated_volumes: Table[ReplicatedVolume] = field(default_factory=Table)
     addresses: Table[Address] = field(default_factory=Table)
+    route_health: Table[RouteHealth] = field(default_factory=Table)
     checkpoints: Table[Checkpoint] = field(default_factory=Table)
     requests: RequestCache = field(default_factory=RequestCache)
     indexes: Mapping[IndexName, Index[Any]] = field(default_factory=lambda: dict.fromkeys(_INDEXES, _EMPTY))

@@ -82,6 +82,8 @@ class Site:
         self.namespace = namespace
         self.entered, self.release = asyncio.Event(), asyncio.Event()
         """A request for /slow has reached its task, and may finish."""
+        self.faults: dict[int, str] = {}
+        """By port, the path whose behaviour a task has for every request."""
         self.fatal: list[str] = []
         """The methods of the requests for /die, which a task reads and never answers."""
         self._runner = web.ServerRunner(
@@ -135,9 +137,9 @@ class Site:
             await stream.write(b"data: first\n\n")
             await self.release.wait()
             return stream
-        if request.path == "/error":
+        if self.faults.get(port, request.path) == "/error":
             return web.Response(status=500)
-        if request.path == "/slow":
+        if self.faults.get(port, request.path) == "/slow":
             self.entered.set()
             await self.release.wait()
         seen = {key.lower(): ",".join(request.headers.getall(key)) for key in request.headers}

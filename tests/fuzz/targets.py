@@ -1557,6 +1557,8 @@ def proxy_replies(line: str) -> None:
         ["# pxname,svname,stot,status", f"web:1,t.80,{''.join(line.splitlines())}"]
     )
     assert rows["web:1/t.80"].sent >= 0
+    pools = proxy_servers.parse_pools(["# pxname,stot,act", f"web:1,{''.join(line.splitlines())}"])
+    assert pools["web:1"].received >= 0
     pending, waiting = proxy_servers.parse_pending([line, f" be=a:1 srv=t.80  age={line}  rq[an=8h rp[an=0h"])
     assert waiting <= pending
     entry = proxy_log.parse(line)

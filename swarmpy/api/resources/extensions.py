@@ -93,6 +93,7 @@ class ExtensionsApi:
             "volume_affinity": affinity_of(state, None),
             "ingress_isolation": is_ingress_isolated(state),
             "memory_guard": bool(state.cluster and state.cluster.memory_guard),
+            "replace_ejected": bool(state.cluster and state.cluster.replace_ejected),
             "history_bytes": state.cluster.history_bytes if state.cluster else 0,
         }
         return render.json_response(result)

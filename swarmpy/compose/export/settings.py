@@ -8,7 +8,7 @@ from typing import Any
 
 from swarmpy.compose.export.source import Json, dig
 from swarmpy.compose.export.values import duration
-from swarmpy.model.labels import disks, history, ingress, memory
+from swarmpy.model.labels import disks, ejection, history, ingress, memory
 
 _AFFINITY_LABEL = "io.swarmpy.volume-affinity"
 _SETTINGS: dict[tuple[str, ...], tuple[object, str]] = {
@@ -21,6 +21,7 @@ _SETTINGS: dict[tuple[str, ...], tuple[object, str]] = {
     ("Spec", "Labels", history.CLUSTER_LABEL): (history.ON, "swarm update --history"),
     ("Spec", "Labels", ingress.ISOLATION_LABEL): (ingress.ON, "swarm update --ingress-isolation"),
     ("Spec", "Labels", memory.GUARD_LABEL): (memory.ON, "swarm update --memory-guard"),
+    ("Spec", "Labels", ejection.REPLACE_LABEL): (ejection.ON, "swarm update --replace-ejected"),
     ("Spec", "Orchestration", "TaskHistoryRetentionLimit"): (5, "swarm update --task-history-limit"),
     ("Spec", "Dispatcher", "HeartbeatPeriod"): (5 * 10**9, "swarm update --dispatcher-heartbeat"),
     ("Spec", "CAConfig", "NodeCertExpiry"): (90 * 86400 * 10**9, "swarm update --cert-expiry"),

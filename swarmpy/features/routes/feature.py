@@ -14,7 +14,9 @@ if TYPE_CHECKING:
     from swarmpy.features.routes.port.acme import Acme
     from swarmpy.features.routes.port.proxy import ProxyHost
     from swarmpy.manager.parts import ManagerContext, ManagerPart
+    from swarmpy.model.objects import Cluster, Node
     from swarmpy.plan.rules import Rules
+    from swarmpy.ports import InitRequest
 
 
 class Routes(Feature):
@@ -31,11 +33,17 @@ class Routes(Feature):
 
         return RULES
 
-    def manager_part(self, manager: ManagerContext) -> ManagerPart:
-        """Return the part that issues certificates and sends them to the nodes."""
-        from swarmpy.features.routes.leader.certificate_feed import CertificatesPart
+    def configure_cluster(self, cluster: Cluster, first: Node, request: InitRequest) -> Cluster:
+        """Have a new cluster replace ejected tasks, unless its spec says otherwise."""
+        from swarmpy.features.routes.plan.health_admission import REPLACEMENT
 
-        return CertificatesPart(self._acme)
+        return REPLACEMENT.for_new_cluster(cluster)
+
+    def manager_part(self, manager: ManagerContext) -> ManagerPart:
+        """Return the part that issues certificates and judges the routes' health."""
+        from swarmpy.features.routes.leader.part import RoutesPart
+
+        return RoutesPart(self._acme)
 
     def agent_part(self, agent: AgentContext) -> AgentPart:
         """Return the part that drives the proxy."""

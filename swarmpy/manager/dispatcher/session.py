@@ -90,12 +90,13 @@ def _expected_answers(
 
 def _labels_for(node: Node | None, spec: ServiceSpec) -> dict[str, str]:
     """Return a service's labels as the node can read them, so that it still waits for the routes' ports."""
-    is_older = node and levels.node_level(node.description) < levels.ROUTE_OPTIONS.level
-    if not (is_older and levels.used_by_routes(spec)):
+    level = levels.node_level(node.description) if node else levels.FEATURE_LEVEL
+    if level >= levels.EJECTION.level or all(level >= used.level for used in levels.used_by_routes(spec)):
         return spec.labels
-    from swarmpy.model.labels.older_routes import older_label
+    from swarmpy.model.labels.older_routes import label_without_eject, older_label
 
-    return spec.labels | {ROUTES_LABEL: older_label(spec.routes)}
+    render = older_label if level < levels.ROUTE_OPTIONS.level else label_without_eject
+    return spec.labels | {ROUTES_LABEL: render(spec.routes)}
 
 
 @dataclass(slots=True, weakref_slot=True, eq=False)

@@ -1,4 +1,4 @@
-"""Routes as swarmpy 0.3.0 can read them. To it, a label with an unknown option has no routes at all."""
+"""Routes as older versions can read them. To those, a label with an unknown option has no routes at all."""
 
 from __future__ import annotations
 
@@ -15,9 +15,19 @@ ESSENTIAL = (HTTPS, CATCH_ALL, "rate-limit")
 _DEFAULTS = {name: Route._field_defaults[name] for name in (key.replace("-", "_") for key in NEW_OPTIONS)}
 
 
+def option_names(text: str) -> set[str]:
+    """Return the options that a valid label names."""
+    return {field.partition("=")[0].strip() for field in re.split(r"[,;\n]", text) if "=" in field}
+
+
+def label_without_eject(routes: Iterable[Route]) -> str:
+    """Return the label's value for a node with 0.4.0 or 0.5.0."""
+    return format_routes(route._replace(eject=True) for route in routes)
+
+
 def new_options(text: str) -> list[str]:
     """Return what a valid label has that 0.3.0 cannot read. An option with its default value counts too."""
-    keys = {field.partition("=")[0].strip() for field in re.split(r"[,;\n]", text) if "=" in field}
+    keys = option_names(text)
     found = [key for key in NEW_OPTIONS if key in keys]
     if any(route.protocol == "https" for route in parse(text)):
         found.append(HTTPS)
@@ -33,7 +43,7 @@ def older_label(routes: Iterable[Route]) -> str:
     requests.
     """
     known = (route._replace(**_DEFAULTS) for route in routes if route.host != ANY_HOST)
-    return format_routes(
+    return label_without_eject(
         route._replace(protocol="http", maintenance=True) if route.protocol == "https" else route
         for route in known
     )

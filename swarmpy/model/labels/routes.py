@@ -73,6 +73,13 @@ class Route(NamedTuple):
     """The max-age of Strict-Transport-Security in seconds, or 0 for no such header."""
     rate_limit: tuple[int, int] | None = None
     """The requests that one client may send to each node, and in how many seconds."""
+    eject: bool = True
+    """Whether a task that fails while its siblings work stops getting requests, and may be replaced."""
+
+    @property
+    def needs_tasks(self) -> bool:
+        """Whether tasks answer its requests, and not the proxy itself."""
+        return not (self.redirect or self.maintenance)
 
     @property
     def address(self) -> str:
@@ -274,6 +281,7 @@ _OPTIONS: dict[str, Callable[[str], Any]] = {
     "compress": _switch,
     "hsts": _hsts,
     "rate-limit": _rate_limit,
+    "eject": _switch,
 }
 OPTIONS = tuple(_OPTIONS)
 REPEATABLE = ("allow", "basic-auth")

@@ -79,7 +79,9 @@ class ServiceEntry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
     """
     canary: CanaryShare | None = None
     full_routes: str = ""
-    """The routes with all their options, if `routes` lacks any."""
+    """The routes with all options that 0.4.0 reads, if `routes` lacks any."""
+    no_ejection: tuple[str, ...] = ()
+    """The addresses of the routes with `eject=false`."""
     stack: str = ""
     """The name of its stack, if it has one and the leader is from 0.5.0 on."""
 
@@ -217,12 +219,18 @@ def digest(table: NetworkTable) -> str:
     return hashlib.blake2b(codec.encode(table), digest_size=8).hexdigest()
 
 
+def before_ejection(table: NetworkTable) -> NetworkTable:
+    """Return what a node with 0.5.0 keeps of `table`."""
+    replace = msgspec.structs.replace
+    return replace(table, services=tuple(replace(one, no_ejection=()) for one in table.services))
+
+
 def before_versions(table: NetworkTable) -> NetworkTable:
     """Return what a node with 0.4.0 keeps of `table`."""
     replace = msgspec.structs.replace
     endpoints = tuple(replace(one, version="", standby=False) for one in table.endpoints)
     routing = table.routing and replace(table.routing, forwarded_host=False)
-    return replace(table, endpoints=endpoints, routing=routing)
+    return replace(before_ejection(table), endpoints=endpoints, routing=routing)
 
 
 def before_full_routes(table: NetworkTable) -> NetworkTable:
@@ -234,7 +242,7 @@ def before_full_routes(table: NetworkTable) -> NetworkTable:
         trusted_proxies=table.routing.trusted_proxies,
         proxy_protocol=table.routing.proxy_protocol,
     )
-    services = tuple(replace(one, full_routes="") for one in table.services)
+    services = tuple(replace(one, full_routes="", no_ejection=()) for one in table.services)
     return replace(before_versions(table), services=services, routing=routing, isolated=False)
 
 

@@ -45,6 +45,7 @@ from swarmpy.model.objects.replicas import (
     ReplicationPhase,
     ReplicationStep,
 )
+from swarmpy.model.objects.route_health import Ejection, Replacement, RouteFailure, RouteHealth
 from swarmpy.model.objects.services import (
     AllocatedPort,
     AutoscaleDecision,
@@ -131,6 +132,7 @@ __all__ = [
     "Credential",
     "DependencyHold",
     "DeviceAccess",
+    "Ejection",
     "EnvSettings",
     "Follow",
     "FollowSettings",
@@ -159,6 +161,7 @@ __all__ = [
     "Release",
     "ReleaseSpec",
     "ReleaseState",
+    "Replacement",
     "Replica",
     "ReplicaState",
     "ReplicaSupport",
@@ -170,6 +173,8 @@ __all__ = [
     "RestorePhase",
     "RevokedNode",
     "RootRotation",
+    "RouteFailure",
+    "RouteHealth",
     "Secret",
     "Service",
     "SharedVolume",
@@ -222,6 +227,7 @@ AnyObject = (
     | Build
     | ReplicatedVolume
     | Checkpoint
+    | RouteHealth
     | Address
 )
 KINDS: dict[str, type[AnyObject]] = {kind.__struct_config__.tag: kind for kind in get_args(AnyObject)}

@@ -90,6 +90,8 @@ class NodeDescription(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """
     replication: ReplicaSupport | None = None
     """None for a node that knows no replicated volumes."""
+    has_route_findings: bool = False
+    """Whether its proxy has ejected a task or seen requests fail. The leader then asks for the details."""
     conditions: tuple[Condition, ...] = ()
 
     def condition(self, kind: str) -> Condition | None:

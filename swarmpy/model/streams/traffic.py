@@ -95,15 +95,30 @@ class Outcomes(msgspec.Struct, frozen=True):
     """Answered with a 5xx status."""
     unanswered: Count = 0
     """Ended without a response: the client or the proxy gave up, or the connection failed."""
+    avoided: Count = 0
+    """The part of `unanswered` that an ejected task would have failed, and that its siblings got instead."""
 
     @property
     def failures(self) -> int:
         """The errors and the unanswered requests."""
         return min(self.requests, self.errors + self.unanswered)
 
+    def describe_failures(self) -> str:
+        """Return, for example, "7 of 20 requests failed (5 with 5xx, 2 without an answer)"."""
+        kinds = (
+            (self.errors, "with 5xx"),
+            (self.unanswered - self.avoided, "without an answer"),
+            (self.avoided, "estimated for an ejected task"),
+        )
+        how = ", ".join(f"{count} {kind}" for count, kind in kinds if count)
+        return f"{self.failures} of {self.requests} requests failed ({how})"
+
     def __add__(self, other: Outcomes) -> Outcomes:
         return Outcomes(
-            self.requests + other.requests, self.errors + other.errors, self.unanswered + other.unanswered
+            self.requests + other.requests,
+            self.errors + other.errors,
+            self.unanswered + other.unanswered,
+            self.avoided + other.avoided,
         )
 
     def since(self, earlier: Outcomes) -> Outcomes:
@@ -112,6 +127,7 @@ class Outcomes(msgspec.Struct, frozen=True):
             self.requests - earlier.requests,
             self.errors - earlier.errors,
             self.unanswered - earlier.unanswered,
+            self.avoided - earlier.avoided,
         )
         return Outcomes(*increase) if min(increase) >= 0 else Outcomes()
 
@@ -132,6 +148,25 @@ class TaskTraffic(msgspec.Struct, frozen=True):
             self.waiting + other.waiting,
             self.recent + other.recent,
             self.latest + other.latest,
+        )
+
+
+class PoolTraffic(msgspec.Struct, frozen=True):
+    """The requests to a route's stable tasks, or to its canary's, through one proxy."""
+
+    tasks: dict[str, TaskTraffic] = {}
+    received: int = 0
+    is_vacant: bool = False
+    """Whether none of the tasks accepts connections."""
+
+    def since(self, earlier: PoolTraffic) -> PoolTraffic:
+        """Return the increase over an earlier reading. It is vacant if both are."""
+        tasks = {
+            key: TaskTraffic(one.total.since(earlier.tasks.get(key, TaskTraffic()).total), one.waiting)
+            for key, one in self.tasks.items()
+        }
+        return PoolTraffic(
+            tasks, max(0, self.received - earlier.received), self.is_vacant and earlier.is_vacant
         )
 
 

@@ -40,6 +40,7 @@ CLUSTER_FIELDS = (
     *("id", "version", "created_at", "updated_at", "spec", "root_cert", "root_rotation", "feature_level"),
     *("address_pools", "subnet_size", "data_path_port", "volume_affinity", "disk_threshold", "log_rotation"),
     *("acme", "internal_ca", "wireguard", "ingress_isolation", "history_bytes", "memory_guard"),
+    "replace_ejected",
 )
 """The fields of the cluster object that reports need. All others have their defaults in a view."""
 _PASSWORD_HASH = re.compile(r"(basic-auth *= *[^:,;\n]*:)[^,;\n]*")
@@ -135,6 +136,7 @@ SELECTORS: dict[str, Selector | None] = {
     "grant": lambda seen: filter(None, map(seen.state.grants.get, seen.stacks)),
     "follow": lambda seen: (one for one in seen.state.follows if seen.sees_followed(one.id)),
     "build": lambda seen: (one for one in seen.state.builds if seen.sees_followed(one.stack)),
+    "route-health": lambda seen: filter(None, (seen.state.route_health.get(one.id) for one in seen.services)),
     "guest": lambda _: (),
     "user": None,
     "receiver": None,

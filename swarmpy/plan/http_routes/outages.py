@@ -41,7 +41,7 @@ def serving_ports(state: ClusterState, service: Service, route: Route) -> list[i
 
 def is_unserved(state: ClusterState, service: Service, route: Route) -> bool:
     """Return whether the route needs a task, and has none."""
-    return not (route.redirect or route.maintenance or serving_ports(state, service, route))
+    return route.needs_tasks and not serving_ports(state, service, route)
 
 
 def find_outage(state: ClusterState, service: Service) -> Outage | None:

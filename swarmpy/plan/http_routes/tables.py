@@ -6,8 +6,8 @@ from collections.abc import Iterable
 
 from msgspec.structs import replace
 
-from swarmpy.model.labels.older_routes import older_label
-from swarmpy.model.labels.routes import Route, format_routes
+from swarmpy.model.labels.older_routes import label_without_eject, older_label
+from swarmpy.model.labels.routes import Route
 from swarmpy.model.network.tables import Endpoint, NetworkTable, RouteSettings, ServiceEntry
 from swarmpy.model.objects import Service, Task
 from swarmpy.model.specs import endpoint_view, service_view
@@ -29,8 +29,11 @@ def with_routes(state: ClusterState, table: NetworkTable) -> NetworkTable:
     for key, own in routes.items():
         entry = entries.get(key) or ServiceEntry(id=key, name=state.services[key].name)
         older = older_label(own)
-        full = format_routes(own)
-        entries[key] = replace(entry, routes=older, full_routes="" if full == older else full)
+        full = label_without_eject(own)
+        no_ejection = tuple(route.address for route in own if not route.eject)
+        entries[key] = replace(
+            entry, routes=older, full_routes="" if full == older else full, no_ejection=no_ejection
+        )
     draining = (one.id for one in state.nodes if is_draining(one))
     return replace(
         table,

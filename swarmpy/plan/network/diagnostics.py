@@ -19,6 +19,7 @@ from swarmpy.model.network.host_usage import HostUsage
 from swarmpy.model.network.tables import (
     PROBE_PORT,
     NetworkTable,
+    before_ejection,
     before_full_routes,
     before_routes,
     before_versions,
@@ -26,7 +27,7 @@ from swarmpy.model.network.tables import (
 )
 from swarmpy.model.objects import Node
 from swarmpy.plan.allocator import ports as published
-from swarmpy.plan.levels import PAGE_VERSIONS, ROUTE_OPTIONS, ROUTES, node_level
+from swarmpy.plan.levels import EJECTION, PAGE_VERSIONS, ROUTE_OPTIONS, ROUTES, node_level
 from swarmpy.plan.network import host_conflicts, tables
 from swarmpy.state.cluster_state import ClusterState
 
@@ -253,6 +254,7 @@ def _check_stale_tables(data: DiagnosticInput) -> Iterable[Finding]:
                 (before_routes, ROUTES),
                 (before_full_routes, ROUTE_OPTIONS),
                 (before_versions, PAGE_VERSIONS),
+                (before_ejection, EJECTION),
             )
             for item in data.leader_tables[network_id]
         }

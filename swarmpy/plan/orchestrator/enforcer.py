@@ -85,7 +85,7 @@ def _is_evictable(task: Task) -> bool:
     return task.desired <= TaskState.RUNNING and holds_resources(task.status.state) and not is_evicted(task)
 
 
-def evict(task: Task, reason: str) -> Put:
-    """Return the change that marks the task for eviction."""
-    status = replace(task.status, message=MESSAGE_ENFORCED, err=ERR_EVICTED)
+def evict(task: Task, reason: str, *, error: str = ERR_EVICTED) -> Put:
+    """Return the change that marks the task for eviction. `error` is what users see in its status."""
+    status = replace(task.status, message=MESSAGE_ENFORCED, err=error)
     return Put(replace(task, status=status), f"task {task.name} evicted: {reason}")

@@ -59,7 +59,7 @@ def replacement_reason(state: ClusterState, task: Task) -> str:
         detail = f" ({task.status.err})" if task.status.err else ""
         return f"its state is {task.status.state.api_name}{detail}"
     if is_evicted(task):
-        return ERR_EVICTED
+        return task.status.err or ERR_EVICTED
     node = state.nodes.get(task.node_id)
     if not task.node_id or is_usable(node):
         return ""

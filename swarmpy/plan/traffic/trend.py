@@ -134,8 +134,6 @@ def _is_certain(new: Proportion, old: Proportion) -> bool:
 
 
 def _describe(new: Outcomes, before: Baseline) -> str:
-    kinds = (new.errors, "with 5xx"), (new.unanswered, "without an answer")
-    how = ", ".join(f"{count} {kind}" for count, kind in kinds if count)
     old = before.failures
     earlier = f"{old.hits} of {old.total}" if old.total else "no requests"
-    return f"{new.failures} of {new.requests} requests failed ({how}), against {earlier} before"
+    return f"{new.describe_failures()}, against {earlier} before"

@@ -9,6 +9,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
+from swarmpy.features.routes.plan.replacement import is_serving
 from swarmpy.model.commands import CreateService, UpdateService
 from swarmpy.model.labels import ROUTES_LABEL
 from swarmpy.plan.orchestrator.progress import compute_progress
@@ -26,7 +27,10 @@ LONG_POLLERS = 5
 
 
 class TrafficScenario(LeaderFaultScenario):
-    """Rounds of one new version, whose leader dies. A good one must stay, and a bad one be rolled back."""
+    """Rounds of one new version, whose leader dies. A good one must stay, and a bad one be rolled back.
+
+    At the end one replica of the good version fails, and only that one may be replaced for it.
+    """
 
     NAME, ROUNDS = "traffic", 4
 
@@ -87,6 +91,37 @@ class TrafficScenario(LeaderFaultScenario):
         elif not compute_progress(self._state, service).converged:
             yield f"the service has not converged: {service.update}, {service.traffic_check}"
 
+    async def _break_one_replica(self) -> None:
+        self._replicas = 3
+        await self._attempt(partial(self._deploy, image=self._image))
+        await asyncio.sleep(5)
+        await self._wait_for(self._unsettled)
+        sick = min(task.id for task in self._state.tasks if is_serving(task))
+        proxies = [machine.kernel.proxy for machine in self.sim.machines.values()]
+        for proxy in proxies:
+            proxy.statuses = {sick: 500}
+
+        def still_serving() -> Iterator[str]:
+            if any(task.id == sick and is_serving(task) for task in self._state.tasks):
+                yield f"the failing task {sick} has not been replaced"
+
+        async def visit() -> None:
+            while True:
+                await asyncio.sleep(1)
+                with suppress(ConnectionError):
+                    await proxies[0].request(HOST)
+
+        visitor = asyncio.create_task(visit())
+        await asyncio.sleep(self._rng.uniform(0, 70))
+        await self._strike()
+        self.sim.heal()
+        await self._wait_for(still_serving)
+        await self._wait_for(self._unsettled)
+        visitor.cancel()
+        replaced = [one.task for health in self._state.route_health for one in health.replacements]
+        if replaced not in ([], [sick]):  # it may have been lost with the leader's node instead
+            self.sim.report_violation("right-decision", f"{replaced} were replaced, but only {sick} failed")
+
     async def main(self) -> None:
         """Form the cluster, create the service and run the rounds."""
         sim = self.sim
@@ -109,7 +144,8 @@ class TrafficScenario(LeaderFaultScenario):
                 sim.report_violation(
                     "right-decision", f"{self._image} runs after the update to {name}:{version}"
                 )
-        observer.cancel()
         load.cancel()
+        await self._break_one_replica()
+        observer.cancel()
         for error in (*sim.net.handler_errors, *sim.loop.unhandled_errors):
             sim.report_violation("no-crash", error)

@@ -6,7 +6,7 @@ from swarmpy.cli.commands.service.routes import SETTING_FLAGS
 from swarmpy.cli.commands.swarm.disks import FLAGS as DISK_FLAGS
 from swarmpy.cli.parser.definitions import Command, CommandGroup, Flag, FlagType
 from swarmpy.cli.parser.values import BOOL, DURATION, INT, LIST, STRING, STRINGS, UINT, UINT32, choice
-from swarmpy.model.labels import ingress, memory
+from swarmpy.model.labels import ejection, ingress, memory
 
 
 def _parse_api_port(text: str) -> int:
@@ -61,6 +61,11 @@ SPEC_FLAGS = (
         "memory-guard",
         choice(memory.ON, memory.OFF),
         'End a build or task that is about to exhaust its node\'s memory ("on", "off"; swarmpy extension)',
+    ),
+    Flag(
+        "replace-ejected",
+        choice(ejection.ON, ejection.OFF),
+        'Replace a routed task that keeps failing while its siblings work ("on", "off"; swarmpy extension)',
     ),
     Flag(
         "max-snapshots",

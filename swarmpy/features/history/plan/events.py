@@ -11,6 +11,7 @@ from typing import TypeVar
 from msgspec.structs import replace
 
 from swarmpy.features.history.plan import records, subjects
+from swarmpy.features.history.plan.route_events import route_events
 from swarmpy.model import status_text
 from swarmpy.model.kinds import REGISTRY
 from swarmpy.model.lifecycle import TERMINAL, NodeState, TaskState
@@ -51,7 +52,7 @@ def between(old: ClusterState, new: ClusterState) -> list[Event]:
     """
     if all(old.table(kind) is not new.table(kind) for kind in REGISTRY.values()):
         return []
-    sources = (_releases, _builds, _updates, _tasks, _nodes, _stranded, _failovers)
+    sources = (_releases, _builds, _updates, _tasks, _nodes, _stranded, _failovers, route_events)
     return [event for source in sources for event in source(old, new)]
 
 

@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 
-from swarmpy.features.history.plan import events, subjects
+from swarmpy.features.history.plan import events, route_events, subjects
 from swarmpy.model.streams.records import DAY, HOUR, MINUTE, TICK, Event, Series, Subject
 
 GAPS = (10 * MINUTE, 90 * MINUTE, 6 * HOUR, 90 * DAY)
@@ -19,6 +19,8 @@ MARGINS = {
     events.FAILOVER: (2 * TICK, MINUTE),
     events.TASK: (TICK, TICK),
     events.MEMORY: (TICK, TICK),
+    route_events.ROUTE: (TICK, 0),
+    route_events.EJECTION: (MINUTE // 2, 0),
 }
 """For how long before and after an event a failed request counts for it. Earlier kinds take precedence."""
 MAX_NAMES = 5

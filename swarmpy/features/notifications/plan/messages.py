@@ -26,6 +26,8 @@ _NOUNS = {
     "update": "service",
     "errors": "service",
     "memory-kill": "service",
+    "route": "route",
+    "replica": "task",
     "job": "job",
     "restore": "volume",
     "user": "user",

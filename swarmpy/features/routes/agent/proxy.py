@@ -13,6 +13,8 @@ from contextlib import suppress
 from functools import cached_property
 from typing import TYPE_CHECKING
 
+from msgspec.structs import replace
+
 from swarmpy.agent.network.task_proxy import TaskProxy
 from swarmpy.agent.parts import AgentContext, AgentPart
 from swarmpy.agent.poll_interval import drift_throttle
@@ -24,11 +26,13 @@ from swarmpy.model import messages as m
 from swarmpy.model.calls import Empty
 from swarmpy.model.errors import Unavailable
 from swarmpy.model.network.tables import NetworkTable
-from swarmpy.model.streams import traffic
+from swarmpy.model.objects import NodeDescription
+from swarmpy.model.streams import route_health, traffic
 from swarmpy.model.streams.access_log import READ as ACCESS_LOG
 from swarmpy.streams.calls import Handler, answer, handle
 
 if TYPE_CHECKING:
+    from swarmpy.features.routes.agent.health import HealthMonitor
     from swarmpy.features.routes.agent.partition import PartitionDetector
     from swarmpy.model.routes import Certificates, ProxyConfig
 
@@ -62,6 +66,9 @@ class RouteProxy(AgentPart):
         self._planned: tuple[NetworkTable, frozenset[str], ProxyConfig] | None = None
         self._counted: Mapping[str, traffic.Versions] = {}
         self._history = TaskHistory()
+        self._configured = asyncio.Event()
+        self._has_findings = False
+        self._busy = frozenset[str]()
         self._seq = self._session_number = 0
         self._wake = asyncio.Event()
         self._interval = CHECK_INTERVAL
@@ -72,8 +79,12 @@ class RouteProxy(AgentPart):
         return self
 
     def loops(self) -> Mapping[str, Callable[[], Awaitable[None]]]:
-        """Return the loop that reconciles the proxy."""
-        return {"routes": self.run}
+        """Return the loops that reconcile the proxy and watch its requests."""
+        return {"routes": self.run, "route health": self.monitor}
+
+    def describe(self, description: NodeDescription) -> NodeDescription:
+        """Tell the leader whether to ask about failed requests and ejected tasks."""
+        return replace(description, has_route_findings=self._has_findings)
 
     def on_message(self, message: m.LeaderMessage) -> None:
         """Follow the tables and certificates. A new session has its own sequence numbers."""
@@ -162,7 +173,8 @@ class RouteProxy(AgentPart):
                 self._report(
                     *(f"cannot use the certificate of {host}: {why}" for host, why in unusable.items())
                 )
-                busy = await proxy.busy_tasks()
+                busy = self._busy = await proxy.busy_tasks()
+                self._configured.set()
             elif self._network.complete:
                 await self._partition.check(proxy, None)
                 await proxy.stop()
@@ -186,7 +198,26 @@ class RouteProxy(AgentPart):
         lost = self._network.lost_peers
         if self._planned is None or self._planned[0] is not table or self._planned[1] != lost:
             self._planned = table, lost, proxy_config(table, self._certificates, self._agent.node_id, lost)
-        return self._partition.restrict(self._planned[2])
+        return self._health.restrict(self._partition.restrict(self._planned[2]))
+
+    async def monitor(self) -> None:
+        """Watch the requests whenever there is a proxy, until cancelled."""
+        while True:
+            await self._configured.wait()
+            await self._health.run(lambda: self.proxy)
+            self._configured.clear()
+
+    @cached_property
+    def _health(self) -> HealthMonitor:
+        from swarmpy.features.routes.agent.health import HealthMonitor
+
+        return HealthMonitor(self._health_changed)
+
+    def _health_changed(self) -> None:
+        self._wake.set()
+        if self._has_findings != self._health.has_findings:
+            self._has_findings = self._health.has_findings
+            self._agent.description_changed()
 
     @cached_property
     def _partition(self) -> PartitionDetector:
@@ -226,8 +257,12 @@ class RouteProxy(AgentPart):
         return [
             answer(traffic.READ, self._serve_totals),
             answer(traffic.PROXY_STATUS, self._serve_status),
+            answer(route_health.READ, self._serve_health),
             handle(ACCESS_LOG, lambda channel, request: access_log.serve(self.proxy, channel, request)),
         ]
+
+    async def _serve_health(self, query: route_health.Query) -> route_health.Report:
+        return self._health.answer(query, self._busy)
 
     async def _serve_status(self, _request: Empty) -> traffic.ProxyStatus:
         if self.proxy is not None:
@@ -244,7 +279,11 @@ class RouteProxy(AgentPart):
         counted = await self._count_tasks(self.proxy) if wanted and self.proxy else {}
         if counted is None:
             raise Unavailable("its proxy did not report on its tasks")
-        tasks = {key: self._history.complete(key, counted[key]) for key in wanted if key in counted}
+        tasks = {
+            key: self._history.complete(key, counted[key]) + self._health.avoided_failures(key)
+            for key in wanted
+            if key in counted
+        }
         return traffic.Totals(services, tasks)
 
     async def leave_networks(self) -> None:

@@ -2,30 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator
 from weakref import WeakKeyDictionary
 
-from swarmpy.features.routes.leader.watch import has_routes, issue_certificates, may_differ
-from swarmpy.features.routes.port.acme import Acme
+from swarmpy.features.routes.leader.watch import has_routes, may_differ
 from swarmpy.manager.dispatcher.feed import SessionFeed
 from swarmpy.manager.dispatcher.session import Session
-from swarmpy.manager.leader_loop import LeaderLoop
-from swarmpy.manager.parts import ManagerPart
 from swarmpy.model import messages as m
 from swarmpy.state.cluster_state import ClusterState
 
 PEMS_PER_MESSAGE = 100
-
-
-class CertificatesPart(ManagerPart):
-    """Issues the certificates, and sends them to the nodes."""
-
-    def __init__(self, acme: Acme) -> None:
-        super().__init__(LeaderLoop("certificates", lambda leader: issue_certificates(leader, acme)))
-
-    def feeds(self) -> Sequence[SessionFeed]:
-        """Return the feed of certificates."""
-        return [CertificateFeed()]
 
 
 class CertificateFeed(SessionFeed):

@@ -40,7 +40,7 @@ def proxy_config(
         return _with_versions(plain, versioned.get(service.id, []), lost_peers)
 
     backends = (
-        backend(service, route)
+        backend(service, route._replace(eject=route.address not in service.no_ejection))
         for service in table.services
         if (text := service.full_routes or service.routes)
         for route in routes_of({LABEL: text})

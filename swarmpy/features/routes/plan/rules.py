@@ -4,7 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from swarmpy.features.routes.plan import certificate_admission, metrics, problems
+from swarmpy.features.routes.plan import (
+    certificate_admission,
+    health_admission,
+    health_problems,
+    metrics,
+    problems,
+)
 from swarmpy.model.objects import Service
 from swarmpy.plan.explanation import Explanation
 from swarmpy.plan.rules import Rules
@@ -26,10 +32,10 @@ def _explain(now: int, state: ClusterState, reference: str, rules: Rules) -> Exp
 
 
 RULES = Rules(
-    commands=certificate_admission.COMMANDS,
-    amendments=(certificate_admission.check_secrets,),
-    notes=(_notes,),
+    commands=(*certificate_admission.COMMANDS, *health_admission.COMMANDS),
+    amendments=(certificate_admission.check_secrets, health_admission.REPLACEMENT.amend),
+    notes=(_notes, health_problems.health_notes),
     explainers=(_explain,),
     gauges=(metrics.certificate_gauges,),
-    problems=(problems.route_problems,),
+    problems=(problems.route_problems, health_problems.health_problems),
 )

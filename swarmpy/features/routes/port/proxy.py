@@ -6,9 +6,10 @@ from collections.abc import AsyncGenerator, Collection, Mapping
 from typing import TYPE_CHECKING, Protocol
 
 if TYPE_CHECKING:
+    from swarmpy.model.route_probes import Answer, Probe
     from swarmpy.model.routes import ProxyConfig
     from swarmpy.model.streams.access_log import AccessEntry
-    from swarmpy.model.streams.traffic import TaskTraffic, Versions
+    from swarmpy.model.streams.traffic import PoolTraffic, TaskTraffic, Versions
 
 
 class ProxyError(Exception):
@@ -58,6 +59,12 @@ class Proxy(Protocol):
 
         It is kept for a while after that. Responses that the proxy makes without a task count for none.
         """
+
+    async def pool_counters(self) -> Mapping[str, PoolTraffic]:
+        """Return the requests by the names in `Backend.pools`. The counters may start again from 0."""
+
+    async def ask_task(self, probe: Probe) -> Answer:
+        """Send a request over the path that visitors' take, uncounted. Has no timeout, and does not raise."""
 
     def access_log(self, *, follow: bool) -> AsyncGenerator[AccessEntry]:
         """Yield the latest requests in the order in which they finished and, with `follow`, later ones."""

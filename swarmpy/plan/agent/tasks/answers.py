@@ -113,7 +113,7 @@ def judge(assigned: AssignedTask, one: ProbedContainer) -> Verdict:
         remaining = min(
             timeout - (seen.unchanged if status else seen.elapsed), _limit(assigned) - seen.elapsed
         )
-        outcome = _describe(probe, seen.answer)
+        outcome = describe_answer(probe, seen.answer)
         if remaining > readiness.CLOCK_TOLERANCE:
             waits.append(AwaitAnswer(assigned.id, one.id, one.pid, probe, remaining, demand))
             waiting = waiting or outcome
@@ -164,16 +164,22 @@ def _ingress_address(assigned: AssignedTask) -> str:
 
 def _probe(route: Route, address: str, one: ProbedContainer) -> Probe:
     exposed = one.exposed_ports
+    port = route.port or (exposed[0] if len(exposed) == 1 else 0)
+    return route_probe(route, address, port, passive=bool(one.health) and not route.health)
+
+
+def route_probe(route: Route, address: str, port: int, *, passive: bool = False) -> Probe:
+    """Return the route's readiness request to the task at this address."""
     host = "localhost" if route.host == "*" else route.host.replace("*", "probe")
     return Probe(
         route=route.address,
         address=address,
-        port=route.port or (exposed[0] if len(exposed) == 1 else 0),
+        port=port,
         protocol=route.protocol,
         host=host,
         path=route.health or ("/" if route.strip_path else route.path),
         headers=tuple(_headers(route, host, address)),
-        passive=bool(one.health) and not route.health,
+        passive=passive,
     )
 
 
@@ -205,7 +211,8 @@ def _timeout(assigned: AssignedTask, demand: str, status: int) -> float:
     return max(ERROR_WAIT, raised or 0)
 
 
-def _describe(probe: Probe, answer: Answer) -> str:
+def describe_answer(probe: Probe, answer: Answer) -> str:
+    """Return, for example, "GET shop.test/ on port 80 got status 500"."""
     if answer.status:
         return f"{probe} got status {answer.status}"
     return f"{probe} got no answer" + (f" ({answer.error})" if answer.error else "")

@@ -9,7 +9,8 @@ from collections.abc import AsyncGenerator, Collection, Mapping
 
 from swarmpy.features.routes.port.proxy import ProxyError
 from swarmpy.model.labels.routes import best_host
-from swarmpy.model.routes import Backend, Certificates, ProxyConfig
+from swarmpy.model.route_probes import Answer, Probe
+from swarmpy.model.routes import CANARY_SUFFIX, Backend, Certificates, ProxyConfig, Server
 from swarmpy.model.streams.access_log import HELD_TOO_LONG, NO_ROUTE, NO_TASK, AccessEntry
 from swarmpy.model.streams.traffic import (
     BUCKETS,
@@ -17,6 +18,7 @@ from swarmpy.model.streams.traffic import (
     STATUS_CLASSES,
     Counts,
     Outcomes,
+    PoolTraffic,
     TaskTraffic,
     Versions,
 )
@@ -44,6 +46,10 @@ class SimProxy:
         self._log: list[AccessEntry] = []
         self._totals: dict[str, Versions] = {}
         self._task_totals: dict[str, Outcomes] = {}
+        self._pool_totals: dict[tuple[str, str], Outcomes] = {}
+        self._received = Counter[str]()
+        self._task_at: dict[tuple[str, int], str] = {}
+        """The last server at each address and port."""
         self._turns = Counter[tuple[str, str]]()
 
     def in_use(self) -> bool:
@@ -63,6 +69,8 @@ class SimProxy:
         if self.error:
             raise ProxyError(self.error)
         self.config, self.certificates = config, config.certificates or self.certificates
+        for servers in self._pools().values():
+            self._task_at.update({(one.address, one.port): one.task_id for one in servers})
         return {}
 
     async def probe(self, namespace: str, addresses: Collection[str], timeout: float) -> frozenset[str]:
@@ -78,8 +86,10 @@ class SimProxy:
         return frozenset(entry.task_id for entry in entries if entry.task_id) - self._servers() - standby
 
     def _servers(self) -> set[str]:
-        pools = (pool for backend in self._backends() for pool in backend.pools.values())
-        return {server.task_id for pool in pools for server in pool}
+        return {server.task_id for pool in self._pools().values() for server in pool}
+
+    def _pools(self) -> dict[str, tuple[Server, ...]]:
+        return {name: servers for backend in self._backends() for name, servers in backend.pools.items()}
 
     async def counters(self) -> Mapping[str, Versions]:
         """See `Proxy.counters`."""
@@ -95,7 +105,24 @@ class SimProxy:
             for key in sorted(servers | self._task_totals.keys())
         }
 
-    def _count_task(self, task_id: str, outcome: Outcomes) -> None:
+    async def pool_counters(self) -> Mapping[str, PoolTraffic]:
+        """See `Proxy.pool_counters`."""
+        tasks = await self.task_counters()
+        pools = {name: PoolTraffic({}, self._received[name], not one) for name, one in self._pools().items()}
+        for (name, key), total in self._pool_totals.items():
+            if name in pools and key in tasks:
+                pools[name].tasks[key] = TaskTraffic(total, tasks[key].waiting)
+        return pools
+
+    async def ask_task(self, probe: Probe) -> Answer:
+        """See `Proxy.ask_task`."""
+        task_id = self._task_at.get((probe.address, probe.port), "")
+        if task_id in self.hanging:
+            await asyncio.Event().wait()
+        return Answer(self.statuses.get(task_id, 200))
+
+    def _count_task(self, pool: str, task_id: str, outcome: Outcomes) -> None:
+        self._pool_totals[pool, task_id] = self._pool_totals.get((pool, task_id), Outcomes()) + outcome
         if task_id in self._servers():
             self._task_totals[task_id] = self._task_totals.get(task_id, Outcomes()) + outcome
 
@@ -178,15 +205,20 @@ class SimProxy:
         service = backend.service if backend else ""
         reason = "" if task_id else _why_unserved(backend)
         entry = AccessEntry(began, "192.0.2.1", "GET", host, path, status, 0, 0, service, task_id, reason)
+        pool = backend.name if backend else ""
+        if is_canary:
+            pool += CANARY_SUFFIX
+        self._received[pool] += 1
+        self._count_task(pool, task_id, Outcomes())
         self._in_progress.append(entry)
         try:
             await (asyncio.Event().wait() if task_id in self.hanging else asyncio.sleep(seconds))
         except asyncio.CancelledError:  # the client gave up
-            self._count_task(task_id, Outcomes(1, unanswered=1))
+            self._count_task(pool, task_id, Outcomes(1, unanswered=1))
             raise
         finally:
             self._in_progress.remove(entry)
-        self._count_task(task_id, Outcomes(1, errors=int(status >= 500)))
+        self._count_task(pool, task_id, Outcomes(1, errors=int(status >= 500)))
         self._log.append(entry)
         if backend:
             counts = _counted(entry, seconds)

@@ -53,6 +53,11 @@ class RequestTotals:
         """The totals by task ID."""
         return self._stored.tasks
 
+    @property
+    def servers(self) -> Mapping[str, Outcomes]:
+        """The totals of the last reading's servers, by key."""
+        return self._stored.servers
+
     def record(self, worker: int, backends: dict[str, Counts]) -> None:
         """Add a worker's reading of all backends. Services that have none any more are forgotten."""
         stored = self._stored

@@ -17,6 +17,7 @@ from contextlib import aclosing, suppress
 from pathlib import Path
 from typing import TypeVar
 
+from swarmpy.adapters.linux import http_probe
 from swarmpy.features.routes.adapter.proxy import (
     access_log,
     backends,
@@ -30,14 +31,15 @@ from swarmpy.features.routes.adapter.proxy.counters import RequestTotals
 from swarmpy.features.routes.adapter.proxy.lost_tasks import abort_connections
 from swarmpy.features.routes.adapter.proxy.process import MasterProcess
 from swarmpy.features.routes.adapter.proxy.refusal import Refusal
-from swarmpy.features.routes.adapter.proxy.servers import read_servers
+from swarmpy.features.routes.adapter.proxy.servers import ServerReading, parse_pools, read_servers
 from swarmpy.features.routes.adapter.proxy.sessions import Sessions
 from swarmpy.features.routes.adapter.proxy.syntax import word
 from swarmpy.features.routes.port.proxy import ProxyError
 from swarmpy.host.processes import replaced_files
+from swarmpy.model.route_probes import Answer, Probe
 from swarmpy.model.routes import NO_REQUESTS, Backend, ProxyConfig, Server
 from swarmpy.model.streams.access_log import AccessEntry
-from swarmpy.model.streams.traffic import TaskTraffic, Versions
+from swarmpy.model.streams.traffic import PoolTraffic, TaskTraffic, Versions
 
 T = TypeVar("T")
 logger = logging.getLogger(__name__)
@@ -51,6 +53,7 @@ UPDATE_INTERVAL = 5.0
 UPDATE_RETRY_INTERVAL = 60.0
 KEPT_LOG_LINES = 2000
 """Lines of the access log that are carried over a reload."""
+_SHOW_BACKENDS = "show stat -1 2 -1"
 _SHOW_LOG = f"show events {access_log.RING}"
 
 
@@ -338,7 +341,7 @@ class HAProxy:
 
     async def _count(self) -> None:
         worker, _ = await self._identify()
-        stats = await runtime.ask(self._worker_socket, "show stat -1 2 -1")
+        stats = await runtime.ask(self._worker_socket, _SHOW_BACKENDS)
         table = await runtime.ask(self._worker_socket, f"show table {files.LATENCY_TABLE}")
         if (await self._identify())[0] == worker:  # otherwise the replies may be cut short, or another's
             self._totals.record(worker, runtime.parse_counters(stats, table))
@@ -350,22 +353,36 @@ class HAProxy:
                 await self._count()
             return self._totals.services
 
-    async def _count_tasks(self) -> Counter[str]:
-        """Update the tasks' totals, and return their waiting requests."""
+    async def _count_tasks(self) -> list[ServerReading]:
+        """Update the tasks' totals, and return the readings."""
         worker, _ = await self._identify()
         readings = await read_servers(worker, lambda command: runtime.ask(self._worker_socket, command))
-        waiting = Counter[str]()
-        if (await self._identify())[0] == worker:
-            self._totals.record_servers(readings)
-            for reading in readings:
-                waiting[reading.task_id] += reading.waiting
-        return waiting
+        if (await self._identify())[0] != worker:
+            return []
+        self._totals.record_servers(readings)
+        return readings
 
     async def task_counters(self) -> Mapping[str, TaskTraffic]:
         """See `Proxy.task_counters`."""
         async with self._lock:
-            waiting = await self._count_tasks() if self._process.pid() else Counter[str]()
+            waiting = Counter[str]()
+            if self._process.pid():
+                for reading in await self._count_tasks():
+                    waiting[reading.task_id] += reading.waiting
             return {key: TaskTraffic(total, waiting[key]) for key, total in self._totals.tasks.items()}
+
+    async def pool_counters(self) -> Mapping[str, PoolTraffic]:
+        """See `Proxy.pool_counters`."""
+        async with self._lock:
+            pools = parse_pools(await runtime.ask(self._worker_socket, _SHOW_BACKENDS))
+            for reading in await self._count_tasks():
+                tasks = pools.setdefault(reading.pool, PoolTraffic()).tasks
+                tasks[reading.task_id] = TaskTraffic(self._totals.servers[reading.key], reading.waiting)
+            return pools
+
+    async def ask_task(self, probe: Probe) -> Answer:
+        """See `Proxy.ask_task`."""
+        return await http_probe.ask(self._process.pid(), probe)
 
     async def access_log(self, *, follow: bool) -> AsyncGenerator[AccessEntry]:
         """See `Proxy.access_log`. Requests that end in a worker from before a reload are not logged."""

@@ -13,7 +13,7 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
 from typing import NamedTuple
 
-from swarmpy.model.streams.traffic import STATUS_CLASSES
+from swarmpy.model.streams.traffic import STATUS_CLASSES, PoolTraffic
 
 _SHOW_SERVERS = "show stat -1 4 -1"
 _SESSION = re.compile(
@@ -34,6 +34,11 @@ class ServerReading(NamedTuple):
     unanswered: int
     """A lower bound, which can fall."""
     waiting: int
+
+    @property
+    def pool(self) -> str:
+        """The name of its backend."""
+        return self.key.split("/")[1]
 
 
 class ServerStats(NamedTuple):
@@ -87,6 +92,15 @@ def parse_stats(lines: Sequence[str]) -> dict[str, ServerStats]:
             sessions=_sum(row, "scur"),
         )
     return stats
+
+
+def parse_pools(lines: Sequence[str]) -> dict[str, PoolTraffic]:
+    """Parse the backends' rows of `show stat` into the routes' pools, without their tasks."""
+    return {
+        name: PoolTraffic({}, _sum(row, "stot"), is_vacant=row.get("act") == "0")
+        for row in csv.DictReader(lines, quoting=csv.QUOTE_NONE)
+        if ":" in (name := row.get("# pxname") or "")
+    }
 
 
 def _sum(row: dict[str, str], *columns: str) -> int:

@@ -1,0 +1,177 @@
+"""Samples the proxy's counters, probes suspect tasks, and keeps the ejected ones out of its configuration.
+
+It needs no leader. The node's description says when there is something to report, so that the leader of a
+healthy cluster asks nothing.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import replace
+
+from swarmpy.features.routes.plan.ejection import OutlierDetector
+from swarmpy.features.routes.plan.failures import RouteLog
+from swarmpy.features.routes.port.proxy import Proxy, ProxyError
+from swarmpy.model.labels.routes import Route
+from swarmpy.model.route_probes import NO_ANSWER, Answer
+from swarmpy.model.routes import CANARY_SUFFIX, Backend, ProxyConfig, Server
+from swarmpy.model.streams.route_health import EjectedTask, Query, Report
+from swarmpy.model.streams.traffic import Outcomes, PoolTraffic, TaskTraffic
+from swarmpy.plan.agent.tasks.answers import route_probe
+from swarmpy.streams.task_group import TaskGroup
+
+logger = logging.getLogger(__name__)
+
+INTERVAL, IDLE_INTERVAL = 2.0, 5.0
+"""Seconds between samples, and the same after one that found no request and no task to probe."""
+MAX_DUTY = 0.02
+"""If sampling takes more than this share of the time, as with thousands of connections, it slows down too."""
+PROBE_TIMEOUT = 4.0
+MAX_ROUNDS = 16
+"""Routes whose tasks are probed at a time."""
+
+
+class HealthMonitor:
+    """Calls `on_change` when the result of `restrict` or `has_findings` has changed."""
+
+    def __init__(self, on_change: Callable[[], None]) -> None:
+        self._on_change = on_change
+        self._clock = asyncio.get_running_loop().time
+        self.has_findings = False
+        self._backends: tuple[Backend, ...] = ()
+        self._logs: dict[str, RouteLog] = {}
+        """By route address."""
+        self._detectors: dict[str, OutlierDetector] = {}
+        self._readings: Mapping[str, PoolTraffic] | None = None
+        self._probing: set[str] = set()
+        self._ejected: set[tuple[str, str]] = set()
+        """These four are by pool, and the last also by task ID."""
+        self._avoided: dict[str, float] = {}
+        self._rounds = asyncio.Semaphore(MAX_ROUNDS)
+
+    def restrict(self, config: ProxyConfig) -> ProxyConfig:
+        """Return `config` without the ejected tasks. One whose siblings have gone is back at once."""
+        if config.backends is not self._backends:
+            self._follow(config.backends)
+        if not self._ejected:
+            return config
+        return replace(config, backends=tuple(map(self._without_ejected, config.backends)))
+
+    def _without_ejected(self, backend: Backend) -> Backend:
+        def kept(pool: str) -> tuple[Server, ...]:
+            return tuple(one for one in backend.pools[pool] if (pool, one.task_id) not in self._ejected)
+
+        canary = backend.canary and replace(backend.canary, servers=kept(backend.name + CANARY_SUFFIX))
+        return replace(backend, servers=kept(backend.name), canary=canary)
+
+    def _follow(self, backends: tuple[Backend, ...]) -> None:
+        self._backends = backends
+        proxied = [one for one in backends if one.route.needs_tasks]
+        self._logs = {one.route.address: self._logs.get(one.route.address) or RouteLog() for one in proxied}
+        known = self._detectors
+        self._detectors = {}
+        for backend in (one for one in proxied if one.route.eject):
+            for pool, servers in backend.pools.items():
+                detector = self._detectors[pool] = known.get(pool) or OutlierDetector(backend.route, servers)
+                detector.route = backend.route
+                detector.servers = servers
+        tasks = {server.task_id for one in self._detectors.values() for server in one.servers}
+        self._avoided = {key: count for key, count in self._avoided.items() if key in tasks}
+        self._publish()
+
+    def _verdicts(self) -> dict[tuple[str, str], EjectedTask]:
+        now = self._clock()
+        return {
+            (pool, task_id): verdict
+            for pool, detector in self._detectors.items()
+            for task_id, verdict in detector.ejected(now).items()
+        }
+
+    def _publish(self) -> None:
+        verdicts = self._verdicts()
+        for key in sorted(verdicts.keys() - self._ejected):
+            logger.warning("task ejected: backend=%s task=%s evidence=%s", *key, verdicts[key].evidence)
+        for key in sorted(self._ejected - verdicts.keys()):
+            logger.info("task no longer ejected: backend=%s task=%s", *key)
+        has_findings = bool(verdicts) or any(log.is_notable for log in self._logs.values())
+        if verdicts.keys() != self._ejected or has_findings != self.has_findings:
+            self._ejected = set(verdicts)
+            self.has_findings = has_findings
+            self._on_change()
+
+    async def run(self, current: Callable[[], Proxy | None]) -> None:
+        """Sample for as long as `current` returns a proxy."""
+        self._probing.clear()
+        async with TaskGroup() as group:
+            while proxy := current():
+                started = self._clock()
+                earlier = self._readings
+                with suppress(ProxyError):  # the reconciler reports that
+                    self._add(await proxy.pool_counters())
+                for pool, detector in self._detectors.items():
+                    if pool not in self._probing and (suspects := detector.start_round(self._clock())):
+                        self._probing.add(pool)
+                        group.create_task(self._probe_round(proxy, pool, detector, suspects))
+                interval = IDLE_INTERVAL
+                if self._probing or self._readings != earlier:
+                    interval = min(interval, max(INTERVAL, (self._clock() - started) / MAX_DUTY))
+                await asyncio.sleep(interval)
+        self._follow(())
+
+    def _add(self, readings: Mapping[str, PoolTraffic]) -> None:
+        """Take in the proxy's counters. The first reading is only a baseline: they outlive the daemon."""
+        now = self._clock()
+        earlier = readings if self._readings is None else self._readings
+        self._readings = readings
+        for backend in (one for one in self._backends if one.route.needs_tasks):
+            for pool, servers in backend.pools.items():
+                sample = readings.get(pool, PoolTraffic()).since(earlier.get(pool, PoolTraffic()))
+                outcomes = {key: one.total for key, one in sample.tasks.items()}
+                if servers and sample.is_vacant:  # without any task, the service has a problem of its own
+                    outcomes = {"": Outcomes(sample.received, unanswered=sample.received)}
+                self._logs[backend.route.address].add(now, outcomes)
+                if detector := self._detectors.get(pool):
+                    for key, count in detector.avoided_failures(now, sample.tasks).items():
+                        self._avoided[key] = self._avoided.get(key, 0) + count
+                    detector.observe(now, sample.tasks)
+        self._publish()
+
+    async def _probe_round(
+        self, proxy: Proxy, pool: str, detector: OutlierDetector, suspects: Sequence[Server]
+    ) -> None:
+        async with self._rounds:
+            answers = await _ask_all(proxy, detector.route, suspects)
+            controls = await _ask_all(proxy, detector.route, detector.controls(answers))
+        detector.finish_round(self._clock(), answers, controls)
+        self._probing.discard(pool)
+        self._publish()
+
+    def avoided_failures(self, task_id: str) -> TaskTraffic:
+        """Return the failures that the task's ejection has hidden from the judges of updates and canaries."""
+        count = int(self._avoided.get(task_id, 0))
+        return TaskTraffic(Outcomes(count, unanswered=count, avoided=count))
+
+    def answer(self, query: Query, busy: frozenset[str]) -> Report:
+        """Return the findings, and take up the other nodes' suspects. `busy` is from `Proxy.busy_tasks`."""
+        for detector in self._detectors.values():
+            detector.suspect(query.suspects)
+        now = self._clock()
+        routes = {
+            key: log.report(now) for key, log in self._logs.items() if log.is_notable or key in query.routes
+        }
+        longest_last = sorted(self._verdicts().items(), key=lambda item: item[1].failing_for)
+        ejected = {task_id: verdict for (_, task_id), verdict in longest_last}
+        return Report(routes, ejected, tuple(sorted(busy & ejected.keys())))
+
+
+async def _ask_all(proxy: Proxy, route: Route, servers: Sequence[Server]) -> dict[Server, Answer]:
+    async def ask(server: Server) -> Answer:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(PROBE_TIMEOUT):
+                return await proxy.ask_task(route_probe(route, server.address, server.port))
+        return NO_ANSWER
+
+    return dict(zip(servers, await asyncio.gather(*map(ask, servers)), strict=True))

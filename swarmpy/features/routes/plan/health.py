@@ -1,0 +1,158 @@
+"""The leader's judgement of the nodes' reports: failing routes, and ejected or replaced tasks."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection, Iterator, Mapping
+from dataclasses import dataclass
+
+from msgspec.structs import replace
+
+from swarmpy.features.routes.plan import failures, replacement
+from swarmpy.model.commands import RecordRouteHealth
+from swarmpy.model.conditions import printable
+from swarmpy.model.objects import Ejection, Replacement, RouteFailure, RouteHealth, Service, Task
+from swarmpy.model.specs import SECOND
+from swarmpy.model.streams.route_health import PERIOD, EjectedTask, Query, Report, RouteReport
+from swarmpy.model.streams.traffic import Outcomes
+from swarmpy.plan.lookup.routes import cluster_routes
+from swarmpy.plan.lookup.task_names import replica_on_node
+from swarmpy.plan.orchestrator.enforcer import is_evicted
+from swarmpy.plan.volumes.mounts import node_name
+from swarmpy.state.cluster_state import ClusterState
+
+CULPRIT_SHARE = 0.9
+"""The share of a route's failures from which one task or node is named."""
+
+
+@dataclass(frozen=True, slots=True)
+class Survey:
+    """The nodes' answers to `query` by node ID, and the IDs of the nodes that were asked in vain."""
+
+    query: Query
+    reports: Mapping[str, Report]
+    missing: Collection[str] = ()
+
+
+def next_query(state: ClusterState, reports: Mapping[str, Report]) -> Query:
+    """Ask all nodes about what any has reported, and about the routes that have yet to recover."""
+    routes = {one.route for health in state.route_health for one in health.failures}
+    suspects: set[str] = set()
+    for report in reports.values():
+        routes.update(key for key, one in report.routes.items() if one.failures)
+        suspects.update(key for key in report.ejected if key in state.tasks)
+    routes &= {route.address for _, route in cluster_routes(state)}
+    return Query(tuple(sorted(routes)), tuple(sorted(suspects)))
+
+
+def plan(now: int, state: ClusterState, survey: Survey) -> Iterator[RecordRouteHealth]:
+    """Yield a command for each service whose record is out of date."""
+    routes: dict[str, list[str]] = {health.id: [] for health in state.route_health}
+    for owner, route in cluster_routes(state):
+        if route.needs_tasks and not owner.view.is_scaled_to_zero:
+            routes.setdefault(owner.id, []).append(route.address)
+    for key, addresses in sorted(routes.items()):
+        service = state.services.get(key)
+        if service is None:
+            yield RecordRouteHealth(health=RouteHealth(id=key))
+            continue
+        stored = state.route_health.get(key) or RouteHealth(id=key)
+        failing = (_route_failure(now, state, stored, address, survey) for address in addresses)
+        health = replace(stored, failures=tuple(filter(None, failing)), ejections=())
+        if addresses:
+            health = _with_ejections(now, state, service, replace(health, ejections=stored.ejections), survey)
+        if health != stored:
+            yield RecordRouteHealth(health=health)
+
+
+def _route_failure(
+    now: int, state: ClusterState, stored: RouteHealth, address: str, survey: Survey
+) -> RouteFailure | None:
+    known = next((one for one in stored.failures if one.route == address), None)
+    if address not in survey.query.routes:  # the nodes where it works have not reported on it
+        return known
+    reports = {key: one.routes[address] for key, one in survey.reports.items() if address in one.routes}
+    periods = failures.add_up(reports.values())
+    if known is not None:
+        return None if failures.has_recovered(periods) and not _lacks_findings(state, survey) else known
+    run = failures.failing_periods(periods)
+    if not run:
+        return None
+    seconds = (len(run) - 1) * PERIOD
+    figures = f"in {seconds} s, {sum(run, Outcomes()).describe_failures()}"
+    evidence = "; ".join(filter(None, (figures, _culprit(state, stored.id, reports))))
+    return RouteFailure(route=address, since=now - seconds * SECOND, evidence=evidence)
+
+
+def _lacks_findings(state: ClusterState, survey: Survey) -> bool:
+    return any(node.description.has_route_findings for node in state.nodes if node.id in survey.missing)
+
+
+def _culprit(state: ClusterState, service_id: str, reports: Mapping[str, RouteReport]) -> str:
+    """Name the task, the tasks' node or the visitors' node that has nearly all of the failures."""
+    tasks = {task.id: task for task in state.tasks_of(service_id)}
+    has_several_hosts = len({one.node_id for one in tasks.values() if replacement.is_serving(one)}) > 1
+    entries = sum(any(period.requests for period in one.periods) for one in reports.values())
+    by_task, by_host, by_entry = (Counter[str]() for _ in range(3))
+    total = 0
+    for node_id, report in reports.items():
+        for key, count in report.failures.items():
+            total += count
+            if entries > 1:
+                by_entry[f"the failed requests came in through node {node_name(state, node_id)}"] += count
+            if not key:
+                by_host["no task accepts connections"] += count
+            elif task := tasks.get(key):
+                by_task[f"the failures are on task {replica_on_node(state, task)}"] += count
+                if has_several_hosts:
+                    by_host[f"the failures are on node {node_name(state, task.node_id)}"] += count
+    found = (text for text, count in (by_task + by_host + by_entry).items() if count >= CULPRIT_SHARE * total)
+    return next(found, "")
+
+
+def _with_ejections(
+    now: int, state: ClusterState, service: Service, health: RouteHealth, survey: Survey
+) -> RouteHealth:
+    known = {one.task: one for one in health.ejections}
+    serving = sorted(filter(replacement.is_serving, state.tasks_of(service.id)), key=lambda task: task.id)
+    found = [one for task in serving if (one := _ejection(now, task, known.get(task.id), survey))]
+    if not found:
+        return replace(health, ejections=())
+    health = replace(health, ejections=replacement.with_obstacles(state, service, found, health.replacements))
+    # A node that has not answered may have a request in progress on the task.
+    if _lacks_findings(state, survey) or not replacement.is_settled(now, state, service, health.replacements):
+        return health
+    for ejection in health.ejections:
+        task = state.tasks[ejection.task]
+        own = _own_verdict(task, survey)
+        if own is None or ejection.kept_because or is_evicted(task):
+            continue
+        if replacement.is_due(now, service, task, ejection, own.failing_for * SECOND):
+            new = Replacement(task=task.id, slot=str(task.slot_key), spec_version=task.spec_version, at=now)
+            return replace(health, replacements=(*health.replacements, new)[-replacement.KEPT_REPLACEMENTS :])
+    return health
+
+
+def _own_verdict(task: Task, survey: Survey) -> EjectedTask | None:
+    """Return the verdict of the task's node. Another node's failed probe may be the network's fault."""
+    return survey.reports.get(task.node_id, Report()).ejected.get(task.id)
+
+
+def _ejection(now: int, task: Task, known: Ejection | None, survey: Survey) -> Ejection | None:
+    if task.node_id in survey.missing:
+        return known
+    others = [one.ejected[task.id] for _, one in sorted(survey.reports.items()) if task.id in one.ejected]
+    if task.node_id in survey.reports:  # otherwise it is too old to have a verdict
+        others = [one for one in others if one.cause == "requests"]
+    verdict = _own_verdict(task, survey) or next(iter(others), None)
+    if verdict is None:
+        return None
+    cause = verdict.cause
+    if cause == "unavailable" and any(task.id in one.busy for one in survey.reports.values()):
+        cause = "busy"
+    if known is not None and known.cause == cause:
+        return known
+    since = known.since if known else now
+    return Ejection(
+        task=task.id, since=since, cause=cause, cause_since=now, evidence=printable(verdict.evidence)
+    )

@@ -1,0 +1,53 @@
+"""What is wrong with a routed service, going by its requests. Times are cluster time in ns."""
+
+from __future__ import annotations
+
+from typing import Literal
+
+from swarmpy.model.codec import StrictStruct
+from swarmpy.model.objects.base import Object
+
+EjectionCause = Literal["error", "unavailable", "busy", "requests"]
+"""Its probe gets a server error; gets no answer, 502, 503 or 504; the same while it has requests in progress;
+or only visitors' requests fail.
+"""
+
+
+class Ejection(StrictStruct, frozen=True, kw_only=True):
+    """A task that proxies send no requests to, because it fails while its siblings work."""
+
+    task: str
+    since: int
+    cause: EjectionCause
+    cause_since: int
+    evidence: str
+    kept_because: str = ""
+    """Why it will not be replaced."""
+
+
+class RouteFailure(StrictStruct, frozen=True, kw_only=True):
+    """A route whose requests keep failing."""
+
+    route: str
+    since: int
+    evidence: str
+
+
+class Replacement(StrictStruct, frozen=True, kw_only=True):
+    """The decision to replace an ejected task."""
+
+    task: str
+    slot: str
+    spec_version: int
+    at: int
+
+
+class RouteHealth(Object, frozen=True, kw_only=True, tag="route-health"):
+    """Has the ID of its service, and exists only while it holds something. It is no part of the service,
+    whose version clients must know to update it.
+    """
+
+    ejections: tuple[Ejection, ...] = ()
+    failures: tuple[RouteFailure, ...] = ()
+    replacements: tuple[Replacement, ...] = ()
+    """The latest ones, oldest first."""

@@ -1,0 +1,56 @@
+"""The call with which the leader reads a node's failed requests and ejected tasks."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+import msgspec
+
+from swarmpy.model.calls import NodeCall
+from swarmpy.model.objects.route_health import EjectionCause
+from swarmpy.model.streams.traffic import Outcomes
+from swarmpy.model.streams.usage import Count
+
+PERIOD = 10
+PERIODS = 30
+"""A node keeps each route's requests for this many periods of PERIOD seconds."""
+MINUTE_PERIODS = 60 // PERIOD
+
+
+class Query(msgspec.Struct, frozen=True):
+    """What the other nodes have reported."""
+
+    routes: tuple[str, ...] = ()
+    """The addresses of the routes to report on, even if they have not failed here."""
+    suspects: tuple[str, ...] = ()
+    """The IDs of the tasks to probe, even if this node has sent them no request."""
+
+
+class RouteReport(msgspec.Struct, frozen=True):
+    """The requests to a route through one node."""
+
+    periods: Annotated[tuple[Outcomes, ...], msgspec.Meta(max_length=PERIODS)] = ()
+    """The current one first."""
+    failures: dict[str, Count] = {}
+    """Those of the last minute, by task ID. Under "" are the requests that no task accepted."""
+
+
+class EjectedTask(msgspec.Struct, frozen=True):
+    """Why a node has ejected a task."""
+
+    cause: EjectionCause
+    evidence: str
+    failing_for: Count = 0
+    """Seconds for which it has failed every probe in this way."""
+
+
+class Report(msgspec.Struct, frozen=True):
+    """One node's findings, by route address and by task ID."""
+
+    routes: dict[str, RouteReport] = {}
+    ejected: dict[str, EjectedTask] = {}
+    busy: tuple[str, ...] = ()
+    """The ejected tasks that still have requests in progress."""
+
+
+READ = NodeCall("routes.health", Query, Report, level=5, timeout=4.0)
