@@ -102,6 +102,7 @@ nav:
       - Cluster:
           - docs/reference/nodes.md
           - docs/reference/networks.md
+          - docs/reference/network-paths.md
           - docs/reference/wireguard.md
           - docs/reference/network-security.md
           - docs/reference/permissions.md

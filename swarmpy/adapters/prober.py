@@ -38,6 +38,8 @@ _MAX_FRAME_SIZE = 65535
 _IP_MTU_DISCOVER, _IPV6_MTU_DISCOVER, _PMTUDISC_PROBE = 10, 23, 3
 _ECHO = struct.Struct("!Q")
 """Follows a hello's header: the last sequence number received from the peer."""
+_TAKEOVER = 1
+"""A flag of a hello, in the field that holds a probe's size."""
 _HELLO_WINDOW = 1.0
 """Seconds after a peer's last probe or hello during which it is expected to send another hello."""
 _READ_BATCH_SIZE, _READ_BATCH_DELAY = 500, 0.02
@@ -73,6 +75,7 @@ class UdpProber:
         self._on_reply: ReplyCallback | None = None
         self._endpoint: _ProbeEndpoint | None = None
         self._other_key = b""
+        self._offered_to = frozenset[str]()
 
     def set_reply_callback(self, on_reply: ReplyCallback) -> None:
         """Set the callback for probe replies."""
@@ -118,11 +121,19 @@ class UdpProber:
     def send_keepalive(self, peer: str, number: int) -> None:
         """Send a probe that the peer may acknowledge in its next keepalive instead of replying."""
         if self._endpoint is not None:
-            self._endpoint.send_hello(peer, number)
+            self._endpoint.send_hello(peer, number, _TAKEOVER if peer in self._offered_to else 0)
 
     def take_keepalive_replies(self) -> Sequence[tuple[str, int, float]]:
         """Return (peer, number, age in seconds) for each keepalive acknowledgement since the last call."""
         return self._endpoint.collect_acks() if self._endpoint is not None else ()
+
+    def offer_takeover(self, peers: frozenset[str]) -> None:
+        """See ports.Prober."""
+        self._offered_to = peers
+
+    def takeover_offers(self) -> frozenset[str]:
+        """See ports.Prober."""
+        return frozenset(self._endpoint.offers if self._endpoint else ())
 
     async def stop(self) -> None:
         """Stop sending and answering probes."""
@@ -180,6 +191,7 @@ class _ProbeEndpoint:
     ) -> None:
         self.binding = (local, port, key)
         self.other_key = b""
+        self.offers = set[str]()
         self._socket, self._hello_socket = sockets
         self._local = _packed(local)
         self._port = port
@@ -205,14 +217,14 @@ class _ProbeEndpoint:
         header = _HEADER.pack(_MAGIC, _REQUEST, size, number, self._local, raw)
         self._send(header + _mac(self._key, header) + bytes(size - MIN_FRAME_SIZE), (peer, self._port))
 
-    def send_hello(self, peer: str, number: int) -> None:
+    def send_hello(self, peer: str, number: int, flags: int) -> None:
         raw = _packed(peer)
         echo, received_at = self._last_received.get(raw, (0, -inf))
         if time.monotonic() - received_at > _HELLO_WINDOW:
             self.send_request(peer, number, 0)
             return
         self._peers[raw] = peer
-        header = _HEADER.pack(_MAGIC, _HELLO, 0, number, self._local, raw) + _ECHO.pack(echo)
+        header = _HEADER.pack(_MAGIC, _HELLO, flags, number, self._local, raw) + _ECHO.pack(echo)
         self._send(header + _mac(self._key, header), (peer, self._port))
 
     def collect_acks(self) -> list[tuple[str, int, float]]:
@@ -243,9 +255,13 @@ class _ProbeEndpoint:
         tag = frame[-_MAC_SIZE:]
         if len(header) != _HEADER.size + _ECHO.size or not self._is_authentic(header, tag):
             return
-        magic, _, _, number, source, target = _HEADER.unpack_from(header)
+        magic, _, flags, number, source, target = _HEADER.unpack_from(header)
         if magic == _MAGIC and target == self._local and source in self._peers:
             self._last_received[source] = number, time.monotonic()
+            if flags & _TAKEOVER:
+                self.offers.add(self._peers[source])
+            else:
+                self.offers.discard(self._peers[source])
             [(_, _, stamp)] = ancillary
             seconds, nanoseconds = struct.unpack("@ll", stamp)
             [echo] = _ECHO.unpack_from(header, _HEADER.size)

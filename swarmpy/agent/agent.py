@@ -25,6 +25,7 @@ from swarmpy.agent.network.attachments import AttachmentManager
 from swarmpy.agent.network.endpoints import AgentEndpointHandler
 from swarmpy.agent.network.engine_firewall import EngineFirewallMonitor
 from swarmpy.agent.network.engine_networks import remove_engine_networks
+from swarmpy.agent.network.paths import PathMonitor
 from swarmpy.agent.node_network import NodeNetwork
 from swarmpy.agent.parts import AgentContext, AgentPart
 from swarmpy.agent.session import DuplicateNodeError, NodeRemovedError, Session
@@ -90,6 +91,13 @@ class Agent:
             node, ports, state, trigger, self._session.report_applied, self._host.read
         )
         self._reconciler = self._network.reconciler
+        self._paths = PathMonitor(
+            node.node_id,
+            self._reconciler,
+            self._network.peer_monitor,
+            lambda: self._session.is_responsive,
+            self._health.set_broken_paths,
+        )
         context = self._make_context(state, trigger)
         self._parts = [part for create in parts if (part := create(context))]
         self._network.proxy = next(filter(None, (part.task_proxy() for part in self._parts)), None)
@@ -240,6 +248,7 @@ class Agent:
             self._described.set()
         for part in self._parts:
             await part.restore()
+        self._paths.restore()
         self._describe_parts()
         # Start the driver first: the Engine may call it as soon as it restarts a container.
         on_join = [part.sandbox_joined for part in self._parts]
@@ -256,6 +265,7 @@ class Agent:
             asyncio.create_task(supervise(self._watch_engine_firewall), name="engine-firewall"),
             asyncio.create_task(supervise(self._reconciler.run), name="network"),
             asyncio.create_task(supervise(self._network.peer_monitor.run), name="peer-monitor"),
+            asyncio.create_task(supervise(self._paths.run), name="path-monitor"),
             asyncio.create_task(supervise(self.attachments.run), name="attachments"),
             asyncio.create_task(supervise(self._host.run), name="host-monitor"),
             asyncio.create_task(supervise(self._network.host_ports.run), name="host-ports"),

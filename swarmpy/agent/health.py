@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from swarmpy.model.conditions import DISK_FAILURE, Condition
 from swarmpy.model.lifecycle import MESSAGE_SHUTTING_DOWN
+from swarmpy.model.network.paths import BrokenPath
 from swarmpy.model.objects import NodeDescription
 
 logger = logging.getLogger(__name__)
@@ -22,6 +23,7 @@ class NodeHealth:
         self._conditions: dict[str, Condition] = {}
         self._engine_error = ""
         self._is_shutting_down = False
+        self._broken_paths: tuple[BrokenPath, ...] = ()
 
     def condition(self, kind: str) -> Condition | None:
         """Return the node's condition of this kind, if it has one."""
@@ -46,6 +48,12 @@ class NodeHealth:
             self._engine_error = error
             self._on_change()
 
+    def set_broken_paths(self, paths: tuple[BrokenPath, ...]) -> None:
+        """Report the overlay paths that fail. Only the leader can tell whether this node is at fault."""
+        if paths != self._broken_paths:
+            self._broken_paths = paths
+            self._on_change()
+
     def begin_shutdown(self) -> None:
         """Report that the host is shutting down. That lasts until the daemon ends."""
         self._is_shutting_down = True
@@ -53,6 +61,7 @@ class NodeHealth:
 
     def describe(self, description: NodeDescription) -> NodeDescription:
         """Return the node's description with its conditions and its problem up to date."""
+        description = replace(description, broken_paths=self._broken_paths)
         conditions = tuple(self._conditions[kind] for kind in sorted(self._conditions))
         return replace(description, conditions=conditions, problem=self._problem())
 

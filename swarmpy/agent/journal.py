@@ -16,6 +16,7 @@ from msgspec.structs import replace
 
 from swarmpy.model import codec
 from swarmpy.model.messages import AssignedTask, ManagerPeer
+from swarmpy.model.network.paths import BrokenPath
 from swarmpy.model.network.tables import NetworkTable
 from swarmpy.model.objects import TaskStatus
 from swarmpy.plan.agent.tasks.model import LocalTask
@@ -58,6 +59,7 @@ class SavedNetworks(msgspec.Struct, frozen=True, kw_only=True):
     """Lets a node that restarts without a reachable manager still answer peer probes."""
     upstreams: dict[str, tuple[str, ...]] = {}
     """Upstream DNS servers of standalone containers, by ID."""
+    broken_paths: tuple[BrokenPath, ...] = ()
 
 
 def load_networks(disk: Disk) -> SavedNetworks:

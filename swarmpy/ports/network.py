@@ -23,6 +23,7 @@ from swarmpy.model.network.dataplane import (
     MeshTable,
     Neighbor,
     ObservedLink,
+    OverlayProbe,
     SandboxTable,
     VethPort,
 )
@@ -276,6 +277,12 @@ class Prober(Protocol):
     def take_keepalive_replies(self) -> Sequence[tuple[str, int, float]]:
         """Return (peer, number, age in seconds) of the piggybacked replies received since the last call."""
 
+    def offer_takeover(self, peers: frozenset[str]) -> None:
+        """Tell these peers, and no others, in each later keepalive that this node can take their visitors."""
+
+    def takeover_offers(self) -> frozenset[str]:
+        """Return the peers whose last keepalive had that offer. Those before 0.6.0 make none."""
+
     async def stop(self) -> None:
         """Stop sending and answering probes."""
 
@@ -288,6 +295,14 @@ class PathProber(Protocol):
     ) -> frozenset[L2Endpoint]:
         """Return the `targets` that answer a `size`-byte IP packet sent from `source` over the VXLAN
         device.
+        """
+
+    async def send_probes(
+        self, probes: Sequence[OverlayProbe], timeout: float
+    ) -> Mapping[OverlayProbe, bool]:
+        """Return whether each probe was answered, without those of networks that are not set up.
+
+        A stall of this process extends the timeout. Raises NetworkError.
         """
 
     async def probe_dns(

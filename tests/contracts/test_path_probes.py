@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+import ctypes
+import fcntl
 import os
 import resource
+import socket
+import struct
 import subprocess
 import tempfile
 from collections.abc import AsyncIterator
@@ -13,9 +17,10 @@ from pathlib import Path
 import pytest
 
 from swarmpy.adapters.dns import NetworkDnsServers
+from swarmpy.adapters.linux.netns import run_in_netns
 from swarmpy.adapters.overlay import KernelOverlay
 from swarmpy.adapters.overlay.path_probes import KernelPathProber
-from swarmpy.model.network.dataplane import DnsAnswer
+from swarmpy.model.network.dataplane import TCP_PROBE, DnsAnswer, OverlayProbe
 from swarmpy.ports import L2Endpoint, Link, Neighbor, NetworkError, VethPort
 from tests.contracts.netlab import Lab, ip
 
@@ -84,7 +89,7 @@ async def test_remote_container_answers_small_and_full_size_probes(
     lab, first, second = nodes
     trials = KernelPathProber()
     nobody = L2Endpoint("02:00:00:00:03:99", "10.61.0.99")
-    for size in (84, MTU):
+    for size in (TCP_PROBE, 84, MTU):
         there = [second.station, nobody]
         assert await trials.probe_overlay(first.room, first.station, there, size, SHORT) == {second.station}
         assert await trials.probe_overlay(second.room, second.station, [first.station], size, TIMEOUT) == {
@@ -97,6 +102,24 @@ async def test_remote_container_answers_small_and_full_size_probes(
     # The probe does not change what the bridge has learned.
     learned = ip(f"netns exec {lab.name(first.space)} nsenter --net={first.room} bridge fdb show dev vx0")
     assert first.mac not in learned
+
+
+def turn_off_checksum_offload(interface: bytes) -> None:
+    """Do what `ethtool -K INTERFACE tx off` does. Otherwise nobody computes or checks a sum on a veth."""
+    command = ctypes.create_string_buffer(struct.pack("II", 0x17, 0))
+    with socket.socket() as sock:
+        fcntl.ioctl(sock, 0x8946, struct.pack("16sP16x", interface, ctypes.addressof(command)))
+
+
+async def test_each_probe_of_a_round_has_its_own_result(nodes: tuple[Lab, Node, Node]) -> None:
+    lab, first, second = nodes
+    run_in_netns(first.space, turn_off_checksum_offload, b"eth0")
+    run_in_netns(second.container, Path("/proc/sys/net/ipv4/icmp_echo_ignore_all").write_text, "1")
+    syn, ping = (OverlayProbe(first.room, first.station, second.station, size) for size in (TCP_PROBE, 84))
+    back = OverlayProbe(second.room, second.station, first.station, MTU)
+    unsendable = OverlayProbe(lab.hub, first.station, second.station, 84)
+    results = await KernelPathProber().send_probes([syn, ping, back, unsendable], SHORT)
+    assert results == {syn: True, ping: False, back: True}
 
 
 async def test_probe_works_with_high_descriptor_numbers(nodes: tuple[Lab, Node, Node]) -> None:

@@ -192,6 +192,21 @@ def test_keepalives_are_acknowledged_by_keepalive_or_direct_reply(play: Callable
     play(work)
 
 
+def test_keepalives_carry_the_offer_of_a_takeover(play: Callable[[Work], None]) -> None:
+    async def work(context: Site) -> None:
+        await context.a.serve(A, PORT, KEY)
+        await context.b.serve(B, PORT, KEY)
+        for number, (offered_to, expected) in enumerate([({A}, {B}), ({"10.66.0.9"}, set())]):
+            context.a.send_probe(B, number)
+            await context.numbers(*range(number + 1))
+            context.b.offer_takeover(frozenset(offered_to))
+            context.b.send_keepalive(A, 50 + number)
+            await wait_for_acks(context.a)
+            assert context.a.takeover_offers() == expected
+
+    play(work)
+
+
 @pytest.mark.root
 def test_non_local_address_is_reported(lab: Lab) -> None:
     async def work() -> None:

@@ -21,6 +21,7 @@ from swarmpy.model.codec import StrictStruct
 from swarmpy.model.conditions import Condition, TaskNote
 from swarmpy.model.disks import DiskPressure
 from swarmpy.model.network.host_usage import HostAddress, HostPort, HostRoute, HostUsage
+from swarmpy.model.network.paths import BrokenPath, PathVerdict
 from swarmpy.model.objects import (
     DeviceAccess,
     NodeDescription,
@@ -47,6 +48,8 @@ NODE_REPORTED = {
     HostRoute,
     Condition,
     TaskNote,
+    BrokenPath,
+    PathVerdict,
 }
 """Structs that nodes report again to each new leader, so a dropped field is restored."""
 EMPTY = ("''", "0", "()", "{}", "None", "False", "b''")

@@ -30,7 +30,7 @@ from swarmpy.plan.agent.network import firewall, local_tables
 from swarmpy.plan.agent.network import reconcile as p
 from swarmpy.plan.agent.network.dns import Resolver, upstreams
 from swarmpy.plan.agent.network.endpoints import LocalNetwork, local_networks
-from swarmpy.plan.agent.network.probes import exclude_lost_peers
+from swarmpy.plan.agent.network.paths import Findings, steer, unreachable_in
 from swarmpy.ports import Disk, NetworkError, NetworkPorts
 from swarmpy.streams.task_group import TaskGroup
 
@@ -128,6 +128,7 @@ class NetworkReconciler:
         self._lost_peers = frozenset[str]()
         self._cut_off_peers = frozenset[str]()
         self._partitioned_peers = frozenset[str]()
+        self.paths = Findings()
         self._persist_probe_key = True
         self._effective_tables: dict[str, NetworkTable] | None = None
         self._saved_upstreams: dict[str, tuple[str, ...]] = {}
@@ -139,6 +140,7 @@ class NetworkReconciler:
     def restore(self, saved: journal.SavedNetworks) -> None:
         """Restore the tables and the probe key from the journal."""
         self.tables, self.probe_key = dict(saved.tables), saved.probe_key
+        self.paths = Findings(saved.broken_paths, saved.broken_paths)
         self.changed()
 
     def update_tables(self, message: NetworkUpdates) -> None:
@@ -198,6 +200,20 @@ class NetworkReconciler:
         self._partitioned_peers = addresses
         self.changed()
 
+    def set_paths(self, paths: Findings) -> None:
+        """Treat peers as lost on the networks that use a broken path."""
+        if paths != self.paths:
+            self._unsaved |= paths.reported != self.paths.reported
+            self.paths = paths
+            self.changed()
+
+    @property
+    def is_unavailable(self) -> bool:
+        """Whether a path is broken, and the leader or else a peer says that another node serves better."""
+        if not self.paths.broken:
+            return False
+        return self.paths.yields or any(self._node_id in one.unavailable for one in self.tables.values())
+
     @property
     def is_mesh_failing(self) -> bool:
         """Whether the last attempt to program the routing mesh failed, as at boot without an Engine."""
@@ -205,16 +221,21 @@ class NetworkReconciler:
 
     @property
     def lost_peers(self) -> frozenset[str]:
-        """The addresses of the nodes that this one does not reach."""
+        """The addresses of the nodes that this one does not reach on the ingress network."""
+        broken = (unreachable_in(one, self.paths.broken) for one in self.tables.values() if one.ingress)
+        return self._lost_everywhere().union(*broken)
+
+    def _lost_everywhere(self) -> frozenset[str]:
         return self._lost_peers | self._cut_off_peers | self._partitioned_peers
 
     @property
     def effective_tables(self) -> dict[str, NetworkTable]:
-        """The tables with the endpoints on lost peers marked as not serving."""
+        """The tables with the unreachable and the avoided endpoints marked as not serving."""
         if self._effective_tables is None:
-            lost = self.lost_peers
+            lost = self._lost_everywhere()
             self._effective_tables = {
-                key: exclude_lost_peers(table, lost) for key, table in self.tables.items()
+                key: steer(table, self._node_id, lost, self.paths.broken)
+                for key, table in self.tables.items()
             }
         return self._effective_tables
 
@@ -549,6 +570,7 @@ class NetworkReconciler:
             tables=dict(self.tables),
             probe_key=self.probe_key if self._persist_probe_key else b"",
             upstreams=standalone_upstreams,
+            broken_paths=self.paths.reported,
         )
         if not await self._backoff.save("network tables", self._disk, journal.save_networks, saved):
             self._unsaved = True

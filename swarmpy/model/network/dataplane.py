@@ -164,6 +164,20 @@ class L2Endpoint:
     address: str
 
 
+TCP_PROBE = 0
+
+
+@dataclass(frozen=True, slots=True)
+class OverlayProbe:
+    """A packet through the VXLAN device in `namespace`, which the target's kernel answers."""
+
+    namespace: str
+    source: L2Endpoint
+    target: L2Endpoint
+    size: int
+    """The size in bytes of an echo request's IP packet, or TCP_PROBE for a SYN to a closed port."""
+
+
 @dataclass(frozen=True, slots=True)
 class FirewallTable:
     """Desired state of the VXLAN firewall.

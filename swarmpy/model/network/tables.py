@@ -167,6 +167,10 @@ class NetworkTable(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
     """Set on the ingress network while any service has a route."""
     isolated: bool = False
     """Whether only `nodes` may open connections, and DNS has none of its names. Ingress network only."""
+    avoided: tuple[str, ...] = ()
+    """The tasks that get traffic only from nodes that reach none of their siblings; see `PathVerdict`."""
+    unavailable: tuple[str, ...] = ()
+    """The IDs of the nodes that a broken path keeps from serving visitors. Ingress network only."""
 
 
 class TableDelta(msgspec.Struct, frozen=True, kw_only=True):
@@ -216,6 +220,7 @@ def digest(table: NetworkTable) -> str:
     """Return a short hash of `table`. Fields at their default are omitted, so it is stable across
     versions.
     """
+    table = msgspec.structs.replace(table, avoided=(), unavailable=())  # nodes before 0.6.0 drop these
     return hashlib.blake2b(codec.encode(table), digest_size=8).hexdigest()
 
 

@@ -9,6 +9,7 @@ from swarmpy.model.conditions import Condition
 from swarmpy.model.disks import DiskPressure
 from swarmpy.model.lifecycle import MESSAGE_LEFT, NodeState, Role
 from swarmpy.model.network.host_usage import HostUsage
+from swarmpy.model.network.paths import BrokenPath, PathVerdict
 from swarmpy.model.network.tunnels import Tunnel
 from swarmpy.model.objects.base import Object
 from swarmpy.model.specs import NodeSpec, node_view
@@ -93,6 +94,10 @@ class NodeDescription(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     has_route_findings: bool = False
     """Whether its proxy has ejected a task or seen requests fail. The leader then asks for the details."""
     conditions: tuple[Condition, ...] = ()
+    broken_paths: tuple[BrokenPath, ...] = ()
+    """The overlay paths that fail the node's probes, including those to dead nodes."""
+    path_verdict: PathVerdict | None = None
+    """Set by the leader while any of those leads to a node that is alive."""
 
     def condition(self, kind: str) -> Condition | None:
         """Return the node's condition of this kind, if it has one."""

@@ -21,7 +21,7 @@ from swarmpy.model.commands import (
 )
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument, OutOfSequence
 from swarmpy.model.lifecycle import MESSAGE_LEFT, MESSAGE_SHUTTING_DOWN, NodeState, Role
-from swarmpy.model.network import addressing
+from swarmpy.model.network import addressing, paths
 from swarmpy.model.objects import Node, NodeDescription, NodeStatus, RevokedNode
 from swarmpy.model.specs import NodeSpec, compact_json, node_view
 from swarmpy.plan import devices, levels
@@ -229,6 +229,11 @@ def observe(now: int, cluster_state: ClusterState, command: ObserveNode) -> Admi
     description = command.description or node.description
     if description.unconfirmed != node.description.unconfirmed:
         description = replace(description, unconfirmed=node.description.unconfirmed)
+    description = replace(
+        description,
+        broken_paths=paths.bounded(description.broken_paths),
+        path_verdict=node.description.path_verdict,
+    )
     if description.host is not None and description.host != node.description.host:
         description = replace(description, host=host_usage.sanitize(description.host))
     if description.devices is not None and description.devices != node.description.devices:

@@ -27,6 +27,7 @@ from swarmpy.model.objects import ADOPTED_LABEL, Network, Node, Service, Task
 from swarmpy.plan.allocator import pools
 from swarmpy.plan.network import target_ports
 from swarmpy.plan.network.isolation import is_ingress_isolated
+from swarmpy.plan.nodes.status import is_unavailable
 from swarmpy.plan.template import NodeContext, TemplateContext, expand_hostname
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.state.table import changed_ids
@@ -54,7 +55,7 @@ def build_table(state: ClusterState, network: Network) -> NetworkTable:
     spec = network.view
     tasks = [task for _, task in sorted((state.task_map_in(network.id) or {}).items()) if has_container(task)]
     nodes = member_nodes(state, network, tasks)
-    mtu = _network_mtu(network, nodes, _tunnel_mtu(state, nodes))
+    mtu = mtu_of(state, network, nodes)
     ipv6 = not spec.ingress or mtu >= MIN_IPV6_MTU
     ingress = _ingress_nodes(network, nodes, ipv6=ipv6) if spec.ingress else ()
     ring = state.cluster.network_keys if state.cluster and spec.encrypted else KeyRing()
@@ -80,6 +81,8 @@ def build_table(state: ClusterState, network: Network) -> NetworkTable:
         keys=ring.keys,
         sending=ring.primary_key_number,
         isolated=spec.ingress and is_ingress_isolated(state),
+        avoided=_avoided_tasks(nodes, tasks),
+        unavailable=tuple(node.id for node in nodes if spec.ingress and is_unavailable(node)),
     )
     if spec.ingress and any(service.view.routes for service in state.services.rows.values()):
         from swarmpy.plan.http_routes.tables import with_routes
@@ -167,11 +170,11 @@ def _tunnel_mtu(state: ClusterState, nodes: list[Node]) -> int:
     return settings.mtu or min(measured, default=DEFAULT_TUNNEL_MTU)
 
 
-def _network_mtu(network: Network, nodes: list[Node], tunnel_mtu: int) -> int:
+def mtu_of(state: ClusterState, network: Network, nodes: list[Node]) -> int:
     """Return the network-wide MTU, based on the smallest link MTU of its nodes. See MIN_IPV6_MTU."""
     spec = network.view
     reported = (node.description.mtu for node in nodes if node.description.mtu >= MIN_IPV6_MTU)
-    underlay = spec.underlay_mtu or tunnel_mtu or min(reported, default=DEFAULT_MTU)
+    underlay = spec.underlay_mtu or _tunnel_mtu(state, nodes) or min(reported, default=DEFAULT_MTU)
     version = 6 if any(":" in node.vtep for node in nodes) else 4
     if spec.encrypted:
         underlay -= ESP_OVERHEAD + underlay % ESP_ALIGNMENT
@@ -224,6 +227,11 @@ def _build_endpoints(
         )
     endpoints += _standalone_endpoints(state, network)
     return tuple(sorted(endpoints, key=lambda item: item.id))
+
+
+def _avoided_tasks(nodes: list[Node], tasks: list[Task]) -> tuple[str, ...]:
+    avoided = {one.id: one.description.path_verdict.avoided for one in nodes if one.description.path_verdict}
+    return tuple(task.id for task in tasks if task.service_id in avoided.get(task.node_id, ()))
 
 
 def _task_hostname(state: ClusterState, task: Task, node: Node) -> str:

@@ -72,8 +72,15 @@ def tunnel_problem(node: Node) -> str:
     return node.tunnel.problem if node.tunnel and node.tunnel.active else ""
 
 
+def is_unavailable(node: Node) -> bool:
+    """Return whether a broken overlay path makes the node serve visitors worse than another does."""
+    return node.description.path_verdict is not None and node.description.path_verdict.unavailable
+
+
 def is_last_resort(node: Node) -> bool:
     """Return whether the node should get only the tasks that fit nowhere else."""
+    if node.description.path_verdict and node.description.path_verdict.last_resort:
+        return True
     return is_nearly_full(node) or bool(tunnel_problem(node) or node.description.conditions)
 
 

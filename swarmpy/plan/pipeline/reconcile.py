@@ -18,7 +18,7 @@ from swarmpy.plan.allocator.address_queue import AddressQueue
 from swarmpy.plan.canary import tasks as canary
 from swarmpy.plan.cluster import ca_rotation, garbage
 from swarmpy.plan.cron import planner as cron
-from swarmpy.plan.network import key_rotation
+from swarmpy.plan.network import key_rotation, paths
 from swarmpy.plan.orchestrator import (
     drainer,
     enforcer,
@@ -287,6 +287,7 @@ STEPS = (
     Step(service=_end_overlaps, applies_to=_is_changing),
     _slot_step(promotion.promote_ready_tasks, candidates=lambda slot_index: slot_index.preparing),
     Step(service=_run_canary, applies_to=_has_canary, volatile=_has_canary),
+    Step(cluster=paths.plan),
     Step(services=addresses.allocate_vips, applies_to=_needs_vips),
     Step(nodes=addresses.allocate_nodes),
     Step(unallocated=addresses.allocate_tasks),

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from swarmpy.plan.problem_types import SEVERITIES, Facts, Problem, Source
-from swarmpy.plan.problems import certificates, nodes, reboots, services, traffic, volumes
+from swarmpy.plan.problems import certificates, nodes, paths, reboots, services, traffic, volumes
 from swarmpy.plan.rules import Rules
 
 PROBLEMS: tuple[Source, ...] = (
@@ -13,6 +13,7 @@ PROBLEMS: tuple[Source, ...] = (
     nodes.node_problems,
     nodes.condition_problems,
     reboots.reboot_problems,
+    paths.path_problems,
     services.service_problems,
     services.job_problems,
     services.canary_problems,

@@ -15,13 +15,14 @@ from swarmpy.adapters.driver import NetworkDriver
 from swarmpy.adapters.overlay.errors import wrap_errors
 from swarmpy.adapters.overlay.naming import namespace_name
 from swarmpy.model.network.dataplane import DnsAnswer, DnsQuery
+from swarmpy.model.network.tables import PROBE_PORT
 from swarmpy.ports import EndpointHandler, NetworkError, NetworkPorts
 from swarmpy.ports.network import ResolveFunc
 from swarmpy.sim.fakes.firewall import SimFirewall, SimIpsec
 from swarmpy.sim.fakes.load_balancer import Netfilter, SimBalancer, SimMesh
 from swarmpy.sim.fakes.netstack import Namespace, Netstack
 from swarmpy.sim.fakes.overlay import SimOverlay
-from swarmpy.sim.fakes.prober import NullPathProber, SimProber, Underlay
+from swarmpy.sim.fakes.prober import SimPathProber, SimProber, Underlay
 from swarmpy.sim.fakes.routes.proxy import SimProxy
 from swarmpy.sim.runtime.loop import SIMULATOR_CONTEXT, Killed, Process, SimLoop
 from swarmpy.sim.runtime.trace import Trace
@@ -73,6 +74,9 @@ class Kernel:
         self._calls: dict[int, asyncio.Future[Any]] = {}
         self._last_id = 0
         self.proxy = SimProxy()
+        self.path_prober = SimPathProber()
+        self.underlay: Underlay | None = None
+        """Carries peer probes, in the scenarios that simulate them."""
 
     # ------------------------------------------------------------ agent ports
 
@@ -88,8 +92,8 @@ class Kernel:
             ipsec=SimIpsec(self.netfilter),
             dns=SimDnsServers(self),
             driver=SimDriver(self, process),
-            prober=SimProber(Underlay(lambda _source, _target: False)),
-            path_prober=NullPathProber(),
+            prober=SimProber(self.underlay or Underlay(lambda _source, _target: False)),
+            path_prober=self.path_prober,
         )
 
     def _before_step(self, name: str) -> None:
@@ -173,7 +177,10 @@ class Kernel:
     # ------------------------------------------------------------ faults
 
     def on_process_exit(self) -> None:
-        """Drop the agent's driver and DNS servers, and fail pending driver calls."""
+        """Drop the agent's probe port, driver and DNS servers, and fail pending driver calls."""
+        if self.underlay is not None:
+            for host in self.stack.underlay:
+                self.underlay.listeners.pop((host, PROBE_PORT), None)
         self._driver = None
         self.resolve = None
         self.dns_servers = {}

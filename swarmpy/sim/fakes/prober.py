@@ -6,12 +6,14 @@ It implements the real adapter's contract in virtual time.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from math import inf
 
+from swarmpy.model.network.dataplane import OverlayProbe
 from swarmpy.ports import L2Endpoint, NetworkError, ReplyCallback
 
 MIN_PROBE_SIZE = 64
+RETRY_INTERVAL = 0.3
 HEADER_BYTES = 28
 """Size of the IP and UDP headers, in bytes."""
 KEEPALIVE_WINDOW = 1.0
@@ -41,6 +43,8 @@ class SimProber:
         self._on_reply: ReplyCallback | None = None
         self._binding: tuple[str, int, bytes] | None = None
         self._other_key = b""
+        self._offered_to = frozenset[str]()
+        self._offers: dict[str, bool] = {}
         self._last_received: dict[str, tuple[int, float]] = {}
         self._piggybacked_replies: list[tuple[str, int, float]] = []
 
@@ -86,6 +90,7 @@ class SimProber:
             if other is not None and other._accepts(peer, port, key):
                 now = asyncio.get_running_loop().time()
                 other._last_received[local] = number, now
+                other._offers[local] = peer in self._offered_to
                 other._piggybacked_replies.append((local, echo, now))
 
         self._transmit(local, peer, MIN_PROBE_SIZE, arrive)
@@ -119,17 +124,43 @@ class SimProber:
         if self._accepts(*binding) and self._on_reply is not None:
             self._on_reply(peer, number, size)
 
+    def offer_takeover(self, peers: frozenset[str]) -> None:
+        """See ports.Prober."""
+        self._offered_to = peers
+
+    def takeover_offers(self) -> frozenset[str]:
+        """See ports.Prober."""
+        return frozenset(peer for peer, offers in self._offers.items() if offers)
+
     async def stop(self) -> None:
         """Stop sending and answering probes."""
         if self._binding is not None:
             self._underlay.listeners.pop(self._binding[:2], None)
             self._binding = None
             self._last_received = {}
+            self._offers = {}
             self._piggybacked_replies = []
 
 
-class NullPathProber:
-    """A path prober that cannot probe, because the cluster scenario does not simulate overlay packets."""
+class SimPathProber:
+    """A path prober whose scenario decides which probes are `answered`. Without that, it sends none."""
+
+    def __init__(self) -> None:
+        self.answered: Callable[[OverlayProbe], bool] | None = None
+
+    async def send_probes(
+        self, probes: Sequence[OverlayProbe], timeout: float
+    ) -> Mapping[OverlayProbe, bool]:
+        """See ports.PathProber."""
+        if self.answered is None:
+            return {}
+        results = dict.fromkeys(probes, False)
+        for _ in range(round(timeout / RETRY_INTERVAL)):
+            results = {probe: is_answered or self.answered(probe) for probe, is_answered in results.items()}
+            if all(results.values()):
+                break
+            await asyncio.sleep(RETRY_INTERVAL)
+        return results
 
     async def probe_overlay(
         self, namespace: str, source: L2Endpoint, targets: Sequence[L2Endpoint], size: int, timeout: float

@@ -74,7 +74,9 @@ class Machine(Namespace):
         self.peers = SimpleNamespace(responsive={"b", "c"})
         routing = RouteSettings(http_port=80, https_port=443)
         self.table = SimpleNamespace(routing=routing, peers=("a", "b", "c"), nodes=(), endpoints=())
-        self.network = SimpleNamespace(tables={"ingress": self.table}, is_mesh_failing=False)
+        self.network = SimpleNamespace(
+            tables={"ingress": self.table}, is_mesh_failing=False, is_unavailable=False
+        )
         self._thread: threading.Thread | None = None
         peer = f"peer name eth0 address {self.mac} netns {self.pid}"
         lan.sh(f"ip link add {self.name} up master br0 type veth {peer}")

@@ -16,6 +16,7 @@ from swarmpy.features.maintenance.plan import dns as reboots
 from swarmpy.model.dns_records import DnsRecords
 from swarmpy.model.labels import reboot
 from swarmpy.model.lifecycle import NodeState
+from swarmpy.model.network.paths import PathVerdict
 from swarmpy.model.objects import Address
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.problem_types import Facts
@@ -166,3 +167,8 @@ def test_no_plan_empties_a_set_or_changes_what_is_not_owned(current, owned, grou
         assert new.addresses ^ current <= set(records.owned)
         assert new.addresses - current <= passing
     assert not dns_sets.plan(START, records, sets | changes, nodes, 0)[1]
+
+
+def test_a_broken_path_fails_a_node_that_has_no_health_path():
+    nodes = {ip(1): make_node("1"), ip(2): make_node("2", path_verdict=PathVerdict(unavailable=True))}
+    assert [one.passes for one in dns_nodes.judge(START, {}, nodes, {}).values()] == [True, False]

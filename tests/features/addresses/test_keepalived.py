@@ -91,6 +91,16 @@ def test_a_visitor_who_reaches_both_sides_of_a_partition_gets_the_majority(lan):
 
 
 @pytest.mark.full
+def test_a_broken_path_moves_it_without_a_route(lan):
+    for node in lan.nodes:
+        node.table.routing = None
+    first = lan.share(V4)
+    first.network.is_unavailable = True
+    lan.successor(V4, first)
+    assert first.report(V4).health == election.FAILING
+
+
+@pytest.mark.full
 def test_it_fails_over_and_returns_from_a_blackout_without_a_leader_or_a_route(lan):
     for node in lan.nodes:
         node.table.routing = None

@@ -35,6 +35,7 @@ class Node:
             tables={},
             effective_tables={},
             complete=False,
+            is_unavailable=False,
             lost_peers=frozenset(),
             set_partitioned_peers=lambda peers: setattr(self.source, "lost_peers", peers),
             links=SimpleNamespace(cached={"in": None}),

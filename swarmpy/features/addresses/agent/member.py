@@ -169,7 +169,9 @@ class Member:
             routing = next((table.routing for table in tables if table.routing), None)
             status = await self._instance.health_status(routing.http_port) if routing else None
             self._health_status = status
-            if status is None:
+            if self._agent.network.is_unavailable:
+                passes = False
+            elif status is None:
                 passes = not self._agent.network.is_mesh_failing
             else:
                 passes = status == 200 or (status == 503 and self.draining)

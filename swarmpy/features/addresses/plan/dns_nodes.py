@@ -62,7 +62,8 @@ def judge(
     health = {}
     for address, node in nodes.items():
         is_probed = type_of(address) in answering
-        passes = bool(answers.get(address)) if is_probed else node.status.state is NodeState.READY
+        is_ready = node.status.state is NodeState.READY and not status.is_unavailable(node)
+        passes = bool(answers.get(address)) if is_probed else is_ready
         old = before.get(address, Health(True, 0, is_probed))
         health[address] = Health(passes, old.since if passes == old.passes else now, is_probed)
     return health

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import logging
 from contextlib import suppress
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from swarmpy.features.routes.plan import partition
@@ -54,9 +55,9 @@ class PartitionDetector:
         self._agent.network.set_partitioned_peers(unreachable)
 
     def restrict(self, config: ProxyConfig) -> ProxyConfig:
-        """Return `config` with what follows from the last check."""
+        """Return `config` with what follows from the last check, and from broken overlay paths."""
         if not self._unreachable:
-            return config
+            return replace(config, cut_off=True) if self._agent.network.is_unavailable else config
         agent = self._agent
         sandboxes = agent.state.task_sandboxes
         return partition.while_cut_off(
