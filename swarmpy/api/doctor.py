@@ -12,27 +12,31 @@ from swarmpy.api.render import Json
 from swarmpy.api.summary import problem_row
 from swarmpy.model import decoding
 from swarmpy.model.calls import Empty
+from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Node
 from swarmpy.model.specs import SECOND
+from swarmpy.model.streams.disks import USAGE, NodeUsage
 from swarmpy.model.streams.doctor import EXAMINE, Time
 from swarmpy.plan import levels
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.problem_types import Facts, Problem
 from swarmpy.plan.problems import survival
 from swarmpy.plan.problems.hosts import Answers, Offset, host_problems
+from swarmpy.plan.problems.memory import MemoryUse
 from swarmpy.plan.problems.registry import find_problems, worst_first
 from swarmpy.plan.problems.risks import RISKS
 from swarmpy.plan.problems.services import StatusCache
 from swarmpy.plan.rules import Rules
 from swarmpy.plan.types import IncrementalWork
+from swarmpy.plan.volumes.waits import listed
 from swarmpy.ports import Clock, ControlPlane
 from swarmpy.state.cluster_state import ClusterState
-from swarmpy.streams.calls import open_call, supports
+from swarmpy.streams.calls import call_node, open_call, supports
 from swarmpy.streams.fan_out import ask_each
 
 TIME_SLICE = 0.005
 """Seconds of computing before other work gets a turn on the event loop."""
-CAVEAT = "Losses are simulated with reservations, not real use of CPU and memory. Nothing was changed."
+CAVEAT = "Losses are simulated with reservations and current memory use, not CPU use. Nothing was changed."
 
 T = TypeVar("T")
 
@@ -44,12 +48,13 @@ async def report(control: ControlPlane, clock: Clock, rules: Rules, without: Seq
     cache = StatusCache()
     facts = Facts(max(wall, state.at), wall, state, managers.leader, managers.reachable, cache.statuses)
     nodes = list({node.id: node for node in (lookup.node(state, name) for name in without)}.values())
+    use, unmeasured = await _measure_memory(control, state, nodes or list(state.nodes))
     if nodes:
-        problems = await _in_slices(survival.without(facts, nodes))
+        problems = await _in_slices(survival.without(facts, nodes, use))
     else:
         answers, problems, dns_risks = await asyncio.gather(
             _ask_nodes(control, clock, state),
-            _in_slices(examine(facts, cache, rules)),
+            _in_slices(examine(facts, cache, rules, use)),
             _check_dns(state, rules),
         )
         problems += host_problems(state, answers)
@@ -60,18 +65,18 @@ async def report(control: ControlPlane, clock: Clock, rules: Rules, without: Seq
         "without": [node.hostname for node in nodes],
         "nodes": len(state.nodes),
         "services": len(state.services),
-        "caveat": CAVEAT,
+        "caveat": f"{CAVEAT} Memory use is unknown on {unmeasured}." if unmeasured else CAVEAT,
     }
 
 
-def examine(facts: Facts, cache: StatusCache, rules: Rules) -> survival.Steps:
+def examine(facts: Facts, cache: StatusCache, rules: Rules, use: MemoryUse) -> survival.Steps:
     """Return all that follows from the cluster state. `cache` holds the statuses of `facts`."""
     yield from cache.refresh(facts.now, facts.state)
     problems: list[Problem] = find_problems(facts, rules)
     for source in (*RISKS, *rules.risks):
         yield
         problems += source(facts)
-    return problems + (yield from survival.each_node(facts))
+    return problems + (yield from survival.each_node(facts, use))
 
 
 async def _in_slices(steps: Generator[None, None, T]) -> T:
@@ -82,6 +87,30 @@ async def _in_slices(steps: Generator[None, None, T]) -> T:
             await asyncio.sleep(0)
             since = time.monotonic()
     return work.result
+
+
+async def _measure_memory(
+    control: ControlPlane, state: ClusterState, lost: Sequence[Node]
+) -> tuple[MemoryUse, str]:
+    """Measure all nodes, and the tasks of the `lost` ones. Also name the nodes that did not report."""
+    hosts: dict[str, NodeUsage] = {}
+
+    async def ask(node: Node) -> str:
+        if not supports(node, USAGE):
+            return "the node is too old"
+        hosts[node.id] = await call_node(control.open_stream, node, USAGE, Empty())
+        return ""
+
+    tasks = (task for node in filter(is_reachable, lost) for task in state.tasks_on(node.id))
+    failures, usage = await asyncio.gather(
+        ask_each(filter(is_reachable, state.nodes), ask),
+        control.usage(state, [task for task in tasks if task.status.state == TaskState.RUNNING]),
+    )
+    sizes = {
+        key: max(0, sample.counters.memory_bytes - sample.counters.cache_bytes)
+        for key, sample in usage.samples.items()
+    }
+    return MemoryUse(hosts, sizes), listed(state.nodes[key].hostname for key in failures | usage.missing)
 
 
 async def _check_dns(state: ClusterState, rules: Rules) -> list[Problem]:

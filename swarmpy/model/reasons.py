@@ -14,6 +14,7 @@ class ProblemReason(StrEnum):
     # What the loss of nodes would do:
     LOSES_QUORUM = "loses-quorum"
     LOSES_DATA = "loses-data"
+    LACKS_MEMORY = "lacks-memory"
     DEGRADED = "degraded"
     STAYS_DOWN = "stays-down"
     DOWN_WITHOUT_QUORUM = "down-without-quorum"

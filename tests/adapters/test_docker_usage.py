@@ -30,3 +30,18 @@ def test_memory_excludes_the_inactive_file_cache(memory: dict[str, Any], expecte
     assert counters_from_stats(STATS | {"memory_stats": memory}) == Counters(
         at=1_500_000_000, cpu_time=42, memory_bytes=expected, network_rx_bytes=11, network_tx_bytes=22, pids=3
     )
+
+
+@pytest.mark.parametrize(
+    "details",
+    [
+        pytest.param(
+            {"total_inactive_file": 30, "total_active_file": 40, "active_file": 5, "cache": 90}, id="v1"
+        ),
+        pytest.param({"inactive_file": 30, "active_file": 35, "slab_reclaimable": 5, "shmem": 20}, id="v2"),
+    ],
+)
+def test_the_remaining_cache_is_reported_without_shared_memory(details: dict[str, int]) -> None:
+    counters = counters_from_stats(STATS | {"memory_stats": {"usage": 100, "stats": details}})
+    assert counters is not None
+    assert (counters.memory_bytes, counters.cache_bytes) == (70, 40)

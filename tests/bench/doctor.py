@@ -17,6 +17,7 @@ from swarmpy.model.lifecycle import TaskState
 from swarmpy.plan.admission.tasks import apply_status
 from swarmpy.plan.pipeline.reconcile import Planner
 from swarmpy.plan.problem_types import Facts
+from swarmpy.plan.problems.memory import MemoryUse
 from swarmpy.plan.problems.services import StatusCache
 from swarmpy.plan.types import IncrementalWork
 from swarmpy.state.changes import Put
@@ -72,7 +73,10 @@ def measure(cluster: PlanHarness) -> tuple[float, float, int]:
     cache = StatusCache()
     work = IncrementalWork(
         examine(
-            Facts(cluster.now, cluster.now, cluster.state, None, frozenset(), cache.statuses), cache, RULES
+            Facts(cluster.now, cluster.now, cluster.state, None, frozenset(), cache.statuses),
+            cache,
+            RULES,
+            MemoryUse(),
         )
     )
     marks = [time.process_time()]

@@ -19,6 +19,8 @@ def counters_from_stats(stats: Mapping[str, Any]) -> Counters | None:
     used = int(memory.get("usage", 0))
     # cgroup v1 has both keys, and only the first includes child groups.
     inactive = int(details.get("total_inactive_file", details.get("inactive_file", 0)))
+    # tmpfs and shared memory count as neither kind of file.
+    active = int(details.get("total_active_file", details.get("active_file", 0)))
     interfaces = (stats.get("networks") or {}).values()
     return Counters(
         at=parse_timestamp(stats["read"]),
@@ -27,4 +29,5 @@ def counters_from_stats(stats: Mapping[str, Any]) -> Counters | None:
         network_rx_bytes=sum(int(item.get("rx_bytes", 0)) for item in interfaces),
         network_tx_bytes=sum(int(item.get("tx_bytes", 0)) for item in interfaces),
         pids=int((stats.get("pids_stats") or {}).get("current", 0)),
+        cache_bytes=active + int(details.get("slab_reclaimable", 0)),
     )

@@ -14,6 +14,7 @@ from swarmpy.model.reasons import ProblemReason
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.pipeline.reconcile import Planner
 from swarmpy.plan.problem_types import Facts, Problem, Severity
+from swarmpy.plan.problems.memory import MemoryUse, shortages
 from swarmpy.plan.problems.nodes import majority, manager_role, managers_of
 from swarmpy.plan.releases.history import stack_of
 from swarmpy.plan.volume_lifecycle.notes import left_behind
@@ -32,7 +33,10 @@ _LABELS = {
     ProblemReason.DEGRADED: "Would be degraded",
     ProblemReason.STAYS_DOWN: "Would stay down",
     ProblemReason.DOWN_WITHOUT_QUORUM: "Would stay down",
+    ProblemReason.LACKS_MEMORY: "Would run out of memory",
 }
+_MEMORY_FIX = "add memory or a node; if another node has room, steer the services there with --reserve-memory"
+_UNMEASURED = MemoryUse()
 _VOLUME_CAUSE = "volume"
 _CAUSES: dict[status_text.PendingReason, tuple[str, str]] = {
     "resources": ("no room", "add a node, or lower the reservations"),
@@ -46,7 +50,7 @@ _CAUSES: dict[status_text.PendingReason, tuple[str, str]] = {
 
 @dataclass(frozen=True, slots=True)
 class _Damage:
-    """What one loss does to a service, or to the quorum."""
+    """What one loss does to a service, or to the cluster."""
 
     service: Service | None
     severity: Severity
@@ -59,12 +63,13 @@ class _Damage:
 Steps = Generator[None, None, list[Problem]]
 
 
-def each_node(facts: Facts) -> Steps:
+def each_node(facts: Facts, use: MemoryUse = _UNMEASURED) -> Steps:
     """Return what the loss of any one node would do. The caller can do other work at each `yield`.
 
-    Waiting for a volume is only a warning here, because that is how a database protects its data.
+    Waiting for a volume is only a warning here, because that is how a database protects its data. So is a
+    lack of memory, which changes with the load.
     """
-    simulation = _Simulation(facts)
+    simulation = _Simulation(facts, use)
     grouped: dict[tuple[str, str, str], list[tuple[Node, _Damage]]] = {}
     for node in facts.state.nodes:
         if not is_reachable(node):
@@ -77,16 +82,15 @@ def each_node(facts: Facts) -> Steps:
     for found in grouped.values():
         (first, damage), names = found[0], listed(node.hostname for node, _ in found)
         where = f"without any one of {names}; without {first.hostname}" if found[1:] else f"without {names}"
-        problems.append(
-            _problem(damage, where, "warning" if damage.cause == _VOLUME_CAUSE else damage.severity)
-        )
+        is_mild = damage.cause == _VOLUME_CAUSE or damage.reason == ProblemReason.LACKS_MEMORY
+        problems.append(_problem(damage, where, "warning" if is_mild else damage.severity))
     return problems
 
 
-def without(facts: Facts, nodes: Sequence[Node]) -> Steps:
+def without(facts: Facts, nodes: Sequence[Node], use: MemoryUse = _UNMEASURED) -> Steps:
     """Return what the loss of all these nodes at once would do."""
     where = f"without {listed(node.hostname for node in nodes)}"
-    damages = yield from _Simulation(facts).lose(nodes)
+    damages = yield from _Simulation(facts, use).lose(nodes)
     return [_problem(damage, where, damage.severity) for damage in damages]
 
 
@@ -110,7 +114,8 @@ def _problem(damage: _Damage, where: str, severity: Severity) -> Problem:
 class _Simulation:
     """Plans one loss after another. They share a planner, which then looks only at what differs."""
 
-    def __init__(self, facts: Facts) -> None:
+    def __init__(self, facts: Facts, use: MemoryUse = _UNMEASURED) -> None:
+        self._use = use
         self._facts = facts
         self._planner = Planner()
 
@@ -128,10 +133,14 @@ class _Simulation:
         for task in (task for node in nodes for task in before.tasks_on(node.id) if _serves(before, task)):
             lost.setdefault(task.service_id, []).append(task)
         damages = [quorum] if quorum else []
+        moves: list[tuple[Task, str]] = []
         for key, tasks in lost.items():
             if (service := before.services.get(key)) is not None and not service.view.is_job:
                 damages += _damage(after, service, tasks, has_quorum=quorum is None)
+                moves += _moves(after, tasks)
                 yield
+        for name, detail in shortages(before, self._use, moves):
+            damages.append(_Damage(None, "critical", ProblemReason.LACKS_MEMORY, name, detail, _MEMORY_FIX))
         return damages
 
     def _lost_quorum(self, nodes: Sequence[Node]) -> _Damage | None:
@@ -171,6 +180,14 @@ def _serves(state: ClusterState, task: Task) -> bool:
     is_placed = TaskState.ASSIGNED <= task.status.state <= TaskState.RUNNING
     is_wanted = task.desired <= TaskState.RUNNING and not task.only_pulls and not task.is_canary
     return is_placed and is_wanted and is_reachable(state.nodes.get(task.node_id))
+
+
+def _moves(state: ClusterState, lost: list[Task]) -> Iterator[tuple[Task, str]]:
+    """Yield those of a service's lost tasks whose replacement has yet to start, each with that one's node."""
+    slots = {task.slot_key: task for task in lost}
+    for task in (state.task_map_of(lost[0].service_id) or {}).values():
+        if task.slot_key in slots and task.status.state < TaskState.RUNNING and _serves(state, task):
+            yield slots[task.slot_key], task.node_id
 
 
 def _damage(

@@ -32,7 +32,7 @@ async def test_without_asks_about_those_nodes_and_changes_nothing(rig, doctor):
     code, text = await doctor("--cluster", "--without", "host3", "host2")
     assert (code, text.splitlines()[0]) == (1, "CRITICAL  web: Would stay down: constraint")
     assert "without host2, host3, 0 of 2 tasks would run" in text
-    assert "reservations, not real use" in text
+    assert "Memory use is unknown on host1, host2, host3." in text
     code, text = await doctor("--without", "host3")
     assert (code, text.splitlines()[0]) == (0, "Every service would keep running without host3.")
     assert await doctor("--without", "nowhere") == (1, "Error response from daemon: node nowhere not found\n")
@@ -50,7 +50,9 @@ async def test_nodes_report_their_clocks_and_findings(rig, doctor):
     tar = {"check": "tar", "status": "warning", "message": "no \x1b[2Jtar", "fix": "Install it."}
 
     @asynccontextmanager
-    async def open_stream(node, _kind, _params):
+    async def open_stream(node, kind, _params):
+        if kind != "doctor":
+            raise TimeoutError
         skew = 0 if node.hostname == "host1" else 600 * SECOND  # the manager's own clock is the wrong one
         replies = iter([{"now": rig.clock.now() + skew}, {"findings": [tar, {**tar, "status": "ok"}]}])
 

@@ -6,6 +6,7 @@ import hashlib
 import hmac
 import json
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -327,3 +328,42 @@ def _publish(cluster: Cluster, image: str, name: str) -> None:
     cluster.engine("pull", "-q", image, node="m1")
     cluster.engine("tag", image, name, node="m1")
     cluster.engine("push", "-q", name, node="m1")
+
+
+@pytest.mark.parametrize("site", [1], indirect=True)
+def test_builds_and_the_doctor_count_on_the_memory_that_a_node_can_spare(site: Site, tmp_path: Path) -> None:
+    def set_available(mebibytes: int) -> None:
+        with meminfo.open("r+") as file:  # the daemon never finds it empty
+            file.write(f"MemTotal: {1000 << 10} kB\nMemAvailable: {mebibytes << 10:9} kB\nSwapFree: 0 kB\n")
+
+    meminfo = tmp_path / "meminfo"
+    meminfo.touch()
+    set_available(328)
+    for name in ("m1", "w1"):
+        site.cluster.exec_on(name, "mount", "--bind", str(meminfo), "/proc/meminfo")
+    compose = "services: {web: {build: ., stop_grace_period: 1s, deploy: {update_config: {monitor: 1s}}}}"
+    site.project.push("First", {"compose.yaml": compose, "Dockerfile": f"FROM {WEB_1}\n"})
+    site.follow("shop")
+    hungry = f"FROM {WEB_1}\nRUN busybox dd if=/dev/zero of=/dev/null count=1 bs="
+    commit = site.project.push("Waits", {"Dockerfile": f"{hungry}200M\n"})
+    wait_until(
+        lambda: "125 MiB of memory" in str(site.rows("stack", "builds", "shop")), 90, "the commit waits"
+    )
+    set_available(900)
+    assert "limited to 672 MiB" in site.ended("shop", commit, "succeeded")
+    commit = site.project.push("Never fits", {"Dockerfile": f"{hungry}800M\n"})
+    site.ended("shop", commit, "failed")
+    site.notified("the build needs more than 672 MiB of memory")
+
+    site.run("node", "update", "--availability", "pause", "m1")
+    site.run(
+        "service", "create", "-d", "--name", "cache", f"--mount=type=bind,src={tmp_path},dst=/disk", WEB_1
+    )
+    site.cluster.wait_running("cache", 1)
+    site.run("node", "update", "--availability", "active", "m1")
+    fill = "busybox dd if=/dev/zero bs=1M count=40"
+    site.run("exec", "cache", "sh", "-ec", f"{fill} >/dev/shm/a; cd /disk; {fill} >a; busybox md5sum a a a")
+    assert "Every service would keep running" in site.run("doctor", "--without", "w1")
+    set_available(80)
+    report = site.run("doctor", "--without", "w1", status=1)
+    assert re.search(r"m1 would get .*\(cache 4\d MiB.*has room for 30 MiB", report)

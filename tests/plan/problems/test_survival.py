@@ -6,7 +6,9 @@ import pytest
 from msgspec.structs import replace
 
 from swarmpy.model.lifecycle import NodeState
+from swarmpy.model.streams.disks import NodeUsage
 from swarmpy.plan.problems import survival
+from swarmpy.plan.problems.memory import MemoryUse
 from swarmpy.plan.types import run_to_completion
 from swarmpy.state.changes import Put
 from tests.plan.harness import GIB, PlanHarness, make_node, spec
@@ -98,3 +100,26 @@ def test_the_prediction_is_what_happens_when_the_node_is_lost(seed):
         assert predicted == {
             key for key in running if running[key] - {task.slot for task in cluster.running(key)}
         }
+
+
+@pytest.mark.parametrize(
+    ("text", "available", "is_short"),
+    [
+        pytest.param(spec("web", 3), 1300, False, id="room for one more"),
+        pytest.param(spec("web", 3), 1100, True, id="no margin"),
+        pytest.param(spec("web", 6), 1300, False, id="spread over both"),
+        pytest.param(spec("web", 12), 1300, True, id="two more for each"),
+        pytest.param(spec("web", None), 0, False, id="global"),
+        pytest.param(stateful(), 0, False, id="waits for its volume"),
+    ],
+)
+def test_memory_is_compared_where_the_tasks_would_go(text, available, is_short):
+    cluster = VolumeHarness(new=True)
+    cluster.deploy(text)
+    usage = NodeUsage(memory_total_bytes=4 * GIB, memory_used_bytes=4 * GIB - (available << 20))
+    use = MemoryUse(
+        dict.fromkeys(cluster.state.nodes.rows, usage), {task.id: GIB for task in cluster.state.tasks}
+    )
+    problems = run_to_completion(survival.each_node(facts_of(cluster), use))
+    severities = {problem.severity for problem in problems if problem.reason == "lacks-memory"}
+    assert severities == ({"warning"} if is_short else set())
