@@ -45,6 +45,7 @@ from swarmpy.adapters.linux.sandboxes import MountWatcher
 from swarmpy.adapters.linux.sockets import ProcSockets
 from swarmpy.adapters.linux.systemd import ReadinessNotifier
 from swarmpy.adapters.linux.task_mounts import ProtocolFactory, TmpfsMounts, remove_all_mounts
+from swarmpy.adapters.log_stream import LogStream
 from swarmpy.adapters.nftables import NftBalancer, NftFirewall, NftMesh
 from swarmpy.adapters.nftables.dns_bypass import DnsBypassBalancer
 from swarmpy.adapters.nftables.listeners import can_redirect
@@ -67,7 +68,8 @@ from swarmpy.features.checkpoints.adapter import make_checkpoint_ports
 from swarmpy.features.checkpoints.feature import Checkpoints
 from swarmpy.features.disks.adapter.resources import ProcResources
 from swarmpy.features.disks.adapter.storage import DockerStorage
-from swarmpy.features.disks.feature import Disks
+from swarmpy.features.disks.adapter.tester import FileTester
+from swarmpy.features.disks.feature import DiskFailures, Disks
 from swarmpy.features.disks.port import DiskPorts
 from swarmpy.features.git.adapter import make_ports as make_git_ports
 from swarmpy.features.git.feature import Git
@@ -85,6 +87,7 @@ from swarmpy.features.notifications.feature import Notifications
 from swarmpy.features.oneoff.adapter import EngineConsoles
 from swarmpy.features.oneoff.feature import OneOffs
 from swarmpy.features.replication.adapter.host import DrbdHost
+from swarmpy.features.replication.adapter.space import STORAGE
 from swarmpy.features.replication.feature import Replication
 from swarmpy.features.routes.adapter.acme import AcmeClient
 from swarmpy.features.routes.adapter.proxy.host import HAProxyHost
@@ -124,6 +127,7 @@ logger = logging.getLogger("swarmpy")
 STATE_DIR = "/var/lib/swarmpy"
 SOCKET = "/run/swarmpy/swarmpy.sock"
 ENGINE = "unix:///var/run/docker.sock"
+STDERR = 2
 READY_TIMEOUT = 20.0
 """Maximum seconds that the Engine's startup at boot waits for this node's network driver."""
 NICENESS = -10
@@ -213,6 +217,7 @@ class SystemDependencies:
         return [
             Images(images),
             space,
+            DiskFailures(FileTester(self._state_dir, ["volumes", STORAGE])),
             Routes(proxies, AcmeClient()),
             Addresses(dns=DnsClient(), vrrp=KeepalivedHost()),
             WireGuard(make_tunnels, lambda: has_interface(DEVICE)),
@@ -576,7 +581,7 @@ def main(argv: list[str] | None = None) -> int:
     """Run `swarmpy daemon`."""
     options = parser().parse_args(argv)
     devices = _allowed_devices(options)
-    handler = logging.StreamHandler(sys.stderr)
+    handler = logging.StreamHandler(LogStream(STDERR))
     handler.setFormatter(EscapingFormatter("%(asctime)s %(levelname)s %(name)s: %(message)s"))
     logging.basicConfig(level=options.log_level.upper(), handlers=[handler])
     logging.getLogger("aiohttp.access").setLevel(logging.WARNING)

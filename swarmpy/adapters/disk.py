@@ -22,6 +22,26 @@ _DIR_FLAGS = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
 _TEMP_SUFFIX = ".tmp"
 
 
+class DiskThread:
+    """One thread for blocking calls, which starts at its first use."""
+
+    def __init__(self) -> None:
+        self._pool: ThreadPoolExecutor | None = None
+
+    async def run(self, job: Callable[[], T]) -> T:
+        """Run `job`, in submission order. Raises OSError if the thread cannot start."""
+        if self._pool is None:
+            self._pool = _start_worker()
+        return await asyncio.get_running_loop().run_in_executor(self._pool, job)
+
+    def close(self) -> None:
+        """Wait for submitted jobs and stop the thread."""
+        pool = self._pool
+        self._pool = None
+        if pool is not None:
+            pool.shutdown(wait=True)
+
+
 class FileDisk:
     """Files below `root`, with one worker thread that `close` stops.
 
@@ -31,7 +51,7 @@ class FileDisk:
 
     def __init__(self, root: str | os.PathLike[str]) -> None:
         self._root = os.fspath(root)
-        self._pool: ThreadPoolExecutor | None = None
+        self._thread = DiskThread()
         self._append_file: tuple[str, int] | None = None
         os.makedirs(root, mode=_DIR_MODE, exist_ok=True)
 
@@ -153,16 +173,11 @@ class FileDisk:
 
     async def run_blocking(self, job: Callable[[], T]) -> T:
         """Run `job` on the worker thread, in submission order. Raises OSError if the thread cannot start."""
-        if self._pool is None:
-            self._pool = _start_worker()
-        return await asyncio.get_running_loop().run_in_executor(self._pool, job)
+        return await self._thread.run(job)
 
     def close(self) -> None:
         """Wait for submitted jobs and stop the worker."""
-        pool = self._pool
-        self._pool = None
-        if pool is not None:
-            pool.shutdown(wait=True)
+        self._thread.close()
         self.close_files()
 
     # -------------------------------------------------- paths

@@ -17,6 +17,8 @@ T = TypeVar("T")
 
 INITIAL_DELAY, MAX_DELAY = 0.5, 60.0
 """Bounds in seconds of the delay, which doubles after each failure."""
+SAVE_WAIT = 2.0
+"""Seconds for which a loop waits for its disk."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,6 +34,8 @@ class Backoff:
     def __init__(self, logger: logging.Logger) -> None:
         self._logger = logger
         self._failures: dict[str, _Failure] = {}
+        self._late_saves: dict[str, tuple[asyncio.Task[bool], object]] = {}
+        """By label, the write whose result no caller has got yet, and its value."""
 
     def record_failure(self, key: str, message: str) -> float:
         """Record a failure for `key` and return the delay in seconds before the next attempt."""
@@ -60,9 +64,30 @@ class Backoff:
         self._failures.clear()
 
     async def save(self, label: str, disk: Disk, write: Callable[[Disk, T], None], value: T) -> bool:
-        """Persist `value` with `write` unless `label` is backing off. Return whether it was saved."""
+        """Persist `value` with `write` unless `label` is backing off. Return whether it was saved.
+
+        A hung disk must not stop the caller's loop. After `SAVE_WAIT`, the write goes on in the background,
+        and calls return False at once until it has ended.
+        """
+        if label in self._late_saves:
+            task, written = self._late_saves[label]
+            if not task.done():
+                return False
+            del self._late_saves[label]
+            if task.result() and written == value:
+                return True
         if self.is_backing_off(label):
             return False
+        task = asyncio.create_task(self.save_and_wait(label, disk, write, value), name="save")
+        self._late_saves[label] = (task, value)
+        await asyncio.wait([task], timeout=SAVE_WAIT)
+        if not task.done():
+            return False
+        self._late_saves.pop(label, None)
+        return task.result()
+
+    async def save_and_wait(self, label: str, disk: Disk, write: Callable[[Disk, T], None], value: T) -> bool:
+        """Persist `value` now, however long that takes. Return whether it was saved."""
         try:
             await disk.run_blocking(lambda: write(disk, value))
         except OSError as error:

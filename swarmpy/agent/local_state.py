@@ -41,6 +41,8 @@ class LocalState:
     """Whether writes to any of them are waiting for the other copy."""
     builds: list[Callable[[str], None]] = field(default_factory=list)
     """For each running build, oldest first, what ends it with a reason. Whoever calls one removes it."""
+    has_suspect_disk: bool = False
+    """Whether a test write to a disk has just failed or is late. That is not yet a failure of the disk."""
 
     standalone_sandboxes: dict[str, Sandbox] = field(default_factory=dict)
     """Network namespaces of running standalone containers, by ID."""

@@ -4,7 +4,7 @@ from functools import partial
 
 from swarmpy.features.addresses.feature import Addresses
 from swarmpy.features.checkpoints.feature import Checkpoints
-from swarmpy.features.disks.feature import Disks
+from swarmpy.features.disks.feature import DiskFailures, Disks
 from swarmpy.features.git.feature import Git
 from swarmpy.features.history.feature import Charts, History
 from swarmpy.features.images.feature import Images
@@ -23,6 +23,7 @@ from swarmpy.plan.access.admission import admit_step
 FEATURES = [
     Images,
     Disks,
+    DiskFailures,
     Routes,
     Addresses,
     WireGuard,

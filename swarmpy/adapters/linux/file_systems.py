@@ -1,4 +1,4 @@
-"""The type of a path's file system. Unlike `statfs`, the mount table tells ext2, ext3 and ext4 apart."""
+"""File systems as the mount table lists them. Unlike `statfs`, it tells ext2, ext3 and ext4 apart."""
 
 from __future__ import annotations
 
@@ -18,3 +18,11 @@ def file_system_type(path: Path) -> str:
         if line.startswith(f"{mount_id} "):
             return line.partition(" - ")[2].split()[0].removeprefix("fuse.")
     return ""
+
+
+def mount_sources() -> dict[Path, str]:
+    """Return the device of each mount point. This touches no disk."""
+    rows = (
+        line.split(" ") for line in Path("/proc/self/mounts").read_text(errors="replace").split("\n") if line
+    )
+    return {Path(point.replace("\\040", " ")): source for source, point, *_ in rows}

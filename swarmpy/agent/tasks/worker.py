@@ -285,8 +285,10 @@ class Worker:
 
     async def save_now(self) -> None:
         """Write the journal. If that fails, it is retried like any other write."""
-        self.save_soon()
-        await self._save()
+        if not await self._backoff.save_and_wait(
+            "task journal", self._disk, journal.save, self._saved_state()
+        ):
+            self.save_soon()
 
     # ------------------------------------------------------------ reconciliation loop
 
@@ -559,10 +561,12 @@ class Worker:
         if not self._unsaved:
             return
         self._unsaved = False
-        managers = tuple(ManagerPeer(*manager) for manager in self._session.managers)
-        saved = journal.build_saved_state(self.tasks, managers)
-        if not await self._backoff.save("task journal", self._disk, journal.save, saved):
+        if not await self._backoff.save("task journal", self._disk, journal.save, self._saved_state()):
             self._unsaved = True
+
+    def _saved_state(self) -> journal.SavedState:
+        managers = tuple(ManagerPeer(*manager) for manager in self._session.managers)
+        return journal.build_saved_state(self.tasks, managers)
 
     def container_of(self, task_id: str) -> Container | None:
         """Return the task's container from the last listing, or None."""

@@ -1,4 +1,4 @@
-"""Connects the care of disk space to a node."""
+"""Connects the care of disk space, and the detection of failed disks, to a node."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from swarmpy.api.context import ApiContext
     from swarmpy.api.router import Handlers
     from swarmpy.features.disks.agent.monitor import DiskMonitor
-    from swarmpy.features.disks.port import DiskPorts
+    from swarmpy.features.disks.port import DiskPorts, DiskTester
     from swarmpy.features.images.port import BlobStore
     from swarmpy.manager.parts import ManagerContext, ManagerPart
     from swarmpy.plan.rules import Rules
@@ -68,3 +68,16 @@ class Disks(Feature):
         """Record what a build on this node's Engine has left, which makes that swarmpy's to remove."""
         if self._monitor is not None:
             await self._monitor.record_build(seconds, tags, steps)
+
+
+class DiskFailures(Feature):
+    """Reports a disk that fails, hangs or has turned read-only."""
+
+    def __init__(self, tester: DiskTester) -> None:
+        self._tester = tester
+
+    def agent_part(self, agent: AgentContext) -> AgentPart:
+        """Return what probes the node's disks."""
+        from swarmpy.features.disks.agent.failures import FailureMonitor
+
+        return FailureMonitor(self._tester, agent.health, agent.state)

@@ -23,6 +23,19 @@ class HostResources(Protocol):
         """Return the size of these containers' log files."""
 
 
+class DiskTester(Protocol):
+    """Makes test writes to the disks of swarmpy's state and of the Engine's data."""
+
+    def disks(self, engine_info: Mapping[str, Any]) -> Mapping[str, str]:
+        """Return a directory on each disk, by the disk's name. This waits for none of them."""
+
+    async def write(self, directory: str) -> None:
+        """Write to the directory's disk durably, however long that takes. Raises OSError."""
+
+    async def clean(self, directory: str) -> None:
+        """Delete what `write` has left, if the disk works."""
+
+
 class EngineStorage(Protocol):
     """The local Engine's images and build cache. All methods raise `EngineError`."""
 

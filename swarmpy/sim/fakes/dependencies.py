@@ -14,7 +14,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from swarmpy.adapters.raft import RaftLog, RaftSettings
 from swarmpy.features.addresses.feature import Addresses
 from swarmpy.features.checkpoints.feature import Checkpoints
-from swarmpy.features.disks.feature import Disks
+from swarmpy.features.disks.feature import DiskFailures, Disks
 from swarmpy.features.git.feature import Git
 from swarmpy.features.git.port import GitPorts
 from swarmpy.features.history.feature import Charts, History
@@ -51,6 +51,7 @@ from swarmpy.ports import (
 )
 from swarmpy.sim.fakes.channel import SimChannel, fail_future
 from swarmpy.sim.fakes.checkpoints import checkpoint_ports
+from swarmpy.sim.fakes.disk import SimDiskTester
 from swarmpy.sim.fakes.environment import SimMachine
 from swarmpy.sim.fakes.history_records import SimRecords
 from swarmpy.sim.fakes.mounts import SimMounts
@@ -192,6 +193,7 @@ class SimDependencies:
         return [
             Images(ports=None),
             Disks(ports=None, blobs=None),
+            DiskFailures(SimDiskTester(machine.storage)),
             Routes(machine.kernel.proxy, machine.sim.acme),
             Addresses(dns=machine.sim.dns),
             WireGuard(lambda: machine.tunnel, lambda: machine.tunnel.table is not None),

@@ -12,7 +12,7 @@ import errno
 import os
 import random
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
@@ -23,6 +23,9 @@ T = TypeVar("T")
 
 SECTOR_SIZE = 512
 """Size in bytes of an atomic device write."""
+
+HANG_POLL_INTERVAL = 0.25
+"""Seconds between checks whether a hung disk works again."""
 
 DiskHook = Callable[[str, str], None]
 """Called before and after each operation with ("before OP" or "after OP", path)."""
@@ -113,6 +116,10 @@ class SimStorage:
         """Latency range of a `run_blocking` job."""
         self.failing_sync = 0
         """Number of upcoming syncs that fail with EIO."""
+        self.write_error = 0
+        """The errno with which every write fails, or 0."""
+        self.hangs = False
+        """Whether all requests wait."""
         self.generation = 0
         """Number of times the disk was wiped."""
 
@@ -125,6 +132,11 @@ class SimStorage:
     def free_bytes(self) -> int:
         """Remaining capacity, in bytes."""
         return 1 << 60 if self.capacity is None else max(0, self.capacity - self.used)
+
+    def check_writable(self) -> None:
+        """Raise OSError if the disk has failed or is read-only."""
+        if self.write_error:
+            raise OSError(self.write_error, os.strerror(self.write_error))
 
     def power_cut(self) -> None:
         """Randomly lose or tear unsynced changes, and make the rest durable."""
@@ -333,6 +345,9 @@ class SimDisk:
         return await done
 
     def _run_next_job(self) -> None:
+        if self._storage.hangs:
+            asyncio.get_running_loop().call_later(HANG_POLL_INTERVAL, self._run_next_job)
+            return
         job, done = self._jobs[0]
         if done.cancelled():
             self._advance_queue()
@@ -369,6 +384,7 @@ class SimDisk:
 
     def _before_op(self, name: str, path: str, data: bytes = b"") -> None:
         self._check_alive()
+        self._storage.check_writable()
         if self._trace is not None:
             self._trace.mark(f"{name} {path} {len(data)}".encode())
         if self.hook is not None:
@@ -393,3 +409,26 @@ class SimDisk:
         file = _File()
         self._storage.change_directory(directory, (path, file))
         return file
+
+
+class SimDiskTester:
+    """`DiskTester` on a machine's only disk."""
+
+    def __init__(self, storage: SimStorage) -> None:
+        self._storage = storage
+
+    def disks(self, engine_info: Mapping[str, Any]) -> Mapping[str, str]:
+        """Return the disk."""
+        return {"/dev/sda (/)": "/"}
+
+    async def write(self, directory: str) -> None:
+        """Take as long as the disk's slowest request, and fail as it does."""
+        await asyncio.sleep(self._storage.latency[1])
+        while self._storage.hangs:  # noqa: ASYNC110  the storage outlives the event loop's processes
+            await asyncio.sleep(HANG_POLL_INTERVAL)
+        self._storage.check_writable()
+        if not self._storage.free_bytes:
+            raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+
+    async def clean(self, directory: str) -> None:
+        """Do nothing: a test write leaves no file."""

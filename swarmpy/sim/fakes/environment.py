@@ -269,6 +269,8 @@ class Simulation:
             machine.crash_after = None
             machine.storage.capacity = None
             machine.storage.failing_sync = 0
+            machine.storage.write_error = 0
+            machine.storage.hangs = False
             machine.storage.latency = SimStorage.HEALTHY_LATENCY
             machine.kernel.heal()
             machine.dockerd.heal()

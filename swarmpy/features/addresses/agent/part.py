@@ -5,10 +5,12 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
+from swarmpy.agent.backoff import Backoff
 from swarmpy.agent.parts import AgentContext, AgentPart
 from swarmpy.agent.supervision import supervise
 from swarmpy.features.addresses.agent import journal
@@ -24,6 +26,8 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
+SAVE_INTERVAL = 5.0
+"""Seconds between attempts to save the assignments."""
 RELEASE_TIMEOUT = 15.0
 """Seconds for which a shutdown or a leave waits for the addresses to be handed over."""
 
@@ -43,6 +47,7 @@ class FloatingPart(AgentPart):
         """The addresses that the host may seem to have, although they are not its own."""
         self._is_leaving = False
         self._wake = asyncio.Event()
+        self._backoff = Backoff(logger)
 
     async def restore(self) -> None:
         """Read the saved assignments, and find the instances that an earlier daemon has left running."""
@@ -66,7 +71,9 @@ class FloatingPart(AgentPart):
 
     async def _run(self) -> None:
         while True:
-            await self._wake.wait()
+            with suppress(TimeoutError):
+                async with asyncio.timeout(None if self._assigned == self._saved else SAVE_INTERVAL):
+                    await self._wake.wait()
             self._wake.clear()
             self._assign()
             reports = {address: member.report for address, member in self._members.items() if member.report}
@@ -97,12 +104,8 @@ class FloatingPart(AgentPart):
         assigned = self._assigned
         if assigned is None or assigned == self._saved:
             return
-        try:
-            await self._agent.disk.run_blocking(lambda: journal.save(self._agent.disk, assigned))
-        except OSError as error:
-            logger.warning("cannot save the floating addresses: error=%s", error)
-        else:
-            self._saved = assigned
+        is_saved = await self._backoff.save("floating addresses", self._agent.disk, journal.save, assigned)
+        self._saved = assigned if is_saved else None
 
     def describe(self, description: NodeDescription) -> NodeDescription:
         """Leave floating addresses out of the host's own, so that nothing uses one to reach this node."""
