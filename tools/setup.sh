@@ -182,10 +182,10 @@ missing_for_vagrant() {
     done
 }
 
-# They build kernel modules for User-mode Linux: tests/uml/netfilter.py
+# They build kernel modules for User-mode Linux (tests/uml/netfilter.py), and make its disks hang.
 missing_for_replication() {
     local pair
-    for pair in cc:gcc cc:libc6-dev make:make flex:flex bison:bison bc:bc xz:xz-utils; do
+    for pair in cc:gcc cc:libc6-dev make:make flex:flex bison:bison bc:bc xz:xz-utils dmsetup:dmsetup; do
         has "${pair%%:*}" || echo "${pair##*:}"
     done
 }

@@ -360,3 +360,19 @@ async def test_converts_in_both_directions(pair):
     await b.replicas.demote(ID)
     await b.replicas.remove(ID)
     assert b.read() == b"newer"
+
+
+async def test_a_test_write_waits_while_the_copy_is_frozen_and_leaves_the_volume_alone(pair):
+    a, b = pair
+    await serving(a, b)
+    await a.replicas.test_write(ID)
+    await b.replicas.disconnect(ID)
+    await until(a, lambda device: device.frozen)
+    write = asyncio.create_task(a.replicas.test_write(ID))
+    await asyncio.wait([write], timeout=A_WHILE)
+    assert not write.done()
+    await a.replicas.disconnect(ID)
+    await a.replicas.resume(ID)
+    await write
+    assert a.read() == b"1"
+    await a.replicas.demote(ID)

@@ -202,6 +202,86 @@ def test_primarys_disk_fails(cluster, writers):
         takes_over(secondary, writers)
 
 
+def failovers(manager: Node) -> str:
+    texts = (entry["text"] for entry in manager.api("/swarmpy/v1/history/timeline")["entries"])
+    return "\n".join(text for text in texts if "failed over" in text)
+
+
+def status_of(node: Node, manager: Node) -> dict[str, str]:
+    return manager.api(f"/nodes/{node.name}")["Status"]
+
+
+@pytest.mark.parametrize(
+    ("fault", "evidence"),
+    [
+        (faults.disk_hangs, "hangs"),
+        (faults.file_system_fails, "cannot be written: Input/output error"),
+        (faults.file_system_turns_read_only, "cannot be written: Read-only file system"),
+    ],
+)
+def test_primarys_whole_disk_is_lost_while_its_node_stays_ready(cluster, writers, fault, evidence):
+    primary, secondary, third = roles(cluster)
+    with fault(primary):
+        takes_over(secondary, writers)
+        status = status_of(primary, third)
+        assert status["State"] == "ready"
+        assert f"(/var/lib) {evidence}" in status["Message"]
+        assert evidence in failovers(third)
+    assert roles(cluster)[:2] == (secondary, primary)
+    wait_for("the old task to stop", lambda: not primary.run("docker ps -q"))
+    wait_for("the problem to end", lambda: "disk" not in status_of(primary, third).get("Message", ""))
+
+
+def test_engine_hangs_in_the_stop(cluster, writers):
+    primary, secondary, third = roles(cluster)
+    with faults.engine_frozen(cluster, primary, secondary):
+        third.run(f"swarmpy volume use --node {secondary.name} {VOLUME}")
+        takes_over(secondary, writers)
+        assert "did not stop within its grace period" in failovers(third)
+    assert roles(cluster)[:2] == (secondary, primary)
+    wait_for("the old task to stop", lambda: not primary.run("docker ps -q"))
+
+
+def test_volume_turns_read_only(cluster, writers):
+    primary, secondary, third = roles(cluster)
+    primary.run("echo test | tee /sys/fs/ext4/drbd*/trigger_fs_error")
+    wait_for("the failover, which may back off", lambda: secondary.drbd().primary, 400)
+    writers.check()
+    assert "a test write on the volume failed: Read-only file system" in failovers(third)
+    assert roles(cluster)[:2] == (secondary, primary)
+
+
+def test_nothing_moves_while_both_disks_hang(cluster, writers):
+    """The third node is the only manager meanwhile, so that there is a leader which could decide."""
+    primary, secondary, third = roles(cluster)
+    container = primary.run("docker ps -q")
+    for node in (primary, secondary):
+        wait_for("the command", lambda node=node: third.run(f"swarmpy node demote {node.name}"))
+        wait_for("the demotion", lambda node=node: not node.api("/info")["Swarm"]["ControlAvailable"])
+    with faults.disk_hangs(secondary), faults.disk_hangs(primary):
+        time.sleep(50)
+        assert all("hangs" in status_of(node, third)["Message"] for node in (primary, secondary))
+        assert current_copies(third) == {primary.name, secondary.name}
+    writers.check()
+    third.run(f"swarmpy node promote {primary.name} {secondary.name}")
+    assert roles(cluster)[:2] == (primary, secondary)
+    assert primary.run("docker ps -q") == container
+    wait_for("the promotion", lambda: secondary.api("/nodes"))
+
+
+def test_busy_disks_are_no_failure(cluster):
+    primary, secondary, _ = roles(cluster)
+    evidence = "docker ps -q; grep -c 'reported: kind=disk-failure' /run/out/daemon.log || true"
+    before = [node.run(evidence) for node in (primary, secondary)]
+    fill = "while :; do dd if=/dev/zero of=/var/lib/busy bs=1M count=300 conv=fsync; done"
+    primary.run(
+        f"rm -f /run/stop; {python(WRITER, f'/var/lib/docker/volumes/{VOLUME}/_data')} >/dev/null 2>&1 &"
+    )
+    on_each((primary, secondary), lambda node: node.run(f"timeout 60 sh -c '{fill}'; rm /var/lib/busy"))
+    primary.run("touch /run/stop")
+    assert [node.run(evidence) for node in (primary, secondary)] == before
+
+
 def test_copy_whose_disk_failed_is_not_promoted_even_after_a_reboot(cluster, writers):
     primary, secondary, third = roles(cluster)
     with failed_disk(secondary):

@@ -1,11 +1,12 @@
 """The faults of `tests.faults` that leave a machine running, for nodes with their own kernels.
 
-Each lasts as long as its block. It gets the cluster, its target, and the node of the other copy.
+Each lasts as long as its block. Each of `ALL` gets the cluster, its target, and the node of the other copy.
 """
 
 from __future__ import annotations
 
 import subprocess
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 
@@ -82,6 +83,30 @@ def clock_jumps(cluster: Cluster, node: Node, peer: Node):
 def disk_full(cluster: Cluster, node: Node, peer: Node):
     fill = "for size in 64M 1M 4K; do while fallocate -l $size $(mktemp -p /var/lib/filler); do :; done; done"
     return _between(node, f"mkdir /var/lib/filler; {fill}", "rm -r /var/lib/filler")
+
+
+def disk_hangs(node: Node):
+    suspend = "dmsetup --noudevsync suspend --nolockfs --noflush disk"
+    return _between(node, suspend, "dmsetup --noudevsync resume disk")
+
+
+@contextmanager
+def _until_reboot(node: Node, command: str) -> Iterator[None]:
+    node.run(command)
+    yield
+    node.power_off()
+    node.boot()
+
+
+def file_system_fails(node: Node):
+    """Every access fails with EIO after EXT4_IOC_SHUTDOWN."""
+    code = 'import fcntl, os; fcntl.ioctl(os.open("/var/lib", 0), 0x8004587D, bytes([2, 0, 0, 0]))'
+    return _until_reboot(node, f"{sys.executable} -IS -c '{code}'")
+
+
+def file_system_turns_read_only(node: Node):
+    error = "echo test >/sys/fs/ext4/dm-0/trigger_fs_error"
+    return _until_reboot(node, f"mount -o remount,errors=remount-ro /var/lib && {error}")
 
 
 ALL = (

@@ -12,7 +12,6 @@ for directory in /run /opt /dev/shm /usr/local/sbin; do mount -t tmpfs -o mode=7
 chmod 1777 /dev/shm
 mkdir -p /run/lock /run/tmp /run/out /run/etc/upper /run/etc/work /run/uml/lib
 mount -t hostfs none /run/out -o "$OUT"
-mount /dev/ubda /var/lib
 mount --make-rshared /
 
 ln -s "$MODULES" /run/uml/lib/modules
@@ -22,6 +21,10 @@ printf '#!/bin/sh\nexec %s -m swarmpy "$@"\n' "$PYTHON" >/usr/local/sbin/swarmpy
 chmod 755 /usr/local/sbin/*
 echo /usr/local/sbin/modprobe >/proc/sys/kernel/modprobe
 modprobe -a overlay ipv6 bridge br_netfilter veth vxlan nf_tables nf_conntrack_netlink ip_vs ip_vs_rr ip_vs_wrr
+# Through the device mapper, a test can make the disk hang below its file system.
+modprobe dm-mod
+dmsetup --noudevsync create disk --table "0 $(blockdev --getsz /dev/ubda) linear /dev/ubda 0"
+mount /dev/dm-0 /var/lib || exit
 mount -t overlay overlay -o lowerdir=/etc,upperdir=/run/etc/upper,workdir=/run/etc/work /etc || exit
 for program in iptables ip6tables; do
     for suffix in "" -save -restore; do ln -sf /usr/sbin/$program-legacy$suffix /etc/alternatives/$program$suffix; done

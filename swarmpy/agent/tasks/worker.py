@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Protocol
 
@@ -338,7 +338,7 @@ class Worker:
         self._just_finished.clear()
         created_before = self._just_created.copy()
         try:
-            with _call_if_slow(ENGINE_SLOW_THRESHOLD, lambda: self._on_engine_status(ENGINE_SLOW_MESSAGE)):
+            with _run_if_slow(ENGINE_SLOW_THRESHOLD, self._watch_hung_engine):
                 containers = await self._engine.containers([f"{CLUSTER_LABEL}={self._cluster_id}"])
         except EngineError as error:
             if self._containers is not None:
@@ -346,9 +346,7 @@ class Worker:
             self._on_engine_status(str(error))
             self._containers = None
             self._trigger.stale = True
-            for key in await self._exits.exited_tasks(p.finite_task_ids(self.tasks)):
-                if key in self.tasks and self.tasks[key].status.state not in TERMINAL:
-                    self._dispatch(p.report_lost_exit(self._clock.now(), self.tasks[key]))
+            await self._report_lost_exits()
             return
         self._on_engine_status("")
         self._containers = await self._exits.update(to_container(container) for container in containers)
@@ -361,6 +359,18 @@ class Worker:
         self._network.containers_polled(started)
         self.polled.set()
         self.polled = asyncio.Event()
+
+    async def _watch_hung_engine(self) -> None:
+        """Treat a listing that does not return as an outage, until cancelled."""
+        self._on_engine_status(ENGINE_SLOW_MESSAGE)
+        while True:
+            await self._report_lost_exits()
+            await asyncio.sleep(RETRY_INTERVAL)
+
+    async def _report_lost_exits(self) -> None:
+        for key in await self._exits.exited_tasks(p.finite_task_ids(self.tasks)):
+            if key in self.tasks and self.tasks[key].status.state not in TERMINAL:
+                self._dispatch(p.report_lost_exit(self._clock.now(), self.tasks[key]))
 
     def _start_age(self, task_id: str) -> float:
         """Return the seconds since the task entered STARTING, or 0 if it is in another state."""
@@ -574,10 +584,15 @@ class Worker:
 
 
 @contextmanager
-def _call_if_slow(seconds: float, callback: Callable[[], None]) -> Iterator[None]:
-    """Call `callback` once if the block takes longer than `seconds`. The block is not interrupted."""
-    handle = asyncio.get_running_loop().call_later(seconds, callback)
+def _run_if_slow(seconds: float, work: Callable[[], Coroutine[None, None, None]]) -> Iterator[None]:
+    """Run `work` beside the rest of the block once that has taken `seconds`."""
+    started: list[asyncio.Task[None]] = []
+    timer = asyncio.get_running_loop().call_later(
+        seconds, lambda: started.append(asyncio.create_task(work()))
+    )
     try:
         yield
     finally:
-        handle.cancel()
+        timer.cancel()
+        for task in started:
+            task.cancel()

@@ -120,6 +120,12 @@ class Replicas(Protocol):
         Until `close`, writes without `fsync` are flushed early too.
         """
 
+    async def test_write(self, copy_id: str) -> None:
+        """Write durably to a mounted primary, outside the volume's files. It may run beside any other call.
+
+        It raises the file system's OSError, and waits for as long as a program's write would.
+        """
+
     async def grow(self, copy_id: str) -> None:
         """Grow a mounted primary that is `in_sync` to what both copies have reserved, while it is in use."""
 

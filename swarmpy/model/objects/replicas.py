@@ -73,7 +73,10 @@ class ReplicatedVolume(Object, frozen=True, kw_only=True, tag="replicated-volume
     used_percent: int = 0
     error: str = ""
     failed_at: int = 0
-    """Why and when (cluster time, ns) the last conversion or switchover failed, or found no node."""
+    """Why and when (cluster time, ns) the last conversion or switchover failed, or found no node.
+
+    During the step `fencing`, the error is the evidence against a primary whose node is up.
+    """
     failed_on: tuple[str, ...] = ()
     """The IDs of the last nodes that could not make a copy, oldest first."""
 

@@ -18,6 +18,8 @@ PULL_LABEL = "io.swarmpy.pull-only"
 """Task label: the task only fetches an update's image, and is never started."""
 PULLED_ON_LABEL = "io.swarmpy.pulled-on"
 """Task label: the ID of the node that has fetched the task's image, which the scheduler prefers."""
+FENCED_LABEL = "io.swarmpy.fenced"
+"""Task label: the name of the task's replicated volume that has failed over to another node."""
 ADOPTED_LABEL = "io.swarmpy.adopted"
 """Task label: the task was started after the backup that the cluster was restored from."""
 ADOPTED, KEPT, RELEASED = "current", "kept", "released"
@@ -140,6 +142,11 @@ class Task(Object, frozen=True, kw_only=True, tag="task"):
     def only_pulls(self) -> bool:
         """Whether the task only fetches an update's image (see `plan.orchestrator.update_pull`)."""
         return PULL_LABEL in self.labels
+
+    @property
+    def is_fenced(self) -> bool:
+        """Whether the task has lost its replicated volume, so that nothing needs to wait for it to stop."""
+        return FENCED_LABEL in self.labels
 
     @property
     def kept(self) -> bool:

@@ -90,6 +90,11 @@ class CopyReport(msgspec.Struct, frozen=True, kw_only=True):
     job_failed: bool = False
     remembered: Assignment | None = None
     """The copy's last assignment, if the leader has sent none. That happens after a restore from a backup."""
+    write_error: str = ""
+    write_hangs: bool = False
+    """What has become of the test writes on a mounted copy."""
+    suspect_disk: bool = False
+    """Whether a test write to one of the node's own disks has just failed or is late."""
 
     @property
     def unusable(self) -> bool:

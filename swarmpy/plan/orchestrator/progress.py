@@ -6,11 +6,10 @@ from dataclasses import dataclass
 
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task
-from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.orchestrator import update_failures
 from swarmpy.plan.orchestrator.modes.registry import is_job_completion, mode_of
 from swarmpy.plan.orchestrator.restart_policy import exited_on_its_own, occupants
-from swarmpy.plan.orchestrator.slots import Slot, is_dirty, service_slots
+from swarmpy.plan.orchestrator.slots import Slot, is_dirty, is_stopped, service_slots
 from swarmpy.plan.orchestrator.update_index import next_attempt_at
 from swarmpy.state.cluster_state import ClusterState
 
@@ -80,10 +79,9 @@ def _keeps_old_task(state: ClusterState, service: Service, slot: Slot) -> bool:
 
 
 def count_stopping(state: ClusterState, service: Service) -> int:
-    """Count the tasks that have been told to stop, and still run on a node that is not down."""
+    """Count the tasks that have been told to stop, still run, and must be waited for."""
     unwanted = (task for task in state.tasks_of(service.id) if task.desired > TaskState.RUNNING)
-    nodes = (state.nodes.get(task.node_id) for task in unwanted if task.status.state == TaskState.RUNNING)
-    return sum(node is not None and is_reachable(node) for node in nodes)
+    return sum(task.status.state == TaskState.RUNNING and not is_stopped(state, task) for task in unwanted)
 
 
 def count_finished_slots(state: ClusterState, service: Service) -> int:

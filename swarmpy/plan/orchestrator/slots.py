@@ -98,11 +98,12 @@ def build_slot(slot_key: SlotKey, tasks: list[Task]) -> Slot:
 
 
 def is_stopped(cluster_state: ClusterState, task: Task) -> bool:
-    """Return whether the task has terminated, was never assigned, or is on an unreachable node."""
+    """Return whether the task has terminated, was never assigned, is fenced, or is on an unreachable node."""
     state = task.status.state
     return (
         state in TERMINAL
         or state < TaskState.ASSIGNED
+        or task.is_fenced
         or not is_reachable(cluster_state.nodes.get(task.node_id))
     )
 

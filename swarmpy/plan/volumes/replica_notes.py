@@ -172,7 +172,7 @@ def _wait_for_verification(state: ClusterState, volume: ReplicatedVolume) -> Wai
 def switchover_obstacle(state: ClusterState, task: Task) -> str:
     """Return why a replicated volume of the task cannot leave the task's node, or ""."""
     for volume in replicas.served_beside(state, task):
-        if volume.error:
+        if volume.error and volume.step != "fencing":
             return f"volume {volume.name} cannot leave: {volume.error}"
     return ""
 
@@ -181,7 +181,8 @@ def departures(state: ClusterState, node_id: str) -> Iterator[tuple[str, str, st
     """Yield the name, the state of the copies and any error of each volume that a drained node serves."""
     for volume in state.replicated_volumes:
         if volume.is_active and volume.node_id == node_id:
-            error = f"the node has its only current copy, and {volume.error}" if volume.error else ""
+            is_stuck = volume.error and volume.step != "fencing"
+            error = f"the node has its only current copy, and {volume.error}" if is_stuck else ""
             yield volume.name, describe_copies(state, volume), error
 
 

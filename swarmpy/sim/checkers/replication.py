@@ -11,11 +11,15 @@ import itertools
 from collections.abc import Callable
 
 from swarmpy.model.drbd import DiskState
+from swarmpy.model.objects import ReplicatedVolume
+from swarmpy.plan.nodes.status import is_active
 from swarmpy.sim.fakes.containers import Container
 from swarmpy.sim.fakes.environment import SimMachine, Simulation
 from swarmpy.sim.fakes.replication import Copy
 from swarmpy.state.cluster_state import ClusterState
 
+FAILOVER_TIME = 45.0
+"""Virtual seconds for which a broken disk may keep a database from running on its other copy."""
 _PROMOTABLE = (DiskState.UP_TO_DATE, DiskState.CONSISTENT)
 
 
@@ -36,6 +40,7 @@ class ReplicaChecker:
         """IDs of the copies whose disk has failed. DRBD confirms writes before Raft can know of that."""
         self._numbers = itertools.count()
         self._writing: dict[tuple[str, str], asyncio.Task[None]] = {}
+        self._waiting_since: dict[str, float] = {}
 
     def on_container_start(self, machine: SimMachine, container: Container) -> None:
         """Check that the container has every confirmed row."""
@@ -47,6 +52,32 @@ class ReplicaChecker:
                     f"{container.name} started on {machine.name} without {len(lost)} of the {len(needed)} "
                     f"rows of volume {name}",
                 )
+
+    def check_recovery(self) -> None:
+        """Check that no database waits for a broken disk while the rest of the cluster could run it."""
+        now = self._sim.loop.now
+        names = [volume.name for volume in self._state().replicated_volumes if self._waits_in_vain(volume)]
+        self._waiting_since = {name: self._waiting_since.get(name, now) for name in names}
+        for name, since in self._waiting_since.items():
+            if now > since + FAILOVER_TIME:
+                self._sim.report_violation(
+                    "recovery-needs-no-failed-part",
+                    f"the task of volume {name} has waited {FAILOVER_TIME:g} s for a broken disk",
+                )
+
+    def _waits_in_vain(self, volume: ReplicatedVolume) -> bool:
+        """Return whether a broken disk under one copy is the only fault, and the other copy is unused."""
+        machines = self._sim.machines.values()
+        broken = [one.name for one in machines if one.has_broken_disk]
+        others = [copy for copy in volume.copies if copy.node_name not in broken]
+        if len(broken) != 1 or len(volume.copies) != 2 or len(others) != 1 or not others[0].current:
+            return False
+        healthy = [one for one in machines if one.name not in broken]
+        if not (all(one.running for one in healthy) and any(one.is_leader() for one in healthy)):
+            return False
+        containers = self._sim.machines[others[0].node_name].dockerd.containers.values()
+        is_used = any(one.state == "running" and volume.name in one.written_volumes for one in containers)
+        return not is_used and is_active(self._state().nodes.get(others[0].node_id))
 
     def write_rows(self) -> None:
         """Have each running database write a row, unless it is still waiting for the last."""

@@ -23,6 +23,8 @@ class Timing:
     tick: float = 0.25
     timeout: float = 5.0
     """Seconds until a silent peer counts as lost."""
+    request_timeout: float = 9.0
+    """The same for a peer that answers, but completes no write."""
     resync: float = 2.0
 
 
@@ -45,6 +47,8 @@ class Store:
     crashed_primary: bool = False
     broken: bool = False
     """Whether the disk fails every request. The metadata then stays as it was."""
+    hangs: bool = False
+    """Whether the disk completes no request."""
 
 
 @dataclass(slots=True, eq=False)
@@ -178,9 +182,13 @@ class Drbd:
             resource.silence += self.timing.tick
             if resource.silence >= self.timing.timeout:
                 self._lose_peer(resource)
+        elif resource.waiting and resource.peer.store.hangs:
+            resource.silence += self.timing.tick
+            if resource.silence >= self.timing.request_timeout:
+                self._lose_peer(resource)
         else:
             resource.silence = 0.0
-            if resource.connection is Connection.SYNC_TARGET:
+            if resource.connection is Connection.SYNC_TARGET and not _hangs(resource, resource.peer):
                 self._resync(resource.peer, resource)
 
     def _lose_peer(self, resource: Resource) -> None:
@@ -202,7 +210,7 @@ class Drbd:
                 continue
             if (other.link.local, other.link.peer, other.link.port) != (link.peer, link.local, link.port):
                 continue
-            if not self._path(resource):
+            if not self._path(resource) or _hangs(resource, other):
                 return
             if other.link.secret != link.secret or (resource.primary and other.primary):
                 self._refuse(resource, other)
@@ -268,11 +276,17 @@ class Drbd:
         peer = resource.peer
         if not resource.waiting or resource.frozen or (peer is not None and not self._hears_peer(resource)):
             return
+        if _hangs(resource, peer):
+            return
         if peer is not None and peer.disk is not DiskState.DISKLESS:
             peer.store.data += b"".join(data for data, _ in resource.waiting)
         elif resource.disk is DiskState.DISKLESS:
             return
         resource.answer(confirmed=True)
+
+
+def _hangs(*resources: Resource | None) -> bool:
+    return any(one is not None and one.store.hangs for one in resources)
 
 
 def _sources(one: Resource, other: Resource) -> list[Resource]:

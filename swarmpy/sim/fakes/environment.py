@@ -5,6 +5,7 @@ Everything is derived from one seed. The first violation ends the run.
 
 from __future__ import annotations
 
+import errno
 import random
 from collections.abc import Awaitable, Callable
 from typing import Any
@@ -83,6 +84,7 @@ class SimMachine:
         """Number of disk operations until an injected power loss."""
         self.disk_corrupted = False
         """Whether durable data on the disk was corrupted."""
+        self.has_broken_disk = False
         self.auto_restart = True
         """Whether the program is restarted when it exits."""
         self.restart_on_heal = True
@@ -191,6 +193,29 @@ class SimMachine:
             if self.replicas is not None:
                 self.replicas.power_cut()
 
+    def break_disk(self, error: int = 0) -> None:
+        """Make the whole disk fail with the errno, or else hang. The Engine and all copies are on it."""
+        self.sim.trace.emit(self.name, f"disk broken: error={errno.errorcode.get(error, 'hangs')}")
+        self.has_broken_disk = True
+        self.storage.write_error = error
+        self.storage.hangs = not error
+        self.dockerd.hang()
+        if self.replicas is not None:
+            for key, copy in self.replicas.copies.items():
+                copy.resource.store.hangs = not error
+                if error:
+                    self.replicas.fail_disk(key)
+
+    def repair_disk(self) -> None:
+        """Undo `break_disk`."""
+        self.has_broken_disk = False
+        self.storage.write_error = 0
+        self.storage.hangs = False
+        self.dockerd.unhang()
+        if self.replicas is not None:
+            for key in self.replicas.copies:
+                self.replicas.repair_disk(key)
+
     def change_address(self, host: str) -> None:
         """Change the machine's address. The machine must be down."""
         self.host = host
@@ -269,8 +294,8 @@ class Simulation:
             machine.crash_after = None
             machine.storage.capacity = None
             machine.storage.failing_sync = 0
-            machine.storage.write_error = 0
-            machine.storage.hangs = False
+            if machine.storage.write_error or machine.storage.hangs:
+                machine.repair_disk()
             machine.storage.latency = SimStorage.HEALTHY_LATENCY
             machine.kernel.heal()
             machine.dockerd.heal()

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import errno
+import os
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 
@@ -20,6 +22,8 @@ class Copy:
     resource: Resource
     failed: bool = False
     mounted: bool = False
+    read_only: bool = False
+    """Whether the file system takes no writes until it is mounted again."""
     adopted: bool = False
     """Whether the Engine's volume stands for this copy."""
     shown: bytes = b""
@@ -55,7 +59,9 @@ class SimReplicas:
     async def write(self, copy_id: str, data: bytes) -> bool:
         """Append to the volume as a program would, and return whether its `fsync` succeeded."""
         copy = self.copies.get(copy_id)
-        return copy is not None and copy.mounted and await self._drbd.write(copy.resource, data)
+        if copy is None or not copy.mounted or copy.read_only:
+            return False
+        return await self._drbd.write(copy.resource, data)
 
     def power_cut(self) -> None:
         """Lose the kernel's state. The peers notice after their timeout."""
@@ -76,6 +82,7 @@ class SimReplicas:
     def repair_disk(self, copy_id: str) -> None:
         """Let the disk work again, with the data and metadata that it had."""
         self.copies[copy_id].resource.store.broken = False
+        self.copies[copy_id].resource.store.hangs = False
 
     # The port
 
@@ -223,6 +230,8 @@ class SimReplicas:
         """Kill the volume's users, fail their writes and take the resource down."""
         copy = self._copy(copy_id)
         resource = copy.resource
+        if resource.store.hangs:  # the killed processes cannot exit either
+            raise ReplicaError("its disk has not completed all requests")
         if copy.mounted:
             self._kill(copy.volume)
         resource.answer(confirmed=False)
@@ -254,6 +263,11 @@ class SimReplicas:
         copy.mounted = True
         copy.shown = copy.resource.store_in_use.data
         self._volumes.content[copy.volume] = copy.shown
+
+    async def test_write(self, copy_id: str) -> None:
+        """Make an empty write."""
+        if not await self.write(copy_id, b""):
+            raise OSError(errno.EROFS, os.strerror(errno.EROFS))
 
     async def grow(self, copy_id: str) -> None:
         """Grow to the smaller of both reservations."""
@@ -351,6 +365,7 @@ class SimReplicas:
         if copy.mounted:
             self._volumes.content[copy.volume] = b""
         copy.mounted = False
+        copy.read_only = False
 
     def _refresh(self) -> None:
         """Keep mounted volumes and their copies equal, and wake those who wait for a change."""

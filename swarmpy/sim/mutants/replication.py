@@ -7,8 +7,9 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any
 
-from swarmpy.features.replication.plan import protocol, steps
+from swarmpy.features.replication.plan import evidence, protocol, steps
 from swarmpy.model.drbd import Device, DiskState
+from swarmpy.model.objects import Task
 from swarmpy.model.streams.replicas import Assignment, CopyReport
 from swarmpy.plan.agent.tasks import reconcile
 from swarmpy.plan.volumes import replicas
@@ -104,3 +105,13 @@ def _start_before_mount() -> list[Patch]:
         await mount(self, *arguments)
 
     return [(reconcile, "_has_volumes", lambda *_: True), (SimReplicas, "mount", mount_slowly)]
+
+
+@_bug("failover-awaits-handover", "a volume leaves a node that is up only once that has released it")
+def _failover_awaits_handover() -> list[Patch]:
+    return [(evidence, "fence_sick_primary", lambda _: None)]
+
+
+@_bug("task-awaits-fenced-task", "after a failover, the new task waits until the old node confirms the stop")
+def _task_awaits_fenced_task() -> list[Patch]:
+    return [(Task, "is_fenced", property(lambda _: False))]

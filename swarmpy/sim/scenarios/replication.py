@@ -81,6 +81,7 @@ class ReplicationScenario(OperatedScenario):
                 self._stores.append(member._manager.store)
                 member._manager.store.watch(self._note_state)
         self.checker.write_rows()
+        self.checker.check_recovery()
 
     def _note_state(self, _old: ClusterState, new: ClusterState) -> None:
         if new.version > self._committed.version:

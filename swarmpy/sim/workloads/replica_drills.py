@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 
 from swarmpy.model.lifecycle import NodeState
 from swarmpy.model.objects import ReplicatedVolume
-from swarmpy.sim.checkers.replication import ReplicaChecker, copies_on
+from swarmpy.sim.checkers.replication import FAILOVER_TIME, ReplicaChecker, copies_on
 from swarmpy.sim.fakes.environment import SimMachine, Simulation
 from swarmpy.state.cluster_state import ClusterState
 
@@ -183,6 +184,37 @@ async def daemons_stop(stage: Stage) -> None:
     await stage.expect("the epoch is the same", lambda: stage.volume.epoch == before.epoch, 0)
 
 
+async def _lose_whole_disk(stage: Stage, error: int) -> None:
+    primary, secondary = stage.machines
+    stage.checker.failed_disks.update(copies_on(primary))
+    primary.break_disk(error)
+    await asyncio.sleep(FAILOVER_TIME + 1)
+    await stage.expect("the other copy is promoted", lambda: stage.machines[0] is secondary, 0)
+    await stage.expect_writes(1.0)
+
+
+async def whole_disk_fails(stage: Stage) -> None:
+    """Fail the disk that the primary shares with its Engine and its daemon. The node stays ready."""
+    await _lose_whole_disk(stage, errno.EIO)
+
+
+async def whole_disk_hangs(stage: Stage) -> None:
+    """Hang that disk, which DRBD does not notice."""
+    await _lose_whole_disk(stage, 0)
+
+
+async def both_disks_hang(stage: Stage) -> None:
+    """Hang both disks. Both copies stay current, and the secondary takes over when only its disk returns."""
+    before = stage.volume
+    machines = stage.machines
+    for machine in machines:
+        machine.break_disk()
+    await asyncio.sleep(2 * DETECTION_TIME)
+    await stage.expect("nothing is decided", lambda: stage.volume.epoch == before.epoch, 0)
+    machines[1].repair_disk()
+    await stage.expect_writes(FAILOVER_TIME)
+
+
 DRILLS: tuple[Callable[[Stage], Awaitable[None]], ...] = (
     primary_is_cut_off,
     only_a_stale_copy_is_left,
@@ -193,5 +225,8 @@ DRILLS: tuple[Callable[[Stage], Awaitable[None]], ...] = (
     daemons_stop,
     secondary_disk_fails_unrecorded,
     primary_disk_fails_unrecorded,
+    whole_disk_fails,
+    whole_disk_hangs,
+    both_disks_hang,
 )
 """The drills. Each leaves its faults for the scenario to heal."""

@@ -74,6 +74,9 @@ def test_a_failover_names_both_nodes():
         before, before.with_changes([Put(replace(volume, step="", copies=copies[::-1]))])
     )
     assert (found.subject.name, found.text) == ("web", "volume data failed over from w1 to w2")
+    sick = before.with_changes([Put(replace(volume, error="its copy failed"))])
+    [found] = events.between(sick, sick.with_changes([Put(replace(volume, step="", copies=copies[::-1]))]))
+    assert found.text == "volume data failed over from w1 to w2: its copy failed"
 
 
 def test_a_night_of_crashes_takes_few_records_and_one_entry_with_the_first_task():

@@ -34,6 +34,8 @@ def test_drill(drill):
         ("failed-disk-forgotten", drills.secondary_disk_fails_unrecorded, "no-confirmed-write-is-lost"),
         ("primary-always-newer", drills.primary_disk_fails_unrecorded, "no-confirmed-write-is-lost"),
         ("inconsistent-promoted", drills.primary_dies_during_a_resync, "no-confirmed-write-is-lost"),
+        ("failover-awaits-handover", drills.whole_disk_hangs, "recovery-needs-no-failed-part"),
+        ("task-awaits-fenced-task", drills.whole_disk_hangs, "recovery-needs-no-failed-part"),
         pytest.param("start-before-mount", drills.all_lose_power, "converges", marks=pytest.mark.full),
         pytest.param("never-reconnects", drills.primary_is_cut_off, "converges", marks=pytest.mark.full),
     ],

@@ -263,15 +263,16 @@ def _failovers(old: ClusterState, new: ClusterState) -> Iterator[Event]:
         target = volume.copies[0].node_name
         has_failed = before.step == "fencing" or volume.forced
         verb = "failed" if has_failed else "switched"
+        evidence = f": {before.error}" if before.step == "fencing" and before.error else ""
         for name in sorted({user.service for user in record.users}):
             if service := new.service_named(name):
                 yield Event(
                     kind=FAILOVER,
                     subject=subjects.of_service(service),
-                    variant=f"{volume.name} {source} {target}",
+                    variant=f"{volume.name} {source} {target}{evidence}",
                     at=volume.updated_at,
                     end=volume.updated_at,
-                    text=f"volume {volume.name} {verb} over from {source} to {target}",
+                    text=f"volume {volume.name} {verb} over from {source} to {target}{evidence}",
                     failed=has_failed,
                     nodes=(source, target),
                 )

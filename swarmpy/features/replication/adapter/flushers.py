@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import os
 import sys
 from pathlib import Path
 
@@ -24,11 +25,25 @@ class Flushers:
     def __init__(self) -> None:
         self._tasks: dict[Path, asyncio.Task[None]] = {}
         self._processes: dict[Path, asyncio.subprocess.Process] = {}
+        self._results: dict[Path, asyncio.Future[int]] = {}
+        """The errno of each test write that is awaited."""
 
     def start(self, root: Path) -> None:
         """Start flushing, unless that has been done."""
         if root not in self._tasks:
             self._tasks[root] = asyncio.create_task(self._keep_running(root), name="writeback")
+
+    async def test_write(self, root: Path) -> None:
+        """Have the process make a test write, or the next one if none runs. Raises OSError."""
+        self._results[root] = asyncio.get_running_loop().create_future()
+        self._request_write(root)
+        if number := await self._results[root]:
+            raise OSError(number, os.strerror(number))
+
+    def _request_write(self, root: Path) -> None:
+        process = self._processes.get(root)
+        if root in self._results and process and process.stdin and not process.stdin.is_closing():
+            process.stdin.write(b"\n")
 
     async def stop(self, root: Path) -> None:
         """Return once the process no longer keeps the file system busy."""
@@ -62,8 +77,14 @@ class Flushers:
     async def _run(self, root: Path) -> str:
         """Run the process, and return why it has ended."""
         command = (sys.executable, "-I", "-S", writeback.__file__, root)
-        process = self._processes[root] = await programs.start("setpriv", "--pdeathsig", "KILL", *command)
+        process = await programs.start("setpriv", "--pdeathsig", "KILL", *command, has_input=True)
+        assert process.stdout is not None
+        self._processes[root] = process
         try:
+            self._request_write(root)
+            async for line in process.stdout:
+                if (result := self._results.pop(root, None)) and not result.done():
+                    result.set_result(int(line))
             _, complaint = await process.communicate()
         finally:
             programs.kill(process)

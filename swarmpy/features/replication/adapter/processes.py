@@ -11,6 +11,8 @@ from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
+from swarmpy.features.replication.adapter.writeback import TEST_FILE
+
 _SPARED = ("dockerd", "containerd")
 """The programs that are not killed. They copy files into volumes, but confirm no writes to anybody."""
 
@@ -18,7 +20,8 @@ _SPARED = ("dockerd", "containerd")
 def users(device: int, mount_points: Sequence[str]) -> set[int]:
     """Return the processes that have a mount of their own of the device, or write to a file on it.
 
-    `mount_points` are the ends of the paths at which the host has it. Other mount namespaces inherit those.
+    `mount_points` are the ends of the paths at which the host has it, that of its top directory first.
+    Other mount namespaces inherit those.
     """
     host = Path("/proc/self/ns/mnt").readlink()
     has_mount = {host: False}
@@ -60,6 +63,8 @@ def _writes_below(process: Path, mount_points: Sequence[str]) -> bool:
     for link in (process / "fd").iterdir():
         with suppress(OSError):  # it was closed
             target = str(link.readlink())
+            if target.endswith(f"{mount_points[0]}/{TEST_FILE}"):
+                continue
             if any(f"{path}/" in target for path in mount_points) and link.lstat().st_mode & 0o200:
                 return True
     return False

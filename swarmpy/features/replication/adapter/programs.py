@@ -31,8 +31,10 @@ def errors(action: str) -> Iterator[None]:
         raise ReplicaError(f"cannot {action}: {error}") from error
 
 
-async def start(program: str, *arguments: str | int | Path) -> asyncio.subprocess.Process:
-    """Start a program in a session of its own, with pipes for its output."""
+async def start(
+    program: str, *arguments: str | int | Path, has_input: bool = False
+) -> asyncio.subprocess.Process:
+    """Start a program in a session of its own, with pipes for its output and, if asked, its input."""
     path = shutil.which(program, path=PATH)
     if path is None:
         raise ReplicaError(f"{program} is not installed: run `swarmpy doctor` on that node")
@@ -41,7 +43,7 @@ async def start(program: str, *arguments: str | int | Path) -> asyncio.subproces
         children.BULK if program in _BULK_PROGRAMS else children.ESSENTIAL,
         path,
         *map(str, arguments),
-        stdin=asyncio.subprocess.DEVNULL,
+        stdin=pipe if has_input else asyncio.subprocess.DEVNULL,
         stdout=pipe,
         stderr=pipe,
         env={"LC_ALL": "C", "PATH": PATH},

@@ -58,6 +58,8 @@ class DrbdReplicas:
         """The copy whose files are being replaced. It counts as mounted, though that briefly unbinds it."""
         self._flushers = Flushers()
         self._marks = write_cache.Marks()
+        self._has_plain: dict[str, bool] = {}
+        """By copy ID. It is remembered because listing a directory would block on a hung disk."""
 
     async def observe(self) -> dict[str, Device]:
         """Return all copies. This also records failed disks, repairs settings, and resumes flushing."""
@@ -92,7 +94,9 @@ class DrbdReplicas:
         directory = self._directory(device.id)
         if directory is None:
             return device
-        device = structs.replace(device, has_plain=bool(engine.set_aside(directory)))
+        if device.id not in self._has_plain:
+            self._has_plain[device.id] = bool(engine.set_aside(directory))
+        device = structs.replace(device, has_plain=self._has_plain[device.id])
         if device.primary and device.id == self._replaced_id:
             directory = self._files(device.id).root
         if not device.primary or not self._files(device.id).is_at(directory):
@@ -182,10 +186,10 @@ class DrbdReplicas:
         """Kill the volume's users, and only then fail their I/O: `resume-io` may report it as written."""
         resources = self._resources
         with self._errors("give up", copy_id):
-            await resources.disconnect(copy_id)
             if resources.device(copy_id).primary:
                 users = (self._files(copy_id).number, self._mount_points(copy_id))
                 await asyncio.to_thread(processes.kill_users, *users)
+                await resources.disconnect(copy_id)
                 await resources.detach(copy_id)
                 await asyncio.to_thread(processes.kill_users, *users)
                 await resources.command(copy_id, "resume-io")
@@ -220,8 +224,13 @@ class DrbdReplicas:
                     record.copied_out = False
                     await self._resources.save(copy_id)
                 await asyncio.to_thread(engine.vacate, directory)
+                self._has_plain.pop(copy_id, None)
                 await files.bind(directory)
                 self._flushers.start(files.root)
+
+    async def test_write(self, copy_id: str) -> None:
+        """Write a block beside the volume's directory, in the process that flushes it."""
+        await self._flushers.test_write(self._files(copy_id).root)
 
     async def grow(self, copy_id: str) -> None:
         """Grow the device and then the file system. The new space is zeroed, so it needs no resync."""
@@ -309,6 +318,7 @@ class DrbdReplicas:
         with self._errors("delete the plain files of", copy_id):
             if directory := self._directory(copy_id):
                 await programs.run("rm", "-rf", "--one-file-system", *engine.set_aside(directory))
+                self._has_plain.pop(copy_id, None)
 
     async def remove(self, copy_id: str) -> None:
         """Delete a copy that is not primary."""

@@ -5,11 +5,13 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable
+from functools import partial
 
 from msgspec.structs import replace
 
 from swarmpy.agent.backoff import Backoff
 from swarmpy.agent.parts import AgentContext
+from swarmpy.agent.write_probe import WriteProbe
 from swarmpy.features.replication.plan import steps
 from swarmpy.features.replication.plan.steps import URGENT, Circumstances, Step
 from swarmpy.features.replication.port import ReplicaError, Replicas
@@ -33,7 +35,7 @@ _LOGGED = {
 class CopyWorker:
     """Runs the steps that bring one copy in line with its assignment.
 
-    At most one urgent and one other step run at a time. `on_done` is called when either ends.
+    Only an urgent step runs beside another. `on_done` is called after each, and after each test write.
     """
 
     def __init__(self, agent: AgentContext, replicas: Replicas, on_done: Callable[[], None]) -> None:
@@ -48,6 +50,8 @@ class CopyWorker:
         self._isolated_at = 0.0
         self._started_job = 0
         self._done_job = 0
+        self._probe: WriteProbe | None = None
+        self._probing: asyncio.Task[None] | None = None
 
     def advance(
         self,
@@ -75,6 +79,7 @@ class CopyWorker:
         self._errors = {step: error for step, error in self._errors.items() if step in due}
         if (step := next((one for one in due if self._may_start(one, busy, now)), None)) is not None:
             self._start(step, assignment, device)
+        self._probe_while_mounted(assignment, device)
         return CopyReport(
             id=assignment.id,
             epoch=assignment.epoch,
@@ -85,9 +90,28 @@ class CopyWorker:
             error=next(iter(self._errors.values()), ""),
             job_failed=Step.JOB in self._errors
             or (Step.DEMOTE in self._errors and assignment.job == "release"),
+            write_error=self._probe.error if self._probe else "",
+            write_hangs=self._probe is not None and self._probe.hangs,
+            suspect_disk=self._agent.state.has_suspect_disk,
         )
 
+    def _probe_while_mounted(self, assignment: Assignment, device: Device | None) -> None:
+        if assignment.role != "primary" or device is None or not device.mounted:
+            self.stop_probing()
+        elif self._probe is None:
+            self._probe = WriteProbe(partial(self._replicas.test_write, assignment.id), self._on_done)
+            self._probing = asyncio.create_task(self._probe.run(), name="replica-probe")
+
+    def stop_probing(self) -> None:
+        """End the test writes, and forget their results."""
+        if self._probing is not None:
+            self._probing.cancel()
+        self._probe = None
+        self._probing = None
+
     def _may_start(self, step: Step, busy: set[Step], now: float) -> bool:
+        if step is Step.ABANDON:  # a disconnect waits for a hung disk, and the writers must be killed now
+            busy = busy - {Step.DISCONNECT}
         is_blocked = bool(busy & {*URGENT, Step.CONNECT}) if step in URGENT else bool(busy)
         has_rested = now >= self._ended_at.get(step, -MIN_INTERVAL) + MIN_INTERVAL
         return not is_blocked and has_rested and not self._backoff.is_backing_off(step.name)

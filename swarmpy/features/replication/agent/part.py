@@ -73,7 +73,9 @@ class ReplicationPart(AgentPart):
                 self._package_problem = str(error)
         support = self._support or ReplicaSupport()
         problem = self._package_problem or self._storage_problem or ""
-        self._support = replace(support, problem=problem, has_copies=self._host.has_copies())
+        with suppress(OSError):  # the disk has failed
+            support = replace(support, has_copies=await asyncio.to_thread(self._host.has_copies))
+        self._support = replace(support, problem=problem)
         if self._support.has_copies:
             self._is_needed.set()
 

@@ -64,6 +64,8 @@ class Reconciler:
             await self._cancel_steps()
 
     async def _cancel_steps(self) -> None:
+        for worker in self._workers.values():
+            worker.stop_probing()
         if tasks := self._running():  # after a simulated crash, an empty `gather` would create a loop
             for task in tasks:
                 task.cancel()
@@ -91,6 +93,8 @@ class Reconciler:
         devices = await self._replicas.observe()
         if self._assignments is not assignments or self._is_shutting_down:
             return
+        for key in sorted(self._workers.keys() - assignments.keys()):
+            self._workers[key].stop_probing()
         self._workers = {key: one for key, one in self._workers.items() if key in assignments or one.running}
         reports = [self._advance(one, devices, busy.get(key, set())) for key, one in assignments.items()]
         reports += [
@@ -136,7 +140,7 @@ class Reconciler:
         return None if busy and report.device is None else report
 
     async def _remember(self, assignments: Mapping[str, rs.Assignment]) -> dict[str, rs.Assignment]:
-        """Save the assignments before they are acted on. A full disk must not keep a volume frozen."""
+        """Save the assignments before they are acted on. A bad disk must not keep a volume frozen."""
         disk = self._agent.disk
         if self._remembered is None:
             self._remembered = await disk.run_blocking(lambda: memory.load(disk))

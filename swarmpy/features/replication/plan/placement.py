@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from swarmpy.features.replication.plan import holds
 from swarmpy.features.replication.plan.situation import Decision, Situation
 from swarmpy.model import ids
+from swarmpy.model.conditions import DISK_FAILURE
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.lifecycle import Availability, NodeState
 from swarmpy.model.objects import Node, Replica, ReplicatedVolume, Task
@@ -86,7 +87,10 @@ def obstacle(state: ClusterState, volume: ReplicatedVolume, tasks: Collection[Ta
     if not is_reachable(node) or is_shutting_down(node):
         return "it is down"
     reason = (
-        replicas.lacks_support(node) or unsuitable(state, tasks, node) or durability.refusal(node, volume)
+        _disk_failure(node)
+        or replicas.lacks_support(node)
+        or unsuitable(state, tasks, node)
+        or durability.refusal(node, volume)
     )
     if reason:
         return reason
@@ -103,6 +107,11 @@ def obstacle(state: ClusterState, volume: ReplicatedVolume, tasks: Collection[Ta
             "deletes"
         )
     return ""
+
+
+def _disk_failure(node: Node) -> str:
+    condition = node.description.condition(DISK_FAILURE)
+    return condition.detail if condition else ""
 
 
 def _is_in_use(state: ClusterState, name: str, node_id: str) -> bool:
@@ -191,7 +200,7 @@ def must_leave(it: Situation) -> bool:
 def can_take_over(it: Situation, replica: Replica | None) -> bool:
     """Return whether the volume's tasks could run on the copy's node."""
     node, name = it.node(replica), it.volume.name
-    if node is None or not is_active(node) or is_shutting_down(node):
+    if node is None or not is_active(node) or is_shutting_down(node) or _disk_failure(node):
         return False
     return not unsuitable(it.state, tasks_of(it.state, name), node) and anchor(it.state, name) in (
         "",
@@ -204,6 +213,8 @@ def begin_switchover(it: Situation) -> Decision | None:
     volume, node = it.volume, it.node(it.primary)
     other = replicas.successor(it.state, volume)
     if volume.phase != "replicated" or volume.step or node is None or other is None:
+        return None
+    if _disk_failure(it.state.nodes[other.node_id]):
         return None
     is_leaving = is_shutting_down(node) or is_emptying(node) or must_leave(it)
     is_due = is_leaving and can_take_over(it, other) and not _would_strand_companions(it, other)
@@ -225,7 +236,9 @@ def replace_secondary(it: Situation) -> Decision | None:
     volume, old = it.volume, it.volume.secondary
     if volume.phase != "replicated" or volume.step or not (volume.serving and it.primary.current):
         return None
-    if it.node(it.primary) is None or not _needs_replacement(it, old):
+    if (source := it.node(it.primary)) is None or not _needs_replacement(it, old):
+        return None
+    if _disk_failure(source) and replicas.successor(it.state, volume) is not None:
         return None
     if old is not None and (report := it.report(old)) and report.device is None and report.error:
         error = f"node {old.node_name}: {report.error}"

@@ -7,19 +7,29 @@ from dataclasses import replace as replace_field
 
 from msgspec.structs import replace
 
-from swarmpy.features.replication.plan import adoption, conversion, holds, placement, protocol, status
+from swarmpy.features.replication.plan import (
+    adoption,
+    conversion,
+    evidence,
+    holds,
+    placement,
+    protocol,
+    status,
+)
 from swarmpy.features.replication.plan.situation import Decision, Rule, Situation
 from swarmpy.model import ids
 from swarmpy.model.labels.replication import declared_sizes
 from swarmpy.model.lifecycle import TaskState, holds_resources
 from swarmpy.model.objects import ReplicatedVolume
+from swarmpy.model.objects.tasks import FENCED_LABEL
 from swarmpy.model.streams.replicas import NodeReport
 from swarmpy.plan import levels
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.orchestrator.enforcer import evict, is_evicted
+from swarmpy.plan.orchestrator.slots import retire
 from swarmpy.plan.pipeline.reconcile import coalesce
 from swarmpy.plan.volumes.affinity import sharers
-from swarmpy.plan.volumes.mounts import is_plain, node_name, task_volumes
+from swarmpy.plan.volumes.mounts import is_plain, node_name, task_volumes, tasks_using
 from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.cluster_state import ClusterState
 
@@ -59,6 +69,7 @@ def _rules(volume: ReplicatedVolume) -> tuple[Rule, ...]:
         protocol.drop_bad_primary,
         protocol.end_fencing,
         protocol.begin_fencing,
+        evidence.fence_sick_primary,
         conversion.abort,
         protocol.grant_isolation,
         protocol.accept_secondary,
@@ -83,7 +94,19 @@ def commit(now: int, state: ClusterState, old: ReplicatedVolume, decision: Decis
     """Return the changes for a decision, which begins a new epoch."""
     volume = replace(decision.volume, epoch=decision.volume.epoch + 1)
     held = [holds.take(now, state, volume)] if volume.step == "stopping" != old.step else []
-    return [Put(volume, f"volume {volume.name}: {decision.cause}"), *decision.changes, *held]
+    has_moved = old.is_active and volume.is_active and volume.node_id != old.node_id
+    fenced = list(_fence_tasks(now, state, old)) if has_moved else []
+    return [Put(volume, f"volume {volume.name}: {decision.cause}"), *decision.changes, *held, *fenced]
+
+
+def _fence_tasks(now: int, state: ClusterState, old: ReplicatedVolume) -> Iterator[Change]:
+    """Take the old primary's tasks out of service, whether or not their node ever stops them.
+
+    They keep their addresses until it does, since their containers may still exist.
+    """
+    for task in tasks_using(state, old.name, old.node_id):
+        fenced = replace(retire(task, now), labels=task.labels | {FENCED_LABEL: old.name})
+        yield Put(fenced, f"task {task.name} shut down: volume {old.name} has failed over")
 
 
 def resized(volume: ReplicatedVolume, size: int) -> ReplicatedVolume:

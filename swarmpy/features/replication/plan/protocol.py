@@ -63,7 +63,8 @@ def begin_fencing(it: Situation) -> Decision | None:
     secondary = it.report(other)
     if secondary is None or secondary.unusable or not _gives_way(it):
         return None
-    return Decision(it.at_step("fencing"), f"the copy on node {other.node_name} is to take over")
+    fencing = replace(it.at_step("fencing"), error="" if it.primary.current else "its copy failed")
+    return Decision(fencing, f"the copy on node {other.node_name} is to take over")
 
 
 def _gives_way(it: Situation) -> bool:
@@ -95,7 +96,7 @@ def end_fencing(it: Situation) -> Decision | None:
         return Decision(promoted, f"the copy on node {other.node_name} is the primary", changes)
     has_alternative = it.node(it.primary) is not None and it.primary.current
     if other is None or (has_alternative and it.now > volume.since + PEER_TIMEOUT * SECOND):
-        return Decision(it.at_step(""), "the secondary did not take over")
+        return Decision(replace(it.at_step(""), error=""), "the secondary did not take over")
     return None
 
 
@@ -108,7 +109,7 @@ def grant_isolation(it: Situation) -> Decision | None:
     volume, report = it.volume, it.report(it.primary)
     if report is None or report.device is None or report.isolation in ("", volume.grant):
         return None
-    if volume.step == "fencing" or not it.primary.current:
+    if volume.step == "fencing" or not it.primary.current or _may_stall_too(it, report):
         return None
     if report.device.refusal(alone=True, force=volume.forced):
         return None
@@ -121,6 +122,11 @@ def grant_isolation(it: Situation) -> Decision | None:
     copies = (it.primary, *(as_stale(it.now, item) for item in volume.copies[1:]))
     granted = replace(volume, copies=copies, grant=report.isolation)
     return Decision(granted, f"the primary on node {it.primary.node_name} goes on alone")
+
+
+def _may_stall_too(it: Situation, primary: CopyReport) -> bool:
+    """Return whether the secondary must stay current, because its disk may be the only one to return."""
+    return primary.suspect_disk and successor(it.state, it.volume) is not None
 
 
 def _vouches(secondary: CopyReport | None) -> bool:

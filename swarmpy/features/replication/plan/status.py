@@ -9,6 +9,7 @@ from swarmpy.features.replication.plan.situation import Situation
 from swarmpy.model.drbd import Connection, DiskState
 from swarmpy.model.objects import Replica, ReplicaState, ReplicatedVolume
 from swarmpy.model.streams.replicas import CopyReport
+from swarmpy.plan.volumes.replicas import successor
 
 PROGRESS_STEP = 5
 """Percentage points of a resync for each Raft entry."""
@@ -27,7 +28,8 @@ def updated(it: Situation) -> ReplicatedVolume:
     if not copies or (report := it.report(it.primary)) is None:
         return volume
     device = report.device
-    if device is None or not device.mounted:
+    # Without a successor, a read-only primary still serves as the source of a new copy.
+    if device is None or not device.mounted or (report.write_error and successor(it.state, volume)):
         return replace(volume, serving=False)
     total = device.used + device.available
     is_settled = volume.phase == "replicated" and len(copies) > 1 and not copies[1].away_since
@@ -51,7 +53,10 @@ def _as_reported(it: Situation, copy: Replica) -> Replica:
     if (report := it.report(copy)) is None:
         return copy
     device, state = report.device, _state(it, copy, report)
-    copy = replace(copy, state=state, error=report.error[:MAX_ERROR_LENGTH], progress=0)
+    error = report.error
+    if report.write_error:
+        error = f"a test write failed: {report.write_error}"
+    copy = replace(copy, state=state, error=error[:MAX_ERROR_LENGTH], progress=0)
     if device is None:
         return replace(copy, incomplete=True, reserved=0)
     if device.disk is not DiskState.DISKLESS:
