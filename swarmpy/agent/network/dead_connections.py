@@ -36,7 +36,8 @@ class ConnectionAborter:
 
     def wake_up(self) -> None:
         """Take note that the tables are in effect in the kernel, or that other nodes are silent."""
-        if self._silent() or any(verdict.suspects for verdict in self._verdicts.values()):
+        has_fenced = any(one.fenced for table in self._tables().values() for one in table.endpoints)
+        if has_fenced or self._silent() or any(verdict != _NOTHING for verdict in self._verdicts.values()):
             self._wake.set()
 
     async def run(self) -> None:

@@ -41,6 +41,8 @@ class Endpoint(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc
     aliases: tuple[str, ...] = ()
     serving: bool = False
     """Whether it should receive traffic: running, healthy, desired to run, and on a responsive node."""
+    fenced: bool = False
+    """Whether its replicated volume has failed over, so that it will complete no more requests."""
     targets: tuple[tuple[str, int, int], ...] = ()
     """(protocol, published port, target port) where the task's target differs from the service's current one,
     as during an update. Target 0 means no traffic from that port. Ingress network only.

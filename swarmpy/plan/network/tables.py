@@ -221,6 +221,7 @@ def _build_endpoints(
                 addresses=_reachable_addresses(network, node, attachment.addresses, ipv6=ipv6),
                 aliases=attachment.aliases,
                 serving=task.id in serving,
+                fenced=task.is_fenced,
                 targets=target_overrides.get(group_key, ()) if ready else (),
                 canary=task.id in canaries,
             )

@@ -23,7 +23,10 @@ async def update(cluster):
 
 async def runs_on(cluster, machine, within=FAILOVER_TIME):
     def serving_nodes():
-        return [cluster.state.tasks[key].node_id for key in serving_tasks(cluster.state, list(cluster.state.tasks))]
+        return [
+            cluster.state.tasks[key].node_id
+            for key in serving_tasks(cluster.state, list(cluster.state.tasks))
+        ]
 
     await cluster.until(lambda: serving_nodes() == [cluster.node(machine).id], within)
     await cluster.stage.expect_writes()

@@ -1,6 +1,7 @@
 """Which remote containers count as dead."""
 
 import pytest
+from msgspec.structs import replace
 
 from swarmpy.model.network.tables import Endpoint, NetworkTable
 from swarmpy.plan.agent.network.dead_tasks import judge
@@ -34,6 +35,9 @@ OLD, GIVEN_UP, NEW = task("old", "b"), task("old", "b", serving=False), task("ne
     ("steps", "dead"),
     [
         pytest.param([("b", OLD), ("b", GIVEN_UP), ("b", GIVEN_UP, NEW)], {"old"}, id="failover"),
+        pytest.param(
+            [("", replace(GIVEN_UP, fenced=True), NEW)], {"old"}, id="fenced on a node that answers"
+        ),
         pytest.param([("b", GIVEN_UP), ("", GIVEN_UP), ("", task("new", "b"))], {"old"}, id="reboot"),
         pytest.param([("b", OLD), ("", NEW)], {"old"}, id="reboot before the node is down"),
         pytest.param([("b", task("old", "b", serving=False, service="")), ("",)], {"old"}, id="standalone"),

@@ -27,7 +27,7 @@ def judge(table: NetworkTable, silent: Set[str], suspects: Mapping[str, Endpoint
     """Judge a network's endpoints, given the addresses of the silent nodes and the previous suspects.
 
     An endpoint is dead if it has left the table as a suspect, as after a reboot. So is a task on a silent
-    node that the leader has taken out of service, once its clients have another task to connect to.
+    node that the leader has taken out of service, or a fenced one, once its clients have another task.
     """
     present = {one.id for one in table.endpoints}
     taken = {address for one in table.endpoints for address in one.addresses}
@@ -36,7 +36,7 @@ def judge(table: NetworkTable, silent: Set[str], suspects: Mapping[str, Endpoint
     replaced = {
         address
         for one in table.endpoints
-        if one.vtep in silent and one.service_id in served and not (one.serving or one.canary)
+        if (one.vtep in silent or one.fenced) and one.service_id in served and not (one.serving or one.canary)
         for address in one.addresses
     }
     remaining = {
