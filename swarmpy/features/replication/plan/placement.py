@@ -199,13 +199,14 @@ def must_leave(it: Situation) -> bool:
 
 def can_take_over(it: Situation, replica: Replica | None) -> bool:
     """Return whether the volume's tasks could run on the copy's node."""
-    node, name = it.node(replica), it.volume.name
+    node = it.node(replica)
+    return node is not None and _takes_tasks(it, node) and anchor(it.state, it.volume.name) in ("", node.id)
+
+
+def _takes_tasks(it: Situation, node: Node | None) -> bool:
     if node is None or not is_active(node) or is_shutting_down(node) or _disk_failure(node):
         return False
-    return not unsuitable(it.state, tasks_of(it.state, name), node) and anchor(it.state, name) in (
-        "",
-        node.id,
-    )
+    return not unsuitable(it.state, tasks_of(it.state, it.volume.name), node)
 
 
 def begin_switchover(it: Situation) -> Decision | None:
@@ -263,7 +264,14 @@ def _needs_replacement(it: Situation, old: Replica | None) -> bool:
     if report is not None and report.device is None and report.error:
         return True
     is_overdue = bool(old.away_since) and it.now >= old.away_since + REPLACEMENT_DELAY
-    return is_overdue or (must_leave(it) and not can_take_over(it, old)) or _moves_to_safety(it, old)
+    return is_overdue or (must_leave(it) and not _could_follow(it, old)) or _moves_to_safety(it, old)
+
+
+def _could_follow(it: Situation, old: Replica) -> bool:
+    """Return whether the secondary can take over, or may once the companion that leads has left."""
+    if anchor(it.state, it.volume.name) == it.volume.node_id:
+        return _takes_tasks(it, it.node(old))
+    return can_take_over(it, old)
 
 
 def _moves_to_safety(it: Situation, old: Replica) -> bool:
