@@ -13,6 +13,7 @@ from contextlib import asynccontextmanager, suppress
 
 from msgspec.structs import replace
 
+from swarmpy.agent.leader_watch import LeaderWatch
 from swarmpy.model import messages as m
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import NodeDescription, TaskStatus
@@ -40,6 +41,8 @@ LATE_REPLY = 1.0
 """Seconds after which the reply to a heartbeat is overdue."""
 DIAL_TIMEOUT = 2.0
 """Seconds allowed for opening a session."""
+CLOSE_TIMEOUT = 0.1
+"""Seconds for which a session's closing handshake delays the next session. It goes on in the background."""
 ADDRESS_POLL_INTERVAL, ADDRESS_STABLE_POLLS = 0.5, 3
 """Seconds between polls of the node's address, and the consecutive polls that must see the same new one. A
 brief link flap is ignored.
@@ -64,7 +67,13 @@ async def _close_on_exit(channel: Channel) -> AsyncGenerator[None, None]:
         with suppress(TransportError):
             yield
     finally:
-        await channel.close()
+        await _close(channel)
+
+
+async def _close(channel: Channel) -> None:
+    with suppress(TimeoutError):
+        async with asyncio.timeout(CLOSE_TIMEOUT):
+            await channel.close()
 
 
 class Session:
@@ -111,6 +120,7 @@ class Session:
         self._dialed_address = self._last_leader_address = ""
         """Where a leader was last reached. Its advertised address may be unreachable."""
         self._advertised = ""
+        self._reconnect_delay = MIN_RECONNECT_DELAY
         self._pending: dict[str, TaskStatus] = {}
         self._unacked: dict[int, dict[str, TaskStatus]] = {}
         self._batch_number = 0
@@ -191,22 +201,25 @@ class Session:
 
     async def run(self) -> None:
         """Maintain a session until cancelled. Raises NodeRemovedError or DuplicateNodeError."""
-        delay = MIN_RECONNECT_DELAY
+        self._reconnect_delay = MIN_RECONNECT_DELAY
         while True:
             for address in self._candidates():
                 if await self._try_manager(address):
-                    delay = MIN_RECONNECT_DELAY
+                    self._reconnect_delay = MIN_RECONNECT_DELAY
                     break
-            await asyncio.sleep(delay * self._entropy.uniform(0.5, 1.0))
-            delay = min(2 * delay, MAX_RECONNECT_DELAY)
+            await asyncio.sleep(self._reconnect_delay * self._entropy.uniform(0.5, 1.0))
+            self._reconnect_delay = min(2 * self._reconnect_delay, MAX_RECONNECT_DELAY)
 
     def dial_address(self, advertised: str) -> str:
         """Return where to dial a manager. Behind NAT, a node may not reach its own advertised address."""
         is_own = (self._node_id, advertised) in self.managers
         return (self._local_manager() or advertised) if is_own else advertised
 
+    def _dialable_managers(self) -> list[tuple[str, str]]:
+        return [(node_id, self.dial_address(at)) for node_id, at in self.managers if at]
+
     def _candidates(self) -> list[str]:
-        addresses = [self.dial_address(at) for _, at in self.managers if at]
+        addresses = [at for _, at in self._dialable_managers()]
         if len(addresses) > 1:
             shift = int(self._entropy.uniform(0, len(addresses)))
             addresses = addresses[shift:] + addresses[:shift]
@@ -222,7 +235,7 @@ class Session:
         while address and address not in tried:
             tried.add(address)
             try:
-                return await self._run_session(address)
+                return await self._follow_leader(address)
             except RemoteError as rejected:
                 self._raise_if_final(rejected)
                 if rejected.code != "NotLeader":
@@ -244,7 +257,25 @@ class Session:
         if rejected.data.get("reason") == m.DUPLICATE_REASON:
             raise DuplicateNodeError(rejected.message)
 
-    async def _run_session(self, address: str) -> bool:
+    async def _follow_leader(self, address: str) -> bool:
+        """Like `_run_session`, but move on to another manager as soon as that is known to lead."""
+        while True:
+            watch = LeaderWatch(self._transport, address, self._dialable_managers)
+            session = asyncio.create_task(self._run_session(address, watch))
+            successor = asyncio.create_task(watch.wait_for_successor())
+            try:
+                await asyncio.wait((session, successor), return_when=asyncio.FIRST_COMPLETED)
+                if session.done():
+                    return session.result()
+            finally:
+                session.cancel()
+                successor.cancel()
+                await asyncio.gather(session, successor, return_exceptions=True)
+            address = successor.result()
+            self._reconnect_delay = MIN_RECONNECT_DELAY
+            logger.info("another manager leads, reconnecting: manager=%s", address)
+
+    async def _run_session(self, address: str, watch: LeaderWatch) -> bool:
         self._advertised = self._address()
         self._dialed_address = address
         loop = asyncio.get_running_loop()
@@ -252,6 +283,7 @@ class Session:
             node_id=self._node_id, description=self._describe(), address=self._advertised, claim=self.claim()
         )
         channel = await self._transport.open(address, "session", m.to_body(hello), timeout=DIAL_TIMEOUT)
+        watch.manager_id = channel.peer.node_id
         self._last_received = loop.time()
         self._seq = 0
         self._unacked = {}
@@ -259,12 +291,13 @@ class Session:
         self._partial_tasks = ()
         self._latest_sent.clear()
         self._welcomed.clear()
-        loops = self._heartbeat_loop(channel), self._report_loop(channel), self._watch_address(channel)
+        loops = self._heartbeat_loop(channel, watch), self._report_loop(channel), self._watch_address(channel)
         helpers = [asyncio.ensure_future(loop) for loop in loops]
         try:
             while True:
                 message = m.decode_leader_message(await channel.recv())
                 self._last_received = loop.time()
+                watch.on_message(message)
                 if isinstance(message, m.Ping):
                     await channel.send(m.to_body(m.Pong(number=message.number)))
                 elif isinstance(message, m.TasksRequest):
@@ -284,7 +317,7 @@ class Session:
             for helper in helpers:
                 helper.cancel()
             await asyncio.gather(*helpers, return_exceptions=True)
-            await channel.close()
+            await _close(channel)
 
     def _handle(self, message: m.LeaderMessage) -> bool:
         """Handle one message. Return False to end the session."""
@@ -342,7 +375,7 @@ class Session:
             self._heartbeat_period = seconds
             self._period_changed.set()
 
-    async def _heartbeat_loop(self, channel: Channel) -> None:
+    async def _heartbeat_loop(self, channel: Channel, watch: LeaderWatch) -> None:
         loop = asyncio.get_running_loop()
         async with _close_on_exit(channel):
             # Wait for the period in the Welcome: the previous leader's may have been shorter.
@@ -360,6 +393,7 @@ class Session:
                 ):
                     logger.info("leader is unresponsive, reconnecting")
                     break
+                watch.on_heartbeat()
                 await channel.send(
                     m.to_body(
                         m.Heartbeat(

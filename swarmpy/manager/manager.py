@@ -397,10 +397,11 @@ class Manager:
         return reply
 
     async def _serve_managers(self, peer: Peer, _body: Body) -> Body:
-        leader = node_id_of(self._log.status().leader or "")
+        status = self._log.status()
         state = self._store.state
         return {
-            "leader": leader,
+            "leader": node_id_of(status.leader or ""),
+            "has_quorum": status.has_quorum,
             "managers": [m.to_body(item) for item in managers_of(state)],
             "responder": self._node_id,
             "member": peer.node_id in state.nodes,

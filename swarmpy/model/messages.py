@@ -280,9 +280,11 @@ class NetworkUpdates(msgspec.Struct, frozen=True, kw_only=True, tag="networks"):
 
 
 class StatusAck(msgspec.Struct, frozen=True, kw_only=True, tag="acknowledged"):
-    """Confirms that the `StatusBatch` with this number is committed."""
+    """Confirms that the `StatusBatch` with this number is committed. The number 0 answers a heartbeat."""
 
     number: int
+    has_quorum: bool = True
+    """False if the leader has not heard from a quorum lately, so that another may have been elected."""
 
 
 class ClusterUpdate(msgspec.Struct, frozen=True, kw_only=True, tag="cluster"):

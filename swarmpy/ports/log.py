@@ -77,6 +77,12 @@ class RaftStatus:
     timer carries over, capped at the duration of an election.
     """
 
+    @property
+    def has_quorum(self) -> bool:
+        """Whether this member leads, and has heard from a majority within the last election timeout."""
+        voters = {member.id for member in self.members if member.voter}
+        return self.role is RaftRole.LEADER and 2 * len(voters & self.reachable) > len(voters)
+
 
 @dataclass(frozen=True, slots=True)
 class ReadIndex:

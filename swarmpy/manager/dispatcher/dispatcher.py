@@ -69,6 +69,7 @@ class Dispatcher:
         self._submit = submit
         self._state = state
         self._clock = clock
+        self._log = log
         self._sessions: dict[str, Session] = {}
         self.feeds: list[SessionFeed] = []
         self._heartbeats = HeartbeatMonitor(self._sessions, submit, state, clock, log, prober)
@@ -213,7 +214,7 @@ class Dispatcher:
                 self._log_unreachable_peers(session, message.unreachable)
                 if session.cluster is not None and message.interval == session.cluster.heartbeat_seconds:
                     session.period = message.interval * HEARTBEATS_PER_PERIOD
-                await session.send(m.StatusAck(number=0))  # lets the agent detect a dead leader
+                await session.send(m.StatusAck(number=0, has_quorum=self._log.status().has_quorum))
             case m.Pong():
                 session.end_ping(message.number, answered=True)
             case m.Applied():
