@@ -45,6 +45,7 @@ from swarmpy.adapters.linux.sandboxes import MountWatcher
 from swarmpy.adapters.linux.sockets import ProcSockets
 from swarmpy.adapters.linux.systemd import ReadinessNotifier
 from swarmpy.adapters.linux.task_mounts import ProtocolFactory, TmpfsMounts, remove_all_mounts
+from swarmpy.adapters.linux.vmstat import read_counters
 from swarmpy.adapters.log_stream import LogStream
 from swarmpy.adapters.nftables import NftBalancer, NftFirewall, NftMesh
 from swarmpy.adapters.nftables.dns_bypass import DnsBypassBalancer
@@ -168,6 +169,7 @@ class SystemDependencies:
         socket: Path = Path(SOCKET),
     ) -> None:
         self.devices = devices
+        self.memory_counters = read_counters
         self._socket = socket
         self._state_dir = state_dir
         self._engine_url = engine_url

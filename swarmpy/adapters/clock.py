@@ -5,6 +5,8 @@ from __future__ import annotations
 import os
 import secrets
 import time
+from functools import cache
+from pathlib import Path
 
 from swarmpy.ports import Instant
 
@@ -21,7 +23,26 @@ class SystemClock:
 
     def boot_time(self) -> Instant:
         """Return the wall clock time at which the host booted."""
-        return time.time_ns() - time.clock_gettime_ns(time.CLOCK_BOOTTIME)
+        return time.time_ns() - time.clock_gettime_ns(time.CLOCK_BOOTTIME) + _boot()[1]
+
+    def boot_id(self) -> str:
+        """Return a value that changes with each boot."""
+        kernel, init_started = _boot()
+        return f"{kernel}/{init_started}"
+
+
+@cache
+def _boot() -> tuple[str, int]:
+    """Return the kernel's boot ID, and how long (ns) after that boot PID 1 started.
+
+    A host that is itself a container, as with LXC or in the lab, reboots without its kernel.
+    """
+    try:
+        kernel = Path("/proc/sys/kernel/random/boot_id").read_text().strip()
+        ticks = int(Path("/proc/1/stat").read_text().rpartition(")")[2].split()[19])
+    except OSError:
+        return "", 0
+    return kernel, ticks * 1_000_000_000 // os.sysconf("SC_CLK_TCK")
 
 
 class SystemEntropy:

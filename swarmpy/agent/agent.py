@@ -29,6 +29,7 @@ from swarmpy.agent.network.paths import PathMonitor
 from swarmpy.agent.node_network import NodeNetwork
 from swarmpy.agent.parts import AgentContext, AgentPart
 from swarmpy.agent.session import DuplicateNodeError, NodeRemovedError, Session
+from swarmpy.agent.stalls import report_stalls
 from swarmpy.agent.streams import StreamServer
 from swarmpy.agent.supervision import supervise
 from swarmpy.agent.task_access import TaskStreams
@@ -79,6 +80,8 @@ class Agent:
         self._described = asyncio.Event()
         self._session_started = False
         self._stall_reason = ""
+        self._started_at = ports.clock.now()
+        self._oom_kills = ports.memory_counters().oom_kills
         self._health = NodeHealth(self._describe_parts)
         self._devices = DeviceGrants(ports.devices)
         self._features = frozenset[str]()
@@ -119,7 +122,7 @@ class Agent:
             state.statuses,
             local_manager=self._node.local_manager,
             lost_peers=self._lost_peers,
-            instance=self._ports.clock.now(),
+            instance=self._started_at,
             running_tasks=state.running_tasks,
         )
 
@@ -269,6 +272,7 @@ class Agent:
             asyncio.create_task(supervise(self.attachments.run), name="attachments"),
             asyncio.create_task(supervise(self._host.run), name="host-monitor"),
             asyncio.create_task(supervise(self._network.host_ports.run), name="host-ports"),
+            asyncio.create_task(supervise(self._report_stalls), name="stalls"),
             asyncio.create_task(supervise(self._network.aborter.run), name="dead-connections"),
             asyncio.create_task(supervise(self._volumes.remove_abandoned), name="volume-cleanup"),
         ]
@@ -479,7 +483,13 @@ class Agent:
             mtu=mtu,
             features=tuple(sorted(self._features)),
             stalled=self._stall_reason,
+            boot_id=self._ports.clock.boot_id(),
+            started_at=self._started_at,
+            oom_kills=self._oom_kills,
         )
+
+    async def _report_stalls(self) -> None:
+        await report_stalls(self._health, self._ports.memory_counters)
 
     async def _watch_engine_firewall(self) -> None:
         await self._described.wait()

@@ -20,6 +20,7 @@ from swarmpy.ports import (
 )
 from swarmpy.ports.bind_sources import BindSources
 from swarmpy.ports.devices import HostDevices
+from swarmpy.ports.system import MemoryCounters
 from swarmpy.ports.task_access import TaskAccess
 
 
@@ -36,6 +37,7 @@ class AgentPorts:
     clock: NodeClock
     entropy: Entropy
     network: NetworkPorts
+    memory_counters: Callable[[], MemoryCounters] = MemoryCounters
     task_access: TaskAccess | None = None
     devices: HostDevices | None = None
     bind_sources: BindSources | None = None

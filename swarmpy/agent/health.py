@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 from msgspec.structs import replace
 
-from swarmpy.model.conditions import DISK_FAILURE, Condition
+from swarmpy.model.conditions import DISK_FAILURE, Condition, Incident
 from swarmpy.model.lifecycle import MESSAGE_SHUTTING_DOWN
 from swarmpy.model.network.paths import BrokenPath
 from swarmpy.model.objects import NodeDescription
@@ -21,6 +21,7 @@ class NodeHealth:
     def __init__(self, on_change: Callable[[], None]) -> None:
         self._on_change = on_change
         self._conditions: dict[str, Condition] = {}
+        self._incidents: dict[str, Incident] = {}
         self._engine_error = ""
         self._is_shutting_down = False
         self._broken_paths: tuple[BrokenPath, ...] = ()
@@ -31,6 +32,8 @@ class NodeHealth:
 
     def report(self, condition: Condition) -> None:
         """Begin a condition, or change its texts."""
+        if condition.kind not in self._conditions:
+            self._add_incident(condition.kind, condition.detail)
         if self._conditions.get(condition.kind) != condition:
             self._conditions[condition.kind] = condition
             self._on_change()
@@ -41,6 +44,16 @@ class NodeHealth:
         if self._conditions.pop(kind, None):
             self._on_change()
             logger.info("node condition ended: kind=%s", kind)
+
+    def record(self, kind: str, text: str) -> None:
+        """Report a fault that is already over."""
+        self._add_incident(kind, text)
+        self._on_change()
+        logger.warning("node incident recorded: kind=%s detail=%s", kind, text)
+
+    def _add_incident(self, kind: str, text: str) -> None:
+        previous = self._incidents.get(kind, Incident(kind))
+        self._incidents[kind] = Incident(kind, previous.number + 1, text)
 
     def set_engine_error(self, error: str) -> None:
         """Report an Engine outage, or with "" its end."""
@@ -60,10 +73,11 @@ class NodeHealth:
         self._on_change()
 
     def describe(self, description: NodeDescription) -> NodeDescription:
-        """Return the node's description with its conditions and its problem up to date."""
+        """Return the node's description with these findings up to date."""
         description = replace(description, broken_paths=self._broken_paths)
         conditions = tuple(self._conditions[kind] for kind in sorted(self._conditions))
-        return replace(description, conditions=conditions, problem=self._problem())
+        incidents = tuple(self._incidents.values())
+        return replace(description, conditions=conditions, incidents=incidents, problem=self._problem())
 
     def _problem(self) -> str:
         """Return why the node cannot start tasks. A failed disk also explains an Engine that hangs."""

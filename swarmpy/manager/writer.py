@@ -26,7 +26,7 @@ from swarmpy.plan.access.leader import admit
 from swarmpy.plan.admission.admit import CORE
 from swarmpy.plan.audit import AuditEntry, describe_command, describe_plan
 from swarmpy.plan.cron.clock import align
-from swarmpy.plan.nodes.liveness import begin_term
+from swarmpy.plan.nodes.liveness import LEADER_STALL, begin_term, extend_after_stall
 from swarmpy.plan.pipeline.reconcile import Planner, coalesce
 from swarmpy.plan.rules import Rules
 from swarmpy.plan.types import IncrementalWork, Plan, earliest
@@ -148,15 +148,16 @@ class Writer:
         self._time = ClusterTime(self._clock, self._store.state)
         planner = self._new_planner()
         try:
+            wake_at: int | None = self.now()
             await self._begin_term(first=first)
             await self._run_in_slices(planner.prepare(self._store.state))
             self._accepting = True
             self.counters.terms += 1
             self.ready.set()
-            wake_at: int | None = self.now()
             while True:
                 commands = await self._drain(wake_at)
-                wake_at = await self._commit_batch(planner, commands)
+                is_late = wake_at is not None and self.now() - wake_at > LEADER_STALL
+                wake_at = await self._commit_batch(planner, commands, is_late=is_late)
         finally:
             self._accepting = False
             self.ready.clear()
@@ -189,7 +190,9 @@ class Writer:
         self._queue = self._queue[MAX_BATCH_COMMANDS:]
         return commands
 
-    async def _commit_batch(self, planner: Planner, commands: list[_PendingCommand]) -> int | None:
+    async def _commit_batch(
+        self, planner: Planner, commands: list[_PendingCommand], *, is_late: bool
+    ) -> int | None:
         """Admit `commands`, plan, commit and resolve the results. Return the next wake-up time."""
         base = self._store.state
         now = self.now()
@@ -197,7 +200,7 @@ class Writer:
         failure: ClusterError = Unavailable("the leader stopped before proposing the change; try again")
         try:
             commands = await self._run_in_slices(self._admit_all(now, draft, commands))
-            plan = await self._plan(planner, now, draft.state)
+            plan = await self._plan(planner, now, draft.state, is_late=is_late)
             planned = take_fitting(
                 plan.changes, MAX_ENTRY_BYTES - draft.total_bytes, min_count=0 if draft.changes else 1
             )
@@ -224,16 +227,19 @@ class Writer:
         _resolve_all(draft, index)
         return wake_at
 
-    async def _plan(self, planner: Planner, now: int, state: ClusterState) -> Plan:
+    async def _plan(self, planner: Planner, now: int, state: ClusterState, *, is_late: bool) -> Plan:
         if state.cluster is None:
             return Plan()
         started = self._clock.monotonic()
         aligned = align(now, self._clock.now() - self.now(), self._store.state, state)
-        if aligned.changes:
-            state = state.with_changes(aligned.changes, at=now)
+        corrections = list(aligned.changes)
+        if is_late:
+            corrections += extend_after_stall(now, state)
+        if corrections:
+            state = state.with_changes(corrections, at=now)
         plan = await self._run_in_slices(planner.plan_steps(now, state))
         self.counters.planning.observe(self._clock.monotonic() - started)
-        return Plan((*aligned.changes, *plan.changes), earliest([aligned.wake_at, plan.wake_at]))
+        return Plan((*corrections, *plan.changes), earliest([aligned.wake_at, plan.wake_at]))
 
     async def _propose(self, entry: bytes, batch: Batch, audit: list[AuditEntry]) -> tuple[int, bool]:
         """Propose the encoded batch, and log and count it once it is committed."""

@@ -388,9 +388,10 @@ class ObserveNode(Command, frozen=True, kw_only=True, tag="observe-node"):
 
 
 class ObserveHostAlive(Command, frozen=True, kw_only=True, tag="observe-machine"):
-    """Record that the host of an unresponsive node just answered the leader's probe."""
+    """Record whether the host of an unresponsive node has just answered the leader's probe."""
 
     node: str
+    answered: bool = True
 
 
 class ReportTasks(Command, frozen=True, kw_only=True, tag="report-tasks"):

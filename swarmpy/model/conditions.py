@@ -18,6 +18,7 @@ LABELS = {
     ENGINE_FIREWALL: "No outbound traffic",
 }
 """The label of each kind's problem."""
+STALL = "stall"
 MAX_TEXT = 500
 MAX_TASKS = 4
 
@@ -38,6 +39,15 @@ class Condition(msgspec.Struct, frozen=True, gc=False):
     tasks: tuple[TaskNote, ...] = ()
 
 
+class Incident(msgspec.Struct, frozen=True, gc=False):
+    """A `STALL`, or the start of a condition. It reaches the timeline even if no leader heard it in time."""
+
+    kind: str
+    number: int = 0
+    """Tells it from the previous incident of its kind."""
+    text: str = ""
+
+
 def printable(text: str) -> str:
     """Return a node's text as one line of bounded length."""
     return "".join(filter(str.isprintable, text[:MAX_TEXT]))
@@ -52,3 +62,9 @@ def sanitize(reported: Iterable[Condition]) -> tuple[Condition, ...]:
 def _bounded(condition: Condition) -> Condition:
     notes = (TaskNote(printable(note.task_id), printable(note.text)) for note in condition.tasks[:MAX_TASKS])
     return Condition(condition.kind, printable(condition.detail), printable(condition.fix), tuple(notes))
+
+
+def sanitize_incidents(reported: Iterable[Incident]) -> tuple[Incident, ...]:
+    """Like `sanitize`, for incidents."""
+    known = {one.kind: one for one in reported if one.kind in LABELS or one.kind == STALL}
+    return tuple(Incident(kind, one.number, printable(one.text)) for kind, one in known.items())

@@ -108,6 +108,7 @@ def holds_resources(observed: TaskState) -> bool:
     return observed in HOLDING_RESOURCES
 
 
+MESSAGE_DOWN = "heartbeat failure"
 MESSAGE_LEFT = "node left the swarm"
 """The status message of a node that is down because it left."""
 MESSAGE_SHUTTING_DOWN = "host is shutting down"

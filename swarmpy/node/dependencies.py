@@ -28,6 +28,7 @@ from swarmpy.ports import (
 from swarmpy.ports.bind_sources import BindSources
 from swarmpy.ports.devices import HostDevices
 from swarmpy.ports.doctor import HostDoctor
+from swarmpy.ports.system import MemoryCounters
 from swarmpy.ports.task_access import TaskAccess
 
 
@@ -69,6 +70,10 @@ class NodeDependencies(Protocol):
     @property
     def devices(self) -> HostDevices | None:
         """The devices and privileges that tasks may have; None if the node allows none."""
+
+    @property
+    def memory_counters(self) -> Callable[[], MemoryCounters]:
+        """Reads the counters that show a past shortage of memory."""
 
     @property
     def bind_sources(self) -> BindSources | None:

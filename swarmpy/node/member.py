@@ -134,6 +134,7 @@ class ClusterMember:
             mounts=deps.make_mounts(record.node_id),
             volumes=deps.volumes,
             devices=deps.devices,
+            memory_counters=deps.memory_counters,
             bind_sources=deps.bind_sources,
             task_access=deps.task_access,
             transport=self._transport,

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Protocol, TypeVar
+from typing import NamedTuple, Protocol, TypeVar
 
 Instant = int
 """Nanoseconds since 1970-01-01T00:00:00Z."""
@@ -26,6 +26,18 @@ class NodeClock(Clock, Protocol):
 
     def boot_time(self) -> Instant:
         """Return the wall-clock time at which the host booted."""
+
+    def boot_id(self) -> str:
+        """Return a value that changes with each boot, and not when the wall clock is set."""
+
+
+class MemoryCounters(NamedTuple):
+    """Counters that rise while a host is out of memory."""
+
+    oom_kills: int = 0
+    """Processes that the kernel has killed since the boot."""
+    major_faults: int = 0
+    """How often the daemon has waited for one of its pages to be read from disk."""
 
 
 class Entropy(Protocol):

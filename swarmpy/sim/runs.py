@@ -27,6 +27,7 @@ SCENARIOS = (
     "git",
     "checkpoints",
     "dns",
+    "slow-nodes",
 )
 
 
@@ -92,7 +93,7 @@ def run_seed(
                 faults=faults,
                 sink=sink,
             ).run()
-        elif scenario in ("releases", "canaries", "deployments", "traffic", "git", "checkpoints", "dns"):
+        elif scenario != "consensus":
             outcome = _deployment_scenario(scenario)(
                 seed,
                 managers=managers or 3,
@@ -127,6 +128,7 @@ def _deployment_scenario(name: str) -> Callable[..., Any]:
     from swarmpy.sim.scenarios.dns import DnsScenario
     from swarmpy.sim.scenarios.git import GitScenario
     from swarmpy.sim.scenarios.releases import ReleaseScenario
+    from swarmpy.sim.scenarios.slow_nodes import SlowNodeScenario
     from swarmpy.sim.scenarios.traffic import TrafficScenario
 
     kinds = (
@@ -137,5 +139,6 @@ def _deployment_scenario(name: str) -> Callable[..., Any]:
         GitScenario,
         CheckpointScenario,
         DnsScenario,
+        SlowNodeScenario,
     )
     return next(kind for kind in kinds if name == kind.NAME)

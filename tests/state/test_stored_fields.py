@@ -18,12 +18,13 @@ import msgspec
 from msgspec import inspect
 
 from swarmpy.model.codec import StrictStruct
-from swarmpy.model.conditions import Condition, TaskNote
+from swarmpy.model.conditions import Condition, Incident, TaskNote
 from swarmpy.model.disks import DiskPressure
 from swarmpy.model.network.host_usage import HostAddress, HostPort, HostRoute, HostUsage
 from swarmpy.model.network.paths import BrokenPath, PathVerdict
 from swarmpy.model.objects import (
     DeviceAccess,
+    Liveness,
     NodeDescription,
     PortStatus,
     ReplicaSupport,
@@ -35,6 +36,8 @@ from swarmpy.state.serialization import SnapshotChunk
 
 STORED_FIELDS_FILE = Path(__file__).with_name("kept.txt")
 NODE_REPORTED = {
+    Incident,
+    Liveness,
     DeviceAccess,
     DiskPressure,
     NodeDescription,
@@ -51,7 +54,10 @@ NODE_REPORTED = {
     BrokenPath,
     PathVerdict,
 }
-"""Structs that nodes report again to each new leader, so a dropped field is restored."""
+"""Structs that nodes report again to each new leader, so a dropped field is restored.
+
+The leader's `Liveness` is not restored, but it only refines the handling of a node for some minutes.
+"""
 EMPTY = ("''", "0", "()", "{}", "None", "False", "b''")
 
 

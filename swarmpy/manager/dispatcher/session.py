@@ -73,7 +73,7 @@ def build_assignment(task: Task, service: Service | None, state: ClusterState) -
 
 def _desired_state(state: ClusterState, task: Task) -> TaskState:
     """Return the state that the node is told to bring the task to."""
-    if task.kept:
+    if task.kept or task.is_resumable:
         return TaskState.RUNNING
     return TaskState.READY if checkpoints.delays_start(state, task) else task.desired
 

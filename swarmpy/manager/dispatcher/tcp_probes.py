@@ -10,7 +10,8 @@ from swarmpy.model.commands import AnyCommand, ObserveHostAlive, Result
 from swarmpy.model.errors import ClusterError
 from swarmpy.model.lifecycle import NodeState
 from swarmpy.model.objects import Node
-from swarmpy.plan.nodes.liveness import should_probe
+from swarmpy.model.specs import SECOND
+from swarmpy.plan.nodes.liveness import LEADER_STALL, should_probe
 from swarmpy.ports import RpcTransport
 from swarmpy.state.cluster_state import ClusterState
 
@@ -76,11 +77,16 @@ class TcpProber:
         await self._rate_limit.acquire()
         asyncio.get_running_loop().call_later(PROBE_WINDOW, self._rate_limit.release)
         node = self._state().nodes.get(node_id)
-        if node is None or node.status.state is NodeState.DOWN:
-            return  # removed or marked down while rate-limited
-        if not await self.is_host_up(node, timeout=PROBE_TIMEOUT):
+        if node is None:
+            return  # removed while rate-limited
+        due = self._now() + int(PROBE_TIMEOUT * SECOND)
+        answered = await self.is_host_up(node, timeout=PROBE_TIMEOUT)
+        if not answered and self._now() - due > LEADER_STALL:
+            return  # the leader itself was stalled, and may have missed the answer
+        extends_timeout = answered and node.status.state is not NodeState.DOWN
+        if node.liveness.host_answers is answered and not extends_timeout:
             return
         try:
-            await self._submit(ObserveHostAlive(node=node_id))
+            await self._submit(ObserveHostAlive(node=node_id, answered=answered))
         except ClusterError as error:
             logger.info("cannot record TCP probe result: node=%s error=%s", node_id, error)

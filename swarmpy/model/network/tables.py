@@ -57,6 +57,8 @@ class Endpoint(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc
     """Names its template while its routed service has several. Ingress network only."""
     standby: bool = False
     """Whether it has been replaced, but still serves the assets of its version's pages."""
+    node_down: bool = False
+    """Whether it is `serving` although its node is down, because its service has no other task."""
 
 
 class CanaryShare(msgspec.Struct, frozen=True, gc=False):

@@ -30,6 +30,7 @@ from swarmpy.model.objects.images import Blob, Image, Variant
 from swarmpy.model.objects.networks import Attachment, Network, StandaloneContainer, Subnet, Vip
 from swarmpy.model.objects.nodes import (
     DeviceAccess,
+    Liveness,
     Node,
     NodeDescription,
     NodeStatus,
@@ -79,6 +80,7 @@ from swarmpy.model.objects.tasks import (
     PULL_LABEL,
     PULLED_ON_LABEL,
     RELEASED,
+    RESUMABLE_LABEL,
     RUN_ACTIVE,
     RUN_ENDED,
     OneOff,
@@ -106,6 +108,7 @@ __all__ = [
     "PULLED_ON_LABEL",
     "PULL_LABEL",
     "RELEASED",
+    "RESUMABLE_LABEL",
     "RUN_ACTIVE",
     "RUN_ENDED",
     "AcmeAccount",
@@ -143,6 +146,7 @@ __all__ = [
     "InternalCA",
     "JobRun",
     "JobRuns",
+    "Liveness",
     "MovePhase",
     "Network",
     "Node",

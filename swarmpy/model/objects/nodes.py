@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from swarmpy.model.codec import StrictStruct
-from swarmpy.model.conditions import Condition
+from swarmpy.model.conditions import Condition, Incident
 from swarmpy.model.disks import DiskPressure
 from swarmpy.model.lifecycle import MESSAGE_LEFT, NodeState, Role
 from swarmpy.model.network.host_usage import HostUsage
@@ -54,6 +54,24 @@ class ReplicaSupport(msgspec.Struct, frozen=True, kw_only=True):
     """The type of the file system that holds its copies, or "" if that is not known."""
 
 
+class Liveness(msgspec.Struct, frozen=True, kw_only=True, gc=False):
+    """What the leader has found out about a node's outages. Times are cluster time, in ns."""
+
+    host_answers: bool | None = None
+    """Whether the machine answered the last TCP probe. None while the node is ready, and before a result."""
+    host_since: int = 0
+    """When `host_answers` last changed."""
+    may_serve: bool = False
+    """Whether the resumable tasks of the node, which is down, may still get traffic."""
+    losses: int = 0
+    """How often the node went down unannounced, each time soon after the one before."""
+    lost_at: int = 0
+    """When it last did."""
+
+
+_NO_FINDINGS = Liveness()
+
+
 class NodeDescription(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """A node's self-reported description. Memory is in bytes and CPU in nano-CPUs."""
 
@@ -98,6 +116,16 @@ class NodeDescription(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """The overlay paths that fail the node's probes, including those to dead nodes."""
     path_verdict: PathVerdict | None = None
     """Set by the leader while any of those leads to a node that is alive."""
+    incidents: tuple[Incident, ...] = ()
+    """The latest of each kind since the agent started."""
+    boot_id: str = ""
+    """Changes with each boot of the machine."""
+    started_at: int = 0
+    """When the agent started, by the node's clock."""
+    oom_kills: int = 0
+    """How many processes the kernel had killed for lack of memory by then."""
+    liveness: Liveness | None = None
+    """Like `unconfirmed`, only the leader sets it."""
 
     def condition(self, kind: str) -> Condition | None:
         """Return the node's condition of this kind, if it has one."""
@@ -163,6 +191,11 @@ class Node(Object, frozen=True, kw_only=True, tag="node"):
     def hostname(self) -> str:
         """The hostname, or the node ID if the hostname is unknown."""
         return self.description.hostname or self.id
+
+    @property
+    def liveness(self) -> Liveness:
+        """What the leader has found out about the node's outages."""
+        return self.description.liveness or _NO_FINDINGS
 
     @property
     def host_usage(self) -> HostUsage:

@@ -24,6 +24,8 @@ ADOPTED_LABEL = "io.swarmpy.adopted"
 """Task label: the task was started after the backup that the cluster was restored from."""
 ADOPTED, KEPT, RELEASED = "current", "kept", "released"
 """The label's values: the task matches its service, is to be replaced but still serves, or may stop."""
+RESUMABLE_LABEL = "io.swarmpy.resumable"
+"""Task label: the task was shut down only because its node is down. The value is that node's boot ID."""
 
 
 class PortStatus(msgspec.Struct, frozen=True):
@@ -152,6 +154,15 @@ class Task(Object, frozen=True, kw_only=True, tag="task"):
     def kept(self) -> bool:
         """Whether the task goes on serving, whatever its desired state, until its replacement can run."""
         return self.labels.get(ADOPTED_LABEL) == KEPT and self.status.state is TaskState.RUNNING
+
+    @property
+    def is_resumable(self) -> bool:
+        """Whether the task goes on running if its node returns (see `plan.orchestrator.resumption`)."""
+        return (
+            RESUMABLE_LABEL in self.labels
+            and self.desired is TaskState.SHUTDOWN
+            and self.status.state is TaskState.RUNNING
+        )
 
     @property
     def view(self) -> TaskTemplate:

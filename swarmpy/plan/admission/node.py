@@ -22,7 +22,7 @@ from swarmpy.model.commands import (
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument, OutOfSequence
 from swarmpy.model.lifecycle import MESSAGE_LEFT, MESSAGE_SHUTTING_DOWN, NodeState, Role
 from swarmpy.model.network import addressing, paths
-from swarmpy.model.objects import Node, NodeDescription, NodeStatus, RevokedNode
+from swarmpy.model.objects import Liveness, Node, NodeDescription, NodeStatus, RevokedNode
 from swarmpy.model.specs import NodeSpec, compact_json, node_view
 from swarmpy.plan import devices, levels
 from swarmpy.plan.admission.cluster import require_cluster, require_node
@@ -32,7 +32,7 @@ from swarmpy.plan.cluster import ca_rotation
 from swarmpy.plan.declaration import ROUTINE, Admitted, Declaration, WithVoters
 from swarmpy.plan.network import host_usage
 from swarmpy.plan.nodes import duplicates
-from swarmpy.plan.nodes.liveness import RESTART_GRACE, extended_timeout
+from swarmpy.plan.nodes.liveness import RESTART_GRACE, extended_timeout, with_liveness
 from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.cluster_state import ClusterState
 
@@ -226,13 +226,19 @@ def observe(now: int, cluster_state: ClusterState, command: ObserveNode) -> Admi
         grace_until=grace_until,
         extended_timeout=status.extended_timeout if unchanged else 0,
     )
+    liveness = node.description.liveness
+    if state is NodeState.READY and liveness is not None:
+        liveness = Liveness(losses=liveness.losses, lost_at=liveness.lost_at) if liveness.losses else None
     description = command.description or node.description
-    if description.unconfirmed != node.description.unconfirmed:
-        description = replace(description, unconfirmed=node.description.unconfirmed)
     description = replace(
         description,
         broken_paths=paths.bounded(description.broken_paths),
         path_verdict=node.description.path_verdict,
+        unconfirmed=node.description.unconfirmed,
+        liveness=liveness,
+        conditions=conditions.sanitize(description.conditions),
+        incidents=conditions.sanitize_incidents(description.incidents),
+        boot_id=conditions.printable(description.boot_id),
     )
     if description.host is not None and description.host != node.description.host:
         description = replace(description, host=host_usage.sanitize(description.host))
@@ -240,8 +246,6 @@ def observe(now: int, cluster_state: ClusterState, command: ObserveNode) -> Admi
         description = replace(description, devices=devices.sanitize(description.devices))
     if description.disk is not None:
         description = replace(description, disk=description.disk.sanitized())
-    if description.conditions:
-        description = replace(description, conditions=conditions.sanitize(description.conditions))
     updated = replace(node, status=new_status, description=description)
     if updated == node:
         return [], Result(id=node.id)
@@ -249,13 +253,19 @@ def observe(now: int, cluster_state: ClusterState, command: ObserveNode) -> Admi
 
 
 def record_host_alive(now: int, state: ClusterState, command: ObserveHostAlive) -> Admitted:
-    """Extend the timeout of a suspect or unknown node. A node that is ready or down is unchanged."""
-    node = require_node(state, command.node)
-    timeout = extended_timeout(now, state, node)
-    if timeout <= node.status.extended_timeout:
+    """Record a probe's result. An answer extends the timeout of a suspect or unknown node."""
+    node = updated = require_node(state, command.node)
+    liveness = node.liveness
+    is_probed = node.status.state in (NodeState.UNKNOWN, NodeState.DISCONNECTED) or liveness.may_serve
+    if is_probed and liveness.host_answers is not command.answered:
+        updated = with_liveness(node, replace(liveness, host_answers=command.answered, host_since=now))
+    timeout = extended_timeout(now, state, node) if command.answered else 0
+    if timeout > node.status.extended_timeout:
+        updated = replace(updated, status=replace(node.status, extended_timeout=timeout))
+    if updated is node:
         return [], Result(id=node.id)
-    updated = replace(node, status=replace(node.status, extended_timeout=timeout))
-    return [Put(updated, "daemon is unresponsive, but the host answers TCP probes")], Result(id=node.id)
+    host = "but the host answers" if command.answered else "and the host does not answer"
+    return [Put(updated, f"daemon is unresponsive, {host} TCP probes")], Result(id=node.id)
 
 
 def _resolve_address(state: ClusterState, node: Node, reported: str) -> str:

@@ -292,7 +292,10 @@ def _shutdown_waits(cluster_state: ClusterState, task: Task) -> tuple[list[str],
         return [f"terminated: {state.api_name}{err}"], 0
     if node is None or node.status.state == NodeState.DOWN:
         name = node.hostname if node else task.node_id
-        return [f"last seen {state.api_name} on node {name}, which is {'down' if node else 'gone'}"], 0
+        waits = [f"last seen {state.api_name} on node {name}, which is {'down' if node else 'gone'}"]
+        if task.is_resumable:
+            waits.append("it goes on running if the node returns before it is replaced")
+        return waits, 0
     grace = task.view.container.grace_seconds
     return [f"stopping on node {node.hostname}, with a grace period of {grace:g} s"], 0
 

@@ -49,7 +49,7 @@ def needs_drain(task: Task, sent_desired: TaskState | None) -> bool:
         bool(task.networks)
         and task.desired > TaskState.RUNNING
         and task.status.state == TaskState.RUNNING
-        and not task.kept
+        and not (task.kept or task.is_resumable)
         and sent_desired is not None
         and sent_desired <= TaskState.RUNNING
     )

@@ -224,6 +224,7 @@ def _build_endpoints(
                 fenced=task.is_fenced,
                 targets=target_overrides.get(group_key, ()) if ready else (),
                 canary=task.id in canaries,
+                node_down=task.id in serving and task.is_resumable,
             )
         )
     endpoints += _standalone_endpoints(state, network)
@@ -316,15 +317,19 @@ def serving_tasks(cluster_state: ClusterState, tasks: Collection[Task]) -> froze
     Nodes that have not yet contacted a new leader count as healthy, so a leader change removes no backends.
     If all of a service's tasks are on suspect nodes they are kept, because they may still respond. After a
     restore, a node that has not reconnected is suspect for services that have changed since the backup. Of
-    two such tasks in one slot, the older one is on standby (see `plan.orchestrator.standby`).
+    two such tasks in one slot, the older one is on standby (see `plan.orchestrator.standby`). The last
+    choice are the resumable tasks of down nodes.
     """
     changed = {task.service_id for task in tasks if ADOPTED_LABEL in task.labels}
     healthy: dict[str, list[Task]] = {}
     suspect: dict[str, list[Task]] = {}
+    resumable: dict[str, list[Task]] = {}
     for task in tasks:
+        node = cluster_state.nodes.get(task.node_id)
+        if node is not None and node.liveness.may_serve and task.is_resumable:
+            resumable.setdefault(task.service_id, []).append(task)
         if task.status.state != TaskState.RUNNING or (task.desired != TaskState.RUNNING and not task.kept):
             continue
-        node = cluster_state.nodes.get(task.node_id)
         state = node.status.state if node is not None else NodeState.DOWN
         if (
             task.service_id in changed
@@ -337,7 +342,7 @@ def serving_tasks(cluster_state: ClusterState, tasks: Collection[Task]) -> froze
             healthy.setdefault(task.service_id, []).append(task)
         elif state is NodeState.DISCONNECTED:
             suspect.setdefault(task.service_id, []).append(task)
-    for service_id, own in suspect.items():
+    for service_id, own in (*suspect.items(), *resumable.items()):
         healthy.setdefault(service_id, own)
     return frozenset(task.id for own in healthy.values() for task in _without_standby(own))
 

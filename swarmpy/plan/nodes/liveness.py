@@ -5,12 +5,11 @@ from __future__ import annotations
 import msgspec
 
 from swarmpy.model.lifecycle import NodeState
-from swarmpy.model.objects import Node
+from swarmpy.model.objects import Liveness, Node
 from swarmpy.model.specs import SECOND
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.cluster_state import ClusterState
 
-MESSAGE_DOWN = "heartbeat failure"
 MESSAGE_LEADER_CHANGED = "the leader changed"
 ORPHAN_TIMEOUT = 24 * 3600 * SECOND
 """How long (ns) a node is down before its tasks are orphaned (Swarm's default) and its addresses freed."""
@@ -19,6 +18,18 @@ RESTART_GRACE = 30 * SECOND
 MAX_EXTENDED_TIMEOUT = 10 * SECOND
 """Maximum timeout (ns) for an unresponsive node whose host answers probes, or twice the normal timeout if
 that is longer. The node's tasks are unsupervised in the meantime.
+"""
+SHARED_CAUSE_TIMEOUT = 60 * SECOND
+"""Maximum timeout (ns) while the cause is more likely the leader's, or one that many nodes share."""
+LEADER_STALL = SECOND // 5
+"""How late (ns) the leader may be for a node's deadline before it doubts its own observations."""
+STALL_EXTENSION = 3 * SECOND
+"""The time (ns) that such a leader then takes to read waiting heartbeats and to probe."""
+FLAPPING_WINDOW = 600 * SECOND
+"""How long (ns) after its last loss a node's losses are forgotten."""
+SERVING_GRACE = 10 * SECOND
+"""How long (ns) the resumable tasks of a down node get traffic while its host does not answer. That bridges a
+short outage of the network. Later, clients are better off being refused than waiting for a dead machine.
 """
 
 
@@ -73,20 +84,57 @@ def extended_timeout(now: int, state: ClusterState, node: Node) -> int:
     timeout = down_timeout(state, node.status.state)
     if timeout is None:
         return 0
-    return min(now - node.status.since + timeout, max(2 * timeout, MAX_EXTENDED_TIMEOUT))
+    wanted = now - node.status.since + timeout
+    limit = max(2 * timeout, MAX_EXTENDED_TIMEOUT)
+    if wanted > limit and _many_are_silent(state):
+        limit = max(limit, SHARED_CAUSE_TIMEOUT)
+    return min(wanted, limit)
+
+
+def _many_are_silent(state: ClusterState) -> bool:
+    """Return whether several nodes, and at least half of those not down, are silent on hosts that answer."""
+    up = [node for node in state.nodes.rows.values() if node.status.state is not NodeState.DOWN]
+    silent = sum(node.liveness.host_answers is True for node in up)
+    return silent > 1 and 2 * silent >= len(up)
+
+
+def extend_after_stall(now: int, state: ClusterState) -> list[Change]:
+    """Extend the timeouts that ran out while the leader was stalled or waiting for a commit.
+
+    It could not register those nodes meanwhile. A host that has failed a probe gets no more time.
+    """
+    changes: list[Change] = []
+    for node in state.nodes:
+        deadline = down_deadline(state, node)
+        if deadline is None or now - deadline <= LEADER_STALL:
+            continue
+        timeout = now - node.status.since + STALL_EXTENSION
+        is_bounded = deadline - node.status.since < SHARED_CAUSE_TIMEOUT
+        if is_bounded and node.liveness.host_answers is not False:
+            status = msgspec.structs.replace(node.status, extended_timeout=timeout)
+            changes.append(Put(msgspec.structs.replace(node, status=status), "the leader was stalled"))
+    return changes
+
+
+def with_liveness(node: Node, liveness: Liveness) -> Node:
+    """Return the node with these findings."""
+    description = msgspec.structs.replace(node.description, liveness=liveness)
+    return msgspec.structs.replace(node, description=description)
 
 
 def should_probe(now: int, state: ClusterState, node: Node) -> bool:
-    """Return whether to probe the node's host: a third of its timeout has elapsed and an answer would extend
-    it. Probing earlier is wasteful, because a leader change briefly makes all nodes unknown.
+    """Return whether to probe the node's host: a third of its timeout has elapsed and an answer would be
+    news or extend it, or the node is down and may still get traffic.
+
+    Probing earlier is wasteful, because a leader change briefly makes all nodes unknown.
     """
     timeout = down_timeout(state, node.status.state)
     if timeout is None or (deadline := down_deadline(state, node)) is None:
+        return node.liveness.may_serve
+    if deadline - now >= 2 * timeout // 3:
         return False
-    return (
-        deadline - now < 2 * timeout // 3
-        and node.status.since + extended_timeout(now, state, node) > deadline
-    )
+    is_first = node.liveness.host_answers is None
+    return is_first or node.status.since + extended_timeout(now, state, node) > deadline
 
 
 def begin_term(started_at: int, state: ClusterState, *, cold_start: bool = False) -> list[Change]:

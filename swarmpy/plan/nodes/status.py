@@ -5,15 +5,27 @@ from __future__ import annotations
 from functools import lru_cache
 
 from swarmpy.model.labels import reboot
-from swarmpy.model.lifecycle import MESSAGE_SHUTTING_DOWN, Availability, NodeState
+from swarmpy.model.lifecycle import MESSAGE_DOWN, MESSAGE_SHUTTING_DOWN, Availability, NodeState
 from swarmpy.model.objects import Node
 from swarmpy.model.specs import node_view
 from swarmpy.state.cluster_state import ClusterState
+
+FLAPPING_LOSSES = 2
 
 
 def is_reachable(node: Node | None) -> bool:
     """Return whether the node exists and is not down."""
     return node is not None and node.status.state != NodeState.DOWN
+
+
+def is_unresponsive(node: Node) -> bool:
+    """Return whether the node is down for lack of heartbeats, so that its containers may be running."""
+    return node.status.state is NodeState.DOWN and node.status.message == MESSAGE_DOWN
+
+
+def is_flapping(node: Node) -> bool:
+    """Return whether the node has gone down repeatedly of late."""
+    return node.liveness.losses >= FLAPPING_LOSSES
 
 
 def availability(node: Node) -> Availability:
@@ -81,7 +93,9 @@ def is_last_resort(node: Node) -> bool:
     """Return whether the node should get only the tasks that fit nowhere else."""
     if node.description.path_verdict and node.description.path_verdict.last_resort:
         return True
-    return is_nearly_full(node) or bool(tunnel_problem(node) or node.description.conditions)
+    return (
+        is_nearly_full(node) or is_flapping(node) or bool(tunnel_problem(node) or node.description.conditions)
+    )
 
 
 def is_usable(node: Node | None) -> bool:

@@ -4,12 +4,19 @@ from __future__ import annotations
 
 import msgspec
 
-from swarmpy.model.lifecycle import NodeState, TaskState, holds_resources
+from swarmpy.model.lifecycle import MESSAGE_DOWN, NodeState, TaskState, holds_resources
 from swarmpy.model.objects import Node, Task
 from swarmpy.model.specs import SECOND
-from swarmpy.plan.nodes.liveness import MESSAGE_DOWN, ORPHAN_TIMEOUT, down_deadline
+from swarmpy.plan.nodes.liveness import (
+    FLAPPING_WINDOW,
+    ORPHAN_TIMEOUT,
+    SERVING_GRACE,
+    down_deadline,
+    with_liveness,
+)
+from swarmpy.plan.nodes.status import is_rebooting
 from swarmpy.plan.orchestrator.slots import with_state
-from swarmpy.plan.types import EMPTY_PLAN, Plan
+from swarmpy.plan.types import EMPTY_PLAN, Plan, earliest
 from swarmpy.state.changes import Put
 from swarmpy.state.cluster_state import ClusterState
 
@@ -37,6 +44,27 @@ def check_node(now: int, state: ClusterState, node: Node) -> Plan:
     return Plan((*freed, *(_orphan(now, task, reason) for task in active)))
 
 
+def expire_findings(now: int, _state: ClusterState, node: Node) -> Plan:
+    """End the traffic to a down node whose host stays silent, and forget losses that have not recurred."""
+    liveness = node.liveness
+    deadlines: list[int] = []
+    if liveness.may_serve and not liveness.host_answers:
+        deadlines.append(max(node.status.since, liveness.host_since) + SERVING_GRACE)
+        if now >= deadlines[-1]:
+            liveness = msgspec.structs.replace(liveness, may_serve=False)
+    if liveness.losses:
+        deadlines.append(liveness.lost_at + FLAPPING_WINDOW)
+        if now >= deadlines[-1]:
+            liveness = msgspec.structs.replace(liveness, losses=0, lost_at=0)
+    wake_at = earliest(deadline for deadline in deadlines if deadline > now)
+    if liveness is node.liveness:
+        return Plan(wake_at=wake_at)
+    return Plan(
+        (Put(with_liveness(node, liveness), f"the loss of node {node.hostname} is no longer recent"),),
+        wake_at,
+    )
+
+
 def orphan_removed_node_tasks(now: int, state: ClusterState, node_id: str) -> Plan:
     """Orphan the tasks of a removed node."""
     return Plan(
@@ -51,8 +79,12 @@ def orphan_removed_node_tasks(now: int, state: ClusterState, node_id: str) -> Pl
 def _mark_down(now: int, node: Node, timeout: int) -> Put:
     status = msgspec.structs.replace(node.status, state=NodeState.DOWN, message=MESSAGE_DOWN, since=now)
     previous = "suspect" if node.status.state == NodeState.DISCONNECTED else "unknown"
+    liveness = msgspec.structs.replace(node.liveness, may_serve=True)
+    was_expected = node.status.grace_until >= node.status.since + timeout or is_rebooting(node)
+    if not was_expected:
+        liveness = msgspec.structs.replace(liveness, losses=liveness.losses + 1, lost_at=now)
     return Put(
-        msgspec.structs.replace(node, status=status),
+        msgspec.structs.replace(with_liveness(node, liveness), status=status),
         f"node {node.hostname} marked down: it was {previous} for {timeout / SECOND:g} s",
     )
 

@@ -12,7 +12,8 @@ from swarmpy.plan.nodes.status import is_active, is_reachable, is_shutting_down,
 from swarmpy.plan.orchestrator import moves
 from swarmpy.plan.orchestrator.enforcer import ERR_EVICTED, is_evicted
 from swarmpy.plan.orchestrator.restart_policy import last_task, may_restart, memory_backoff
-from swarmpy.plan.orchestrator.slots import Slot, is_stopped, new_task, retire
+from swarmpy.plan.orchestrator.resumption import retire_resumably
+from swarmpy.plan.orchestrator.slots import Slot, is_stopped, new_task
 from swarmpy.plan.types import EMPTY_PLAN, Plan
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.cluster_state import ClusterState
@@ -37,7 +38,8 @@ def restart_slot(now: int, state: ClusterState, service: Service, slot: Slot) ->
     # A frozen slot keeps only its newest task live: two live tasks would block an update.
     to_retire = broken[:-1] if frozen else broken
     changes: list[Change] = [
-        Put(retire(task, now), f"task {task.name} shut down: {cause}") for task, cause in to_retire
+        Put(retire_resumably(now, state, slot, task), f"task {task.name} shut down: {cause}")
+        for task, cause in to_retire
     ]
     # As in `occupants`, the slot's last task decides.
     move_failed = len(broken) + len(displaced) == len(live) and moves.is_unfinished_move(broken[-1][0])

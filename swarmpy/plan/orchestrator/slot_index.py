@@ -59,6 +59,7 @@ class SlotIndex:
         "filled",
         "kept",
         "preparing",
+        "resumable",
         "slots",
         "unwanted",
         "update_index",
@@ -87,6 +88,8 @@ class SlotIndex:
         """Failed and rejected tasks, by ID."""
         self.kept: dict[str, Task] = {}
         """Tasks that were kept after a restore, by ID."""
+        self.resumable: dict[str, Task] = {}
+        """Tasks that go on running if their node returns, by ID."""
         self.canaries: dict[str, Task] = {}
         """Canary tasks, by ID. They are in none of the other indexes."""
         self.versions: dict[int, int] = {}
@@ -187,6 +190,11 @@ class SlotIndex:
                 self.kept[task.id] = task
             else:
                 del self.kept[task.id]
+        if task.labels and task.is_resumable:
+            if delta > 0:
+                self.resumable[task.id] = task
+            else:
+                del self.resumable[task.id]
         if task.status.state in FAILURE_STATES:
             if delta > 0:
                 self.failed[task.id] = task

@@ -26,11 +26,12 @@ from swarmpy.plan.orchestrator import (
     promotion,
     reaper,
     restart,
+    resumption,
     stop_first,
     update,
     update_pull,
 )
-from swarmpy.plan.orchestrator.lost_nodes import check_node, orphan_removed_node_tasks
+from swarmpy.plan.orchestrator.lost_nodes import check_node, expire_findings, orphan_removed_node_tasks
 from swarmpy.plan.orchestrator.modes import global_, replicated
 from swarmpy.plan.orchestrator.slot_index import SlotIndex
 from swarmpy.plan.orchestrator.slots import Slot, SlotKey
@@ -114,6 +115,8 @@ class Step:
     removed_node: RemovedNodePlanFunc | None = None
     independent: bool = False
     """Whether later steps do not depend on this step's changes, so that no new draft is needed."""
+    entails: Callable[[ClusterState, Iterable[Change]], Iterable[Change]] | None = None
+    """Returns what must change along with an independent step's changes, which no later step sees."""
 
 
 def _slot_step(
@@ -236,6 +239,16 @@ def _has_kept_tasks(cached: ServiceCache) -> bool:
     return bool(cached.slot_index.kept)
 
 
+def _review_resumable(_now: int, state: ClusterState, cached: ServiceCache, _limit: int) -> Plan:
+    index = cached.slot_index
+    candidates = ((task, index.slots[task.slot_key]) for _, task in sorted(index.resumable.items()))
+    return resumption.review(state, cached.service, candidates) if cached.service else EMPTY_PLAN
+
+
+def _has_resumable(cached: ServiceCache) -> bool:
+    return bool(cached.slot_index.resumable)
+
+
 def _run_canary(now: int, state: ClusterState, cached: ServiceCache, _limit: int) -> Plan:
     return canary.plan(now, state, cached.service, cached.slot_index)
 
@@ -255,7 +268,9 @@ def _reap(now: int, state: ClusterState, cached: ServiceCache, slot_key: SlotKey
 
 STEPS = (
     Step(node=check_node),
+    Step(node=expire_findings),
     Step(removed_node=orphan_removed_node_tasks),
+    Step(service=_review_resumable, applies_to=_has_resumable, volatile=_has_resumable),
     Step(cluster=standalone.plan),
     Step(unrecorded=kept.plan),
     Step(unrecorded=records.record),
@@ -288,10 +303,11 @@ STEPS = (
     _slot_step(promotion.promote_ready_tasks, candidates=lambda slot_index: slot_index.preparing),
     Step(service=_run_canary, applies_to=_has_canary, volatile=_has_canary),
     Step(cluster=paths.plan),
+    Step(service=_review_resumable, applies_to=_has_resumable, volatile=_has_resumable),
     Step(services=addresses.allocate_vips, applies_to=_needs_vips),
     Step(nodes=addresses.allocate_nodes),
     Step(unallocated=addresses.allocate_tasks),
-    Step(node_set=placement.plan_steps, independent=True),
+    Step(node_set=placement.plan_steps, independent=True, entails=resumption.give_up_replaced),
     Step(slot=_reap, candidates=lambda slot_index: slot_index.unwanted),
     Step(slot=_reap, applies_to=_is_removed, candidates=lambda slot_index: slot_index.unwanted),
     Step(cluster=held_services.plan),  # the update of a dependency may have completed
@@ -360,6 +376,8 @@ def _run_steps(now: int, state: ClusterState, cache: PlannerCache, limit: int) -
             result = Plan(addresses.truncate_changes(result.changes, limit), now)
         wake_times.append(result.wake_at)
         if result.changes:
+            if step.entails is not None:
+                changes += step.entails(draft, result.changes)
             changes += result.changes
             if not step.independent:
                 draft = draft.with_changes(cache.stage_new_tasks(result.changes), at=now)

@@ -9,7 +9,8 @@ from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import Node, Service
 from swarmpy.model.reasons import ProblemReason
 from swarmpy.plan.levels import stall_reason
-from swarmpy.plan.nodes.status import planned_reboot
+from swarmpy.plan.nodes.liveness import FLAPPING_WINDOW
+from swarmpy.plan.nodes.status import is_flapping, is_unresponsive, planned_reboot
 from swarmpy.plan.problem_types import MINUTE, NOTIFY_DELAY, Facts, Problem, Status
 from swarmpy.state.cluster_state import ClusterState
 
@@ -47,12 +48,22 @@ def _stall(state: ClusterState, node: Node) -> str:
     return stall_reason(state.cluster.feature_level if state.cluster else 0, node.description)
 
 
+def outage_reason(node: Node) -> str:
+    """Return the message of a node that is not ready, with what the probes of its machine have shown."""
+    answers = node.liveness.host_answers
+    if is_unresponsive(node) and answers:
+        return f"{node.status.message}; the machine still answered, but its daemon did not"
+    if is_unresponsive(node) and (answers is False or node.liveness.may_serve):
+        return f"{node.status.message}; the machine did not answer"
+    return node.status.message
+
+
 def node_status(state: ClusterState, node: Node, role: str) -> Status:
     """Return the status of a node with this `manager_role`."""
     if node.status.state != NodeState.READY:
         is_down = node.status.state == NodeState.DOWN
         label = node.status.state.api_name.capitalize()
-        return Status("bad" if is_down else "warn", label, node.status.message)
+        return Status("bad" if is_down else "warn", label, outage_reason(node))
     reason = fault(state, node, role)
     if role == "unreachable":
         return Status("warn", "Unreachable", reason or "the leader cannot reach this manager")
@@ -74,7 +85,9 @@ def node_problems(facts: Facts) -> Iterator[Problem]:
         if node.status.state == NodeState.READY and node.description.condition(conditions.DISK_FAILURE):
             continue  # `condition_problems` has the fix
         fix = f"run 'swarmpy doctor' on {node.hostname}"
-        if node.status.state == NodeState.DOWN:
+        if is_unresponsive(node) and node.liveness.host_answers:
+            fix = f"check the memory, the disk and the daemon on {node.hostname}: 'systemctl status swarmpy'"
+        elif node.status.state == NodeState.DOWN:
             demote = f"'swarmpy node demote {node.hostname}' and " if node.manager_address else ""
             fix = f"start it, or remove it with {demote}'swarmpy node rm {node.hostname}'"
         yield Problem(
@@ -112,6 +125,22 @@ def _task_notes(state: ClusterState, condition: conditions.Condition) -> Iterato
     for note in condition.tasks:
         if task := state.tasks.get(note.task_id):
             yield f"{task.name.removesuffix(f'.{task.id}')} {note.text}"
+
+
+def flapping_problems(facts: Facts) -> Iterator[Problem]:
+    """Yield the nodes that keep going down, each time perhaps too briefly for a notification."""
+    for node in filter(is_flapping, facts.state.nodes):
+        yield Problem(
+            kind="node-flapping",
+            subject=node.id,
+            name=node.hostname,
+            severity="warning",
+            label="Keeps dropping out",
+            detail=f"it went down {node.liveness.losses} times, and gets only tasks that fit "
+            f"nowhere else until {FLAPPING_WINDOW // MINUTE} minutes after the last",
+            fix=f"see the causes with 'swarmpy explain --since 1h {node.hostname}'",
+            link=f"nodes/{node.id}",
+        )
 
 
 def without_planned(facts: Facts, problems: Iterable[Problem]) -> list[Problem]:

@@ -12,6 +12,7 @@ PROBLEMS: tuple[Source, ...] = (
     nodes.quorum_problems,
     nodes.node_problems,
     nodes.condition_problems,
+    nodes.flapping_problems,
     reboots.reboot_problems,
     paths.path_problems,
     services.service_problems,

@@ -60,10 +60,13 @@ def _running_tasks(tasks: Iterable[Task], state: ClusterState) -> Iterator[Task]
     """Yield the tasks that could receive traffic, including those on standby."""
     served_services: set[str] = set()
     disconnected: list[Task] = []
+    resumable: list[Task] = []
     for task in tasks:
+        node = state.nodes.get(task.node_id)
+        if task.is_resumable and node is not None and node.liveness.may_serve:
+            resumable.append(task)
         if task.status.state is not TaskState.RUNNING or task.desired is not TaskState.RUNNING:
             continue
-        node = state.nodes.get(task.node_id)
         if node is None or node.status.state is NodeState.DOWN:
             continue
         if node.status.state is NodeState.DISCONNECTED:
@@ -71,9 +74,9 @@ def _running_tasks(tasks: Iterable[Task], state: ClusterState) -> Iterator[Task]
         else:
             served_services.add(task.service_id)
             yield task
-    for task in disconnected:
-        if task.service_id not in served_services:
-            yield task
+    for fallback in (disconnected, resumable):
+        yield from (task for task in fallback if task.service_id not in served_services)
+        served_services.update(task.service_id for task in fallback)
 
 
 class NetworkChecker(Checker):

@@ -5,7 +5,7 @@ starts on any Engine. The exceptions are:
 
 - `overlapping`: a start-first update or move created one task to run alongside the other.
 - `abandoned`: the leader gave up the task while its node was down or removed, so it cannot know whether the
-  container still runs. The exemption is permanent, because the task is never desired again.
+  container still runs. The exemption lasts unless the task is resumed.
 - `overdue`: the task took longer to stop than `plan.orchestrator.promotion` waits.
 """
 
@@ -68,6 +68,8 @@ class SlotChecker(Checker):
             if before is task:
                 continue
             self.tasks[key] = task
+            if task.desired is TaskState.RUNNING:
+                self.abandoned.discard(key)
             if before is None:
                 new_tasks.append(task)
                 yield from self._check_new_task(new, task)

@@ -119,6 +119,8 @@ def _check_task_change(before: Task, after: Task) -> Iterator[CheckFailure]:
         yield "task-fixed", f"{label} changed its service or slot"
     if before.node_id and before.node_id != after.node_id:
         yield "task-fixed", f"{label} moved from node {before.node_id} to {after.node_id}"
+    if before.is_resumable:  # its node was never told to stop it
+        return
     if before.desired in DESIRED_STATES and DESIRED_STATES.index(after.desired) < DESIRED_STATES.index(
         before.desired
     ):

@@ -49,6 +49,7 @@ from swarmpy.ports import (
     StateMachine,
     TransportError,
 )
+from swarmpy.ports.system import MemoryCounters
 from swarmpy.sim.fakes.channel import SimChannel, fail_future
 from swarmpy.sim.fakes.checkpoints import checkpoint_ports
 from swarmpy.sim.fakes.disk import SimDiskTester
@@ -179,6 +180,7 @@ class SimDependencies:
         self.doctor = None
         self.volumes = SimVolumes(machine.volumes, machine.dockerd)
         self.task_access = self.devices = self.bind_sources = None
+        self.memory_counters = MemoryCounters
         self.restic = cast("Restic", machine.sim.restic)
         frozen = frozen_containers(machine.program_state)
         live = SimLiveVolumes(machine.name, machine.volumes, machine.dockerd, machine.sim.restic, frozen)

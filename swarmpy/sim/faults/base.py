@@ -10,6 +10,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from swarmpy.sim.fakes.environment import SimMachine, Simulation
+from swarmpy.sim.runtime.loop import Process
 from swarmpy.sim.runtime.network import LinkConditions
 from swarmpy.sim.workloads.operator import Operator
 
@@ -257,6 +258,30 @@ def _pause_leader(sim: Simulation, rng: random.Random) -> Undo | None:
     process = machine.process
     sim.loop.pause(process)
     return lambda: sim.loop.resume(process)
+
+
+def starve(sim: Simulation, process: Process, rng: random.Random) -> Undo:
+    """Let a process run for only milliseconds every few seconds, as on a machine that is out of memory."""
+    longest_pause = rng.choice((1.5, 3.0, 8.0))
+    is_starved = True
+
+    def pause() -> None:
+        if is_starved:
+            sim.loop.pause(process)
+            sim.net.schedule(rng.uniform(0.5, longest_pause), resume)
+
+    def resume() -> None:
+        if is_starved:
+            sim.loop.resume(process)
+            sim.net.schedule(rng.uniform(0.001, 0.02), pause)
+
+    def undo() -> None:
+        nonlocal is_starved
+        is_starved = False
+        sim.loop.resume(process)
+
+    pause()
+    return undo
 
 
 # ---------------------------------------------------------------- disks

@@ -23,7 +23,16 @@ from swarmpy.plan.declaration import CommandTable, Declaration
 from swarmpy.plan.orchestrator import lost_nodes
 from swarmpy.plan.orchestrator.slots import with_state
 from swarmpy.plan.scheduler import filters
-from swarmpy.sim.mutants import checkpoints, features, membership, network, replication, updates, volumes
+from swarmpy.sim.mutants import (
+    checkpoints,
+    features,
+    membership,
+    network,
+    replication,
+    slow_nodes,
+    updates,
+    volumes,
+)
 from swarmpy.sim.mutants.base import BUGS, Patch, bug
 from swarmpy.state.cluster_state import ClusterState
 
@@ -144,5 +153,6 @@ BUG_MODULES = (
     replication.__name__,
     updates.__name__,
     volumes.__name__,
+    slow_nodes.__name__,
 )
 """Modules imported to register their bugs."""

@@ -38,6 +38,10 @@ class SimClock:
         """Return the wall clock time of the last boot."""
         return self.now() - int((self._time() - self._booted_at) * 1_000_000_000)
 
+    def boot_id(self) -> str:
+        """Return a value that changes with each boot."""
+        return f"{self._booted_at:.6f}"
+
     def reboot(self) -> None:
         """Reset the boot time to now."""
         self._booted_at = self._time()

@@ -44,7 +44,8 @@ def test_dead_nodes_do_not_delay_probes_of_slow_nodes(dead: int, slow: int, dela
         started = clock()
 
         async def submit(command: ObserveHostAlive) -> Result:
-            answered.add(command.node)
+            if command.answered:
+                answered.add(command.node)
             return Result(id=command.node)
 
         machines = TcpProber(

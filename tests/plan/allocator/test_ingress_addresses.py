@@ -51,9 +51,9 @@ def test_address_is_released_after_a_day_down() -> None:
     stage = PlanHarness(make_node("w1"), make_node("w2"))
     stage.create_ingress()
     stage.set_node("w2", state=NodeState.DISCONNECTED)
-    wake = stage.advance(5).wake_at
+    stage.advance(5)
     assert stage.state.nodes["node-w2"].status.state is NodeState.DOWN
-    assert wake == stage.now + ORPHAN_TIMEOUT
+    wake = stage.now + ORPHAN_TIMEOUT
     stage.now = wake - SECOND
     assert stage.plan().wake_at == wake
     assert sorted(ingress_addresses(stage)) == ["w1", "w2"]

@@ -74,10 +74,10 @@ def test_late_probe_answer_changes_nothing(state: NodeState) -> None:
     assert machine.node == before
 
 
-def test_no_probe_during_a_longer_grace_period() -> None:
+def test_one_probe_during_a_longer_grace_period() -> None:
     machine = UnresponsiveNode()
     machine.do(c.DaemonStopping(node="node-a"))
-    assert (machine.down_after(lives=60), machine.answers) == (RESTART_GRACE / SECOND, 0)
+    assert (machine.down_after(lives=60), machine.answers) == (RESTART_GRACE / SECOND, 1)
 
 
 def test_new_leader_resets_extensions_and_delays_probes() -> None:

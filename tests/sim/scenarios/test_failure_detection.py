@@ -112,3 +112,34 @@ def test_old_leader_is_probed_in_time_after_long_election() -> None:
             assert await seconds_until_down(cluster, node_id) > 5
 
     run_scenario(scene)
+
+
+def test_agents_leave_a_deposed_leader_that_still_answers(monkeypatch) -> None:
+    async def scene(cluster: ClusterScenario) -> None:
+        before = await running_tasks(cluster, 8)
+        driver = cluster.log_of(_find_leader(cluster.sim))._driver
+        with monkeypatch.context() as patch:
+            patch.setattr(driver, "_step", lambda: asyncio.sleep(20))
+            await asyncio.sleep(6)
+        assert {node.status.state for node in cluster.latest.nodes} == {NodeState.READY}
+        await asyncio.sleep(20)
+        assert await running_tasks(cluster, 8) == before
+
+    run_scenario(scene)
+
+
+def test_a_new_leader_with_a_slow_first_commit_marks_no_healthy_node_down() -> None:
+    async def scene(cluster: ClusterScenario) -> None:
+        await asyncio.sleep(RESTART_GRACE / SECOND)
+        old = _find_leader(cluster.sim)
+        with slow_commits(6):
+            take_down(old, power=True)
+            await asyncio.sleep(4)
+        await wait_for_state(
+            cluster, next(one.id for one in cluster.latest.nodes if one.hostname == old.name), NodeState.DOWN
+        )
+        assert [one.hostname for one in cluster.latest.nodes if one.status.state is NodeState.DOWN] == [
+            old.name
+        ]
+
+    run_scenario(scene)

@@ -10,7 +10,7 @@ from typing import TypeVar
 
 from msgspec.structs import replace
 
-from swarmpy.features.history.plan import records, subjects
+from swarmpy.features.history.plan import node_causes, records, subjects
 from swarmpy.features.history.plan.route_events import route_events
 from swarmpy.model import status_text
 from swarmpy.model.kinds import REGISTRY
@@ -18,6 +18,7 @@ from swarmpy.model.lifecycle import TERMINAL, NodeState, TaskState
 from swarmpy.model.objects import Node, Object, Release, Task
 from swarmpy.model.streams.records import MINUTE, Event, MemoryKill, Record
 from swarmpy.plan.orchestrator.failures import failure_message, is_failure, log_task
+from swarmpy.plan.problems.nodes import outage_reason
 from swarmpy.plan.releases.history import releases_of
 from swarmpy.plan.volumes.waits import is_blocked
 from swarmpy.state.cluster_state import ClusterState
@@ -33,6 +34,8 @@ STRANDED = "task-not-replaced"
 MEMORY = "out-of-memory"
 NODE_DOWN = "node-down"
 NODE_CHANGE = "node-changed"
+NODE_FAULT = "node-fault"
+ADDRESS = "address-moved"
 FAILOVER = "failover"
 LEADER = "leader"
 REQUESTS = "requests-failed"
@@ -52,7 +55,18 @@ def between(old: ClusterState, new: ClusterState) -> list[Event]:
     """
     if all(old.table(kind) is not new.table(kind) for kind in REGISTRY.values()):
         return []
-    sources = (_releases, _builds, _updates, _tasks, _nodes, _stranded, _failovers, route_events)
+    sources = (
+        _releases,
+        _builds,
+        _updates,
+        _tasks,
+        _nodes,
+        _node_faults,
+        _addresses,
+        _stranded,
+        _failovers,
+        route_events,
+    )
     return [event for source in sources for event in source(old, new)]
 
 
@@ -206,14 +220,38 @@ def _nodes(old: ClusterState, new: ClusterState) -> Iterator[Event]:
                 task.service_id for task in old.tasks_on(key) if task.status.state is TaskState.RUNNING
             }
             services = tuple(subjects.of_service(one) for one in old.services if one.id in running)
-            event = _node_event(NODE_DOWN, node, node.status.since, f"node went down: {node.status.message}")
+            event = _node_event(NODE_DOWN, node, node.status.since, f"node went down: {outage_reason(node)}")
             yield replace(event, failed=True, services=services)
         elif was_down and not is_down:
-            yield _node_event(NODE_CHANGE, node, node.status.since, "node came back")
+            event = _node_event(NODE_CHANGE, node, node.status.since, "node came back")
+            cause = node_causes.of_return(before, node)
+            yield replace(event, variant=f"{event.text} {cause}".strip(), details=_details(cause))
         if node.view.availability != before.view.availability:
             yield _node_event(
                 NODE_CHANGE, node, node.updated_at, f"availability set to {node.view.availability}"
             )
+
+
+def _node_faults(old: ClusterState, new: ClusterState) -> Iterator[Event]:
+    """Yield what the nodes tell about themselves, at the time when the leader learns of it."""
+    for before, node in _changed(old.nodes, new.nodes):
+        if before is None:
+            continue
+        for kind, text in node_causes.new_faults(before, node):
+            event = _node_event(NODE_FAULT, node, node.updated_at, text[:MAX_TEXT])
+            yield replace(event, variant=kind, failed=True)
+        for text in node_causes.recoveries(before, node):
+            yield _node_event(NODE_CHANGE, node, node.updated_at, text)
+
+
+def _addresses(old: ClusterState, new: ClusterState) -> Iterator[Event]:
+    """Yield the new holders of floating addresses."""
+    for before, address in _changed(old.addresses, new.addresses):
+        if before is None or before.floating is None or address.floating is None:
+            continue
+        for key in sorted(address.floating.holders - before.floating.holders):
+            if node := new.nodes.get(key):
+                yield _node_event(ADDRESS, node, address.updated_at, f"took over the address {address.name}")
 
 
 def _is_stuck(task: Task | None) -> bool:
@@ -240,6 +278,8 @@ def _stranded(old: ClusterState, new: ClusterState) -> Iterator[Event]:
         if is_blocked(task):  # its remedy deletes data, and may be out of date when the entry is read
             reason = status_text.without_remedy(reason)
         outcome = "ran with fewer tasks" if still_runs else "stayed down"
+        if new.tasks[task.replaces].is_resumable and node.liveness.host_answers:
+            outcome = "was left running, unsupervised,"
         yield Event(
             kind=STRANDED,
             subject=subjects.of_service(service),

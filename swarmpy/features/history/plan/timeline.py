@@ -73,7 +73,8 @@ def concerns(selected: Subject | None, event: Event) -> bool:
         return selected.name in event.nodes
     if event.subject.scope == "stack":
         return event.subject.name == selected.stack
-    return event.kind in (events.NODE_DOWN, events.NODE_CHANGE)  # any node may be a route's way in
+    # Any node may be a route's way in.
+    return event.kind in (events.NODE_DOWN, events.NODE_CHANGE, events.NODE_FAULT, events.ADDRESS)
 
 
 def with_costs(

@@ -42,6 +42,6 @@ def judge(table: NetworkTable, silent: Set[str], suspects: Mapping[str, Endpoint
     remaining = {
         one.id: one
         for one in table.endpoints
-        if one.vtep in silent or (one.id in suspects and not one.serving)
+        if one.vtep in silent or (one.id in suspects and (one.node_down or not one.serving))
     }
     return Verdict(remaining, frozenset(replaced | (gone - taken)))

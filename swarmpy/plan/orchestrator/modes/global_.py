@@ -7,7 +7,8 @@ from swarmpy.model.objects import Service
 from swarmpy.plan.nodes.eligibility import ineligible_reason
 from swarmpy.plan.nodes.status import availability
 from swarmpy.plan.orchestrator.restart_policy import occupants
-from swarmpy.plan.orchestrator.slots import Slot, is_stopped, new_task, retire
+from swarmpy.plan.orchestrator.resumption import retire_resumably
+from swarmpy.plan.orchestrator.slots import Slot, is_stopped, new_task
 from swarmpy.plan.types import EMPTY_PLAN, Plan
 from swarmpy.state.changes import Put
 from swarmpy.state.cluster_state import ClusterState
@@ -21,10 +22,10 @@ def reconcile_node(now: int, state: ClusterState, service: Service, node_id: str
         return EMPTY_PLAN
     node = state.nodes.get(node_id)
     if node is None:
-        return _shut_down_slot(now, slot, f"node {node_id} was removed from the cluster")
+        return _shut_down_slot(now, state, slot, f"node {node_id} was removed from the cluster")
     ineligible = ineligible_reason(service, node)
     if ineligible:
-        return _shut_down_slot(now, slot, f"node {node.hostname} {ineligible}")
+        return _shut_down_slot(now, state, slot, f"node {node.hostname} {ineligible}")
     if availability(node) != Availability.ACTIVE or (slot is not None and slot.tasks and occupants(slot)):
         return EMPTY_PLAN
     # If the node's previous task is still stopping, the new one waits for it.
@@ -42,5 +43,7 @@ def reconcile_node(now: int, state: ClusterState, service: Service, node_id: str
     return Plan((Put(task, f"global service {service.name} had no task on node {node.hostname}"),))
 
 
-def _shut_down_slot(now: int, slot: Slot | None, reason: str) -> Plan:
-    return Plan(tuple(Put(retire(task, now), reason) for task in slot.live)) if slot else EMPTY_PLAN
+def _shut_down_slot(now: int, state: ClusterState, slot: Slot | None, reason: str) -> Plan:
+    if slot is None:
+        return EMPTY_PLAN
+    return Plan(tuple(Put(retire_resumably(now, state, slot, task), reason) for task in slot.live))

@@ -239,7 +239,7 @@ def _state_monotonic(old: ClusterState, new: ClusterState) -> Iterator[str]:
 
 def _desired_monotonic(old: ClusterState, new: ClusterState) -> Iterator[str]:
     for before, after in _changed_tasks(old, new):
-        if after.desired < before.desired:
+        if after.desired < before.desired and not before.is_resumable:  # its node was never told to stop it
             yield (
                 f"task {after.id} changed desired state from {before.desired.api_name} to "
                 f"{after.desired.api_name}"

@@ -45,7 +45,7 @@ export function rangePicker(live) {
 }
 
 export function toneOf({ kind, failed }) {
-  if (kind === "node-down" || kind === "failover") return "bad";
+  if (kind === "node-down" || kind === "node-fault" || kind === "failover") return "bad";
   if (failed) return "warn";
   return kind === "release" || kind === "update" ? "busy" : "idle";
 }

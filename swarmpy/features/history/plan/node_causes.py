@@ -1,0 +1,57 @@
+"""Tells from two descriptions of a node what has happened to its machine in between."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from swarmpy.model.conditions import LABELS
+from swarmpy.model.objects import Node
+from swarmpy.plan.nodes.status import is_reachable
+
+REBOOTED = "the machine had rebooted"
+
+
+def of_return(before: Node, node: Node) -> str:
+    """Return what explains the absence of a node that has come back, or ""."""
+    old, new = before.description, node.description
+    if not (old.boot_id and new.boot_id):  # a version before 0.6.0
+        return ""
+    if old.boot_id != new.boot_id:
+        return REBOOTED
+    if old.started_at != new.started_at:
+        return _restart(before, node)
+    if before.liveness.host_answers:
+        return "neither the machine nor its daemon had restarted"
+    return "the machine had not restarted, so it was cut off from the network or suspended"
+
+
+def _restart(before: Node, node: Node) -> str:
+    text = "the daemon had restarted"
+    kills = node.description.oom_kills - before.description.oom_kills
+    if kills > 0:
+        text += f"; in its last run, the kernel killed processes for lack of memory (OOM kills: {kills})"
+    return text
+
+
+def new_faults(before: Node, node: Node) -> Iterator[tuple[str, str]]:
+    """Yield (kind, text) for each new incident, and for a crash that was too short to mark the node down."""
+    old, new = before.description, node.description
+    has_restarted = old.started_at != new.started_at
+    if has_restarted and old.boot_id and new.boot_id and is_reachable(before):
+        if old.boot_id != new.boot_id:
+            yield "reboot", REBOOTED
+        elif not before.status.grace_until:
+            yield "restart", _restart(before, node)
+    for incident in new.incidents:
+        if has_restarted or incident not in old.incidents:
+            label = LABELS.get(incident.kind)
+            yield incident.kind, f"{label.lower()}: {incident.text}" if label else incident.text
+
+
+def recoveries(before: Node, node: Node) -> Iterator[str]:
+    """Yield a text for each condition that has ended. A daemon that has just started does not know yet."""
+    if before.description.started_at != node.description.started_at:
+        return
+    for condition in before.description.conditions:
+        if not node.description.condition(condition.kind):
+            yield f"recovered: {LABELS.get(condition.kind, condition.kind).lower()}"

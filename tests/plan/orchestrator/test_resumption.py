@@ -1,0 +1,163 @@
+"""A task that nothing has replaced goes on running when its node returns."""
+
+import json
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from swarmpy.manager.dispatcher.session import build_assignment
+from swarmpy.model import commands as c
+from swarmpy.model.lifecycle import TaskState
+from swarmpy.plan.agent.network import dead_tasks
+from swarmpy.plan.network.tables import build_table, serving_tasks
+from swarmpy.plan.orchestrator.progress import compute_progress
+from tests.plan.harness import spec
+from tests.plan.nodes.outages import Outages
+from tests.plan.volumes.harness import other_than, stateful, web
+
+ON_W1 = {"Placement": {"Constraints": ["node.hostname==w1"]}}
+STAYING = {
+    "volume": stateful(),
+    "shared volume": web(2, name="db"),
+    "constraint": spec("db", template=ON_W1),
+    "global": spec("db", None),
+    "global with a volume": stateful(replicas=None),
+    "one per node": spec("db", 3, template={"Placement": {"MaxReplicas": 1}}),
+    "never restarted": spec("db", template={"RestartPolicy": {"Condition": "none"}}),
+    "job": json.dumps(json.loads(spec("db", template=ON_W1)) | {"Mode": {"ReplicatedJob": {}}}),
+}
+REASONS_TO_STOP = {
+    "drain": lambda h, home: h.set_node(home, availability="drain"),
+    "update": lambda h, _: h.deploy(stateful(image="app:2")),
+    "restart": lambda h, _: h.submit(c.RestartService(service=h.service("db").id)),
+    "scale-down": lambda h, _: h.deploy(stateful(replicas=0)),
+    "volume use": lambda h, home: h.submit(c.RecordVolume(name="data", node_id=f"node-{other_than(home)}")),
+    "volume rm": lambda h, home: h.submit(c.ForgetVolume(name="data", node_id=f"node-{home}")),
+    "hold": lambda h, home: h.hold(home),
+    "reboot": lambda h, home: h.connect(home, boot_id="another"),
+    "cluster restore": lambda h, home: h.set_node(home, about={"unconfirmed": True}),
+}
+
+
+def deployed(text):
+    h = Outages()
+    h.deploy(text)
+    task = h.slots()[0]
+    return h, task, task.node_id.removeprefix("node-")
+
+
+def is_told_to_run(h, task):
+    current = h.state.tasks.get(task.id)
+    return bool(current) and build_assignment(current, h.service("db"), h.state).desired is TaskState.RUNNING
+
+
+def serves(h, task):
+    return task.id in serving_tasks(h.state, h.tasks())
+
+
+@pytest.mark.parametrize("kind", STAYING)
+def test_a_task_that_cannot_move_is_unavailable_but_not_restarted(kind):
+    h, task, home = deployed(STAYING[kind])
+    before = {one.id for one in h.slots()}
+    h.lose(home)
+    h.settle()
+    h.advance(3600)
+    assert compute_progress(h.state, h.service("db")).running < len(before)
+    assert is_told_to_run(h, task)
+    h.connect(home)
+    assert serves(h, task)
+    h.settle()
+    assert {one.id for one in h.tasks()} == {one.id for one in h.running(task.service_id)} == before
+    assert not h.state.tasks[task.id].labels
+
+
+def test_a_task_that_can_move_is_replaced_at_once_and_stops():
+    h, task, home = deployed(spec("db"))
+    h.lose(home)
+    assert [one.status.state for one in h.slots()] == [TaskState.ASSIGNED]
+    assert not serves(h, task)
+    h.connect(home)
+    assert not is_told_to_run(h, task)
+
+
+@pytest.mark.parametrize("reason", REASONS_TO_STOP)
+def test_it_stops_even_if_no_replacement_could_start(reason):
+    h, task, home = deployed(stateful())
+    for other in {"w1", "w2", "w3"} - {home}:
+        h.set_node(other, availability="pause")
+    h.lose(home, answering=[home])
+    assert serves(h, task)
+    REASONS_TO_STOP[reason](h, home)
+    assert not serves(h, task)
+    h.connect(home)
+    assert not is_told_to_run(h, task)
+
+
+def test_after_a_reboot_the_replacement_has_no_restart_delay():
+    h, task, home = deployed(stateful())
+    h.lose(home)
+    h.connect(home, boot_id="another")
+    h.run_agents()
+    assert [one.replaces for one in h.running(task.service_id)] == [task.id]
+
+
+def test_it_gets_traffic_until_its_machine_has_been_silent_for_a_while():
+    h, task, home = deployed(stateful())
+    h.lose(home, answering=[home])
+    h.advance(3600)
+    h.submit(c.ObserveHostAlive(node=task.node_id, answered=False))
+    h.advance(9)
+    assert serves(h, task)
+    h.advance(1)
+    assert not serves(h, task)
+
+
+def test_it_gets_no_traffic_while_its_service_has_other_tasks():
+    h, task, home = deployed(STAYING["global"])
+    h.lose(home, answering=[home])
+    assert not serves(h, task)
+
+
+def test_connections_to_it_are_aborted_if_it_turns_out_to_have_died():
+    h, task, home = deployed(web(name="db"))
+    h.lose(home)
+    verdict = dead_tasks.Verdict({}, frozenset())
+    for silent in ({h.node(home).vtep}, set()):  # its daemon answers its peers before it has a session
+        verdict = dead_tasks.judge(build_table(h.state, h.state.ingress_network()), silent, verdict.suspects)
+        assert not verdict.dead
+    h.connect(home, boot_id="another")
+    h.run_agents()
+    verdict = dead_tasks.judge(build_table(h.state, h.state.ingress_network()), set(), verdict.suspects)
+    assert task.networks[0].addresses[0].partition("/")[0] in verdict.dead
+
+
+STEPS = {
+    "lose": lambda h, node: h.lose(node),
+    "connect": lambda h, node: h.connect(node),
+    "settle": lambda h, _: h.settle(),
+    "activate": lambda h, node: h.set_node(node, availability="active"),
+    "pause": lambda h, node: h.set_node(node, availability="pause"),
+    **{name: REASONS_TO_STOP[name] for name in ("drain", "restart", "volume use", "reboot", "hold")},
+}
+
+
+@settings(max_examples=40, deadline=None)
+@given(
+    st.sampled_from(sorted(STAYING)),
+    st.lists(
+        st.tuples(st.sampled_from([*STEPS, "lose", "connect"]), st.sampled_from(["w1", "w2"])), max_size=10
+    ),
+)
+def test_a_stop_is_never_revoked_and_a_replaced_task_is_never_resumed(kind, steps):
+    h, _, home = deployed(STAYING[kind])
+    stopped = set()
+    for step, node in [("lose", home), *steps]:
+        STEPS[step](h, node)
+        placed = [one for one in h.tasks() if one.status.state >= TaskState.ASSIGNED]
+        for task in placed:
+            if is_told_to_run(h, task):
+                assert task.id not in stopped
+                assert task.desired is TaskState.RUNNING or all(one.replaces != task.id for one in placed)
+            elif task.desired > TaskState.RUNNING:
+                stopped.add(task.id)
