@@ -28,6 +28,7 @@ SCENARIOS = (
     "checkpoints",
     "dns",
     "slow-nodes",
+    "paths",
 )
 
 
@@ -127,6 +128,7 @@ def _deployment_scenario(name: str) -> Callable[..., Any]:
     from swarmpy.sim.scenarios.deployments import DeploymentScenario
     from swarmpy.sim.scenarios.dns import DnsScenario
     from swarmpy.sim.scenarios.git import GitScenario
+    from swarmpy.sim.scenarios.paths import PathScenario
     from swarmpy.sim.scenarios.releases import ReleaseScenario
     from swarmpy.sim.scenarios.slow_nodes import SlowNodeScenario
     from swarmpy.sim.scenarios.traffic import TrafficScenario
@@ -140,5 +142,6 @@ def _deployment_scenario(name: str) -> Callable[..., Any]:
         CheckpointScenario,
         DnsScenario,
         SlowNodeScenario,
+        PathScenario,
     )
     return next(kind for kind in kinds if name == kind.NAME)

@@ -15,7 +15,7 @@ from swarmpy.manager.dispatcher.table_cache import NetworkSync, TableCache
 from swarmpy.model.lifecycle import TERMINAL, TaskState
 from swarmpy.model.messages import NetworkUpdates
 from swarmpy.model.network import addressing
-from swarmpy.plan.agent.network import local_tables, reconcile
+from swarmpy.plan.agent.network import local_tables, paths, reconcile
 from swarmpy.plan.agent.tasks import readiness
 from swarmpy.plan.allocator import addresses, ports
 from swarmpy.plan.network import draining, tables
@@ -234,3 +234,13 @@ def _ipv6_unreturned() -> list[Patch]:
 )
 def _targets_together() -> list[Patch]:
     return [(local_tables, "_target_port", lambda port, endpoint: port.target)]
+
+
+@bug("paths-not-probed", "every overlay path counts as working", scenario="paths")
+def _paths_not_probed() -> list[Patch]:
+    return [(paths, "result_of", lambda *_: None)]
+
+
+@bug("path-judged-at-once", "one round of lost probes breaks an overlay path", scenario="paths")
+def _path_judged_at_once() -> list[Patch]:
+    return [(paths, "FAILED_ROUNDS", 1)]

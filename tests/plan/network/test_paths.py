@@ -2,6 +2,7 @@
 
 import pytest
 
+from swarmpy.features.history.plan import events
 from swarmpy.model.labels import ROUTES_LABEL, dependencies
 from swarmpy.model.lifecycle import NodeState
 from swarmpy.model.network.paths import MAX_REPORTED, BrokenPath, bounded
@@ -130,6 +131,20 @@ def test_one_problem_names_the_nodes_and_the_fix(fields, fix):
     [problem] = site.problems()
     assert "lost between c and a, b" in problem.detail
     assert fix in problem.fix
+
+
+def test_the_timeline_has_the_fault_and_its_end():
+    site = Site(web="abc", db="b")
+    texts = []
+    for peers in ("ab", "ba", ""):
+        before = site.state
+        site.tell("c", peers, peer_answers=True)
+        texts += [event.text for event in events.between(before, site.state)]
+    assert texts == [
+        "overlay traffic is lost to or from a, b; replicas on other nodes are preferred; "
+        "visitors are sent to other nodes",
+        "recovered: overlay traffic passes again",
+    ]
 
 
 def test_dead_peers_crowd_no_live_one_out_of_a_report():

@@ -240,6 +240,8 @@ def _node_faults(old: ClusterState, new: ClusterState) -> Iterator[Event]:
         for kind, text in node_causes.new_faults(before, node):
             event = _node_event(NODE_FAULT, node, node.updated_at, text[:MAX_TEXT])
             yield replace(event, variant=kind, failed=True)
+        if text := node_causes.new_path_fault(new, before, node):
+            yield replace(_node_event(NODE_FAULT, node, node.updated_at, text[:MAX_TEXT]), failed=True)
         for text in node_causes.recoveries(before, node):
             yield _node_event(NODE_CHANGE, node, node.updated_at, text)
 

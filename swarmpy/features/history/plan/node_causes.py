@@ -7,6 +7,8 @@ from collections.abc import Iterator
 from swarmpy.model.conditions import LABELS
 from swarmpy.model.objects import Node
 from swarmpy.plan.nodes.status import is_reachable
+from swarmpy.plan.problems import paths
+from swarmpy.state.cluster_state import ClusterState
 
 REBOOTED = "the machine had rebooted"
 
@@ -48,10 +50,33 @@ def new_faults(before: Node, node: Node) -> Iterator[tuple[str, str]]:
             yield incident.kind, f"{label.lower()}: {incident.text}" if label else incident.text
 
 
+def new_path_fault(state: ClusterState, before: Node, node: Node) -> str:
+    """Describe the node's broken paths if they, or their effects on it, have grown. Otherwise return ""."""
+    broken = paths.confirmed_paths(node)
+    peers = {one.peer for one in broken}
+    effects = _path_effects(node)
+    if peers <= {one.peer for one in paths.confirmed_paths(before)} and effects <= _path_effects(before):
+        return ""
+    return "; ".join([f"{paths.loss(broken)} to or from {paths.names(state, peers)}", *sorted(effects)])
+
+
+def _path_effects(node: Node) -> set[str]:
+    verdict = node.description.path_verdict
+    effects = set()
+    if verdict and verdict.avoided:
+        effects.add("replicas on other nodes are preferred")
+    if verdict and verdict.unavailable:
+        effects.add("visitors are sent to other nodes")
+    return effects
+
+
 def recoveries(before: Node, node: Node) -> Iterator[str]:
     """Yield a text for each condition that has ended. A daemon that has just started does not know yet."""
     if before.description.started_at != node.description.started_at:
         return
+    was_broken = {one.peer for one in paths.confirmed_paths(before)}
+    if was_broken and was_broken.isdisjoint(one.peer for one in node.description.broken_paths):
+        yield "recovered: overlay traffic passes again"
     for condition in before.description.conditions:
         if not node.description.condition(condition.kind):
             yield f"recovered: {LABELS.get(condition.kind, condition.kind).lower()}"
