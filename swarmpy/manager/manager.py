@@ -114,7 +114,7 @@ class Manager:
         notifier = AgentNotifier(lambda: self._dispatcher.sessions)
         self._broker = LogBroker(store, entropy, address, self.leader.call, notifier)
         self._diagnostics = NetworkDiagnostics(entropy, address, self.leader.call, notifier)
-        self._streams = StreamBroker(entropy, address, self.leader.call, notifier)
+        self._streams = StreamBroker(entropy, address, self.leader.call, notifier, self._state)
         self.control = ManagerControl(
             log, store, self._writer, self.leader, entropy, self._broker, self._diagnostics, self._streams
         )

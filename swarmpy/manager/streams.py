@@ -4,13 +4,15 @@ Workers accept no connections. The requesting manager therefore asks the leader 
 forwards the request over the node's session, and the agent dials the requesting manager (`stream.attach`).
 Each stream has its own connection and flow control, so it cannot hold up a session and outlives a change of
 leader.
+
+A sick node keeps its connections open, so transfers and builds have a watchdog.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import asynccontextmanager, contextmanager
 from dataclasses import dataclass, field
 
 from swarmpy.manager.dispatcher.notifier import AgentNotifier
@@ -20,9 +22,12 @@ from swarmpy.model import messages as m
 from swarmpy.model.errors import FailedPrecondition, Unavailable, error_from_name
 from swarmpy.model.ids import random_id
 from swarmpy.model.lifecycle import NodeState
+from swarmpy.model.limits import SICK_NODE_TIMEOUT
 from swarmpy.model.objects import Node
 from swarmpy.plan.levels import STREAMS, VERSIONS, node_level
+from swarmpy.plan.nodes import sickness
 from swarmpy.ports import Body, Channel, Entropy, Peer, RemoteError, Stream, TransportError
+from swarmpy.state.cluster_state import ClusterState
 
 OPEN_TIMEOUT = 10.0
 """Seconds for the request to reach the agent and for the agent to connect back. It covers an election."""
@@ -30,6 +35,8 @@ RETRY_INTERVAL = 0.2
 """Seconds between attempts to forward a request."""
 RESEND_INTERVAL = 1.0
 """Seconds after which a forwarded request is sent again. It is lost if its session closes meanwhile."""
+WATCHED_KINDS = ("volume.", "image.", "git.", "snapshot.save")
+"""Prefixes of the kinds that need the node's disk or Engine. Others, such as a shell, may rightly be idle."""
 
 
 @dataclass(slots=True)
@@ -67,16 +74,74 @@ class _NodeStream:
         return body
 
 
+class _WatchedStream(_NodeStream):
+    """A stream that fails once it has waited SICK_NODE_TIMEOUT for a sick node without progress.
+
+    A transfer that advances goes on, because it may be rescuing the data of a disk that is read-only.
+    """
+
+    def __init__(self, channel: Channel, hostname: str) -> None:
+        super().__init__(channel, hostname)
+        self._waiters = 0
+        self._stalled_seconds = 0
+        self._previous: Body = {}
+        self._failure = ""
+
+    async def send(self, body: Body) -> None:
+        with self._waiting():
+            await super().send(body)
+        if body:
+            self._stalled_seconds = 0
+
+    async def recv(self) -> Body:
+        with self._waiting():
+            body = await super().recv()
+        if "data" in body or body not in ({}, self._previous):  # neither a keep-alive nor a repeated count
+            self._stalled_seconds = 0
+            self._previous = body
+        return body
+
+    @contextmanager
+    def _waiting(self) -> Iterator[None]:
+        self._waiters += 1
+        try:
+            yield
+        except Unavailable:
+            if self._failure:
+                raise Unavailable(self._failure) from None
+            raise
+        finally:
+            self._waiters -= 1
+
+    async def watch(self, node: Callable[[], Node | None]) -> None:
+        """Close the channel when the stream has stalled."""
+        while self._stalled_seconds < SICK_NODE_TIMEOUT:
+            await asyncio.sleep(1)
+            if not sickness.is_sick(node()):
+                self._stalled_seconds = 0
+            elif self._waiters:
+                self._stalled_seconds += 1
+        problem = sickness.describe(node())
+        self._failure = f"{problem}, and has made no progress for {SICK_NODE_TIMEOUT} s: {sickness.REMEDY}"
+        await self._channel.close()
+
+
 class StreamBroker:
     """Opens streams on any manager, and forwards requests to agents on the leader."""
 
     def __init__(
-        self, entropy: Entropy, address: Callable[[], str], call_leader: CallLeader, notifier: AgentNotifier
+        self,
+        entropy: Entropy,
+        address: Callable[[], str],
+        call_leader: CallLeader,
+        notifier: AgentNotifier,
+        state: Callable[[], ClusterState],
     ) -> None:
         self._entropy = entropy
         self._address = address
         self._call_leader = call_leader
         self._notifier = notifier
+        self._state = state
         self._requests: dict[str, _Request] = {}
 
     # ------------------------------------------------------------ requesting manager
@@ -101,7 +166,16 @@ class StreamBroker:
                     channel = await request.channel
             except TimeoutError:
                 raise Unavailable(f"node {node.hostname} is not reachable: {request.problem}") from None
-            yield _NodeStream(channel, node.hostname)
+            if kind.startswith(WATCHED_KINDS):
+                stream = _WatchedStream(channel, node.hostname)
+                watching = stream.watch(lambda: self._state().nodes.get(node.id))
+                watchdog = asyncio.create_task(watching, name="stream-watchdog")
+                try:
+                    yield stream
+                finally:
+                    watchdog.cancel()
+            else:
+                yield _NodeStream(channel, node.hostname)
         finally:
             del self._requests[key]
             request.finished.set()

@@ -35,6 +35,8 @@ a few times while their database starts.
 """
 PENDING_TIMEOUT = 60
 """Seconds that a task of a deployment may remain unschedulable."""
+SICK_NODE_TIMEOUT = 30
+"""Seconds that work waits for a node that reports a problem. That outlasts a restart of its Engine."""
 LAST_LOG_LINES = 10
 """The lines of a failed task's log that are shown beside its error."""
 LAST_LOG_LINE_LENGTH = 1000

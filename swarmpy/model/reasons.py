@@ -27,3 +27,5 @@ class DepartureReason(StrEnum):
     OTHER = ""
     SERVES_ROUTES = "serves-routes"
     """It has nowhere to go, and nothing else serves its routes."""
+    NODE_PROBLEM = "node-problem"
+    """It was told to stop, and the node's disk or Engine has failed."""

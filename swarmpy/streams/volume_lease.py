@@ -12,10 +12,13 @@ from contextlib import asynccontextmanager, suppress
 from typing import Protocol
 
 from swarmpy.model.commands import AnyCommand, HoldVolume, ReleaseVolume, Result
+from swarmpy.model.conditions import DISK_FAILURE
 from swarmpy.model.errors import ClusterError, Unavailable
+from swarmpy.model.limits import SICK_NODE_TIMEOUT
 from swarmpy.model.objects import Node
 from swarmpy.model.specs import SECOND
 from swarmpy.plan import levels
+from swarmpy.plan.nodes import sickness
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.volumes.mounts import is_quiesced
 from swarmpy.state.cluster_state import ClusterState
@@ -57,7 +60,9 @@ class Lease:
     @asynccontextmanager
     async def held(self) -> AsyncIterator[None]:
         """Keep the volumes' tasks stopped for the block, which begins once they have. Raises ClusterError."""
-        levels.require(await self._control.read_state(), [levels.VOLUMES])
+        state = await self._control.read_state()
+        levels.require(state, [levels.VOLUMES])
+        self._check_engines(state)
         try:
             await self._submit(renew=False)
             renewal = asyncio.create_task(self._keep_renewing(), name="volume-lease")
@@ -96,15 +101,39 @@ class Lease:
         except ClusterError as error:
             self._lost = error
 
+    def _is_in_use(self, state: ClusterState, node: Node) -> bool:
+        return not all(is_quiesced(state, name, node.id) for name in self._names)
+
+    def _check_engines(self, state: ClusterState) -> None:
+        """Raise Unavailable rather than take tasks out of service for work that an Engine cannot do.
+
+        A failed disk may still be readable, so a rescue of its data is worth the attempt.
+        """
+        if not any(self._is_in_use(state, node) for node in self._nodes):
+            return
+        for node in filter(None, (state.nodes.get(one.id) for one in self._nodes)):
+            if sickness.is_sick(node) and not node.description.condition(DISK_FAILURE):
+                raise Unavailable(f"no task was stopped, because {sickness.describe(node)}: repair the node")
+
     async def _wait_stopped(self) -> None:
+        clock = asyncio.get_running_loop().time
+        healthy_at = clock()
         while True:
             state = await self._control.read_state()
             self.check()
             for node in self._nodes:
                 if not is_reachable(state.nodes.get(node.id)):
                     raise Unavailable(f"node {node.hostname} is down")
-            if all(is_quiesced(state, name, node.id) for name in self._names for node in self._nodes):
+            awaited = [state.nodes[node.id] for node in self._nodes if self._is_in_use(state, node)]
+            if not awaited:
                 return
+            problem = max(map(sickness.describe, awaited))
+            if not problem:
+                healthy_at = clock()
+            elif clock() - healthy_at >= SICK_NODE_TIMEOUT:
+                raise Unavailable(
+                    f"the volume's tasks have not stopped, because {problem}: {sickness.REMEDY}"
+                )
             await self._control.wait_changed(state.version, timeout=RENEW_INTERVAL)
 
     async def _release(self) -> None:

@@ -30,6 +30,7 @@ from swarmpy.model.streams.images import PREPARE, PrepareParams
 from swarmpy.plan import levels
 from swarmpy.plan.agent.tasks.container import engine_image, image_copy_key
 from swarmpy.plan.images import successors
+from swarmpy.plan.nodes import sickness
 from swarmpy.plan.volume_lifecycle.moves import check_move, volumes_moving_with
 from swarmpy.plan.volumes.copies import is_superseded, occupied_message
 from swarmpy.plan.volumes.mounts import tasks_using
@@ -85,6 +86,8 @@ class Move:
             for copy in copies:
                 await copy.precopy()
             await self._prepare_images(names, source, target)  # a service may have changed during the copy
+            if problem := sickness.describe((await self._control.read_state()).nodes.get(target.id)):
+                raise Unavailable(f"{problem}: repair it, or choose another node")
             await self._enter("stopping")
             await stack.enter_async_context(lease.held())
             await self._enter("finishing")

@@ -86,7 +86,9 @@ def control_over(log: LocalLog, store: Store, transport: object) -> ManagerContr
     leader = LeaderClient("m1", lambda: "m1:2377", log, transport, {})  # type: ignore[arg-type]  # only calls are made
     doctor = NetworkDiagnostics(CountingEntropy(), lambda: "m1:2377", leader.call, AgentNotifier(dict))
     broker = LogBroker(store, CountingEntropy(), lambda: "m1:2377", leader.call, AgentNotifier(dict))
-    streams = StreamBroker(CountingEntropy(), lambda: "m1:2377", leader.call, AgentNotifier(dict))
+    streams = StreamBroker(
+        CountingEntropy(), lambda: "m1:2377", leader.call, AgentNotifier(dict), lambda: store.state
+    )
     return ManagerControl(
         log, store, Writer(log, store, StepClock()), leader, CountingEntropy(), broker, doctor, streams
     )

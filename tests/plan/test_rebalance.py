@@ -303,6 +303,11 @@ def test_moves_start_first_at_the_update_pace_and_leave_the_spec_alone(history):
         ),
         (lambda stage, _: stage.advance(302), "failed", "is still assigned after 301 s"),
         (lambda stage, _: stage.set_node("b", state=NodeState.DOWN), "failed", "node b is down"),
+        (
+            lambda stage, _: (stage.set_node("b", about={"problem": "sick"}), stage.advance(31)),
+            "failed",
+            "(sick)",
+        ),
         (lambda stage, _: stage.remove_node("b"), "failed", "node-b"),
         (lambda stage, _: stage.set_node("b", availability="drain"), "cancelled", "node b was set to drain"),
         (

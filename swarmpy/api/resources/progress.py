@@ -18,6 +18,7 @@ from swarmpy.plan.admission.held_services import hold_status
 from swarmpy.plan.agent.tasks.readiness import reported_wait
 from swarmpy.plan.cron.notes import status_line
 from swarmpy.plan.dependencies.conditions import awaits_promotion
+from swarmpy.plan.diagnostics import node_waits
 from swarmpy.plan.diagnostics.outages import outage_of
 from swarmpy.plan.network import host_conflicts
 from swarmpy.plan.orchestrator.failures import find_failing, log_task, open_failures, update_failures
@@ -65,7 +66,7 @@ class ProgressApi:
             return render.json_response({"services": [], "propagation": pending})
         statuses = [_progress(now, state, item) | _conversion(now, state, item) for item in found]
         for status, service in zip(statuses, found, strict=True):
-            status.update(_checkpoint(state, service))
+            status.update(_checkpoint(state, service) | _node_wait(now, state, service))
         if query.conflicts:  # only on request, because it is too slow to poll for large port ranges
             for status, service in zip(statuses, found, strict=True):
                 status["conflicts"] = host_conflicts.service_warnings(state, None, service)
@@ -113,6 +114,11 @@ def _checkpoint(state: ClusterState, service: Service) -> render.Json:
     if checkpoints.is_at_work(state, service):
         fields |= {"converged": False, "gave_up": False, "pending": ""}
     return fields
+
+
+def _node_wait(now: int, state: ClusterState, service: Service) -> render.Json:
+    wait = node_waits.of_service(now, state, service)
+    return {"node_wait": {"summary": wait.text, "stalled": wait.is_stalled}} if wait.text else {}
 
 
 def _progress(now: int, state: ClusterState, service: Service) -> render.Json:

@@ -97,7 +97,7 @@ class _Display:
         self.target = target
         self.running = running
         self._messages = {
-            "queued": "Waiting for an earlier move to end",
+            "queued": f"Waiting for {source.hostname} and {target.hostname}, and for any earlier move",
             "copying": f"Copying volume {self._names} from {source.hostname} to {target.hostname}",
             "stopping": f"Stopping {', '.join(running)} on {source.hostname}" if running else "",
             "finishing": "Copying the rest, and verifying the copy",

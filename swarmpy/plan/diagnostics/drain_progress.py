@@ -11,6 +11,7 @@ from swarmpy.model.lifecycle import TaskState, holds_resources
 from swarmpy.model.objects import Node, Task
 from swarmpy.model.reasons import DepartureReason
 from swarmpy.model.specs import SECOND
+from swarmpy.plan.diagnostics import node_waits
 from swarmpy.plan.diagnostics.explain import task_report
 from swarmpy.plan.nodes.status import is_reachable, is_usable
 from swarmpy.plan.orchestrator import drainer, moves
@@ -75,13 +76,15 @@ def departures(state: ClusterState, node: Node, now: int = 0) -> list[Departure]
     }
     found: dict[str, Departure] = {}
     # A task that is still on the node takes precedence over its slot's history.
-    for task in sorted(leaving, key=lambda item: holds_resources(item.status.state)):
+    for task in sorted(leaving, key=lambda item: (holds_resources(item.status.state), not item.only_pulls)):
         slot = slots.get((task.service_id, task.slot_key))
         elsewhere = [other for other in slot.live if other.node_id != node.id] if slot else []
         departure = _departure(state, slot, task, elsewhere[-1] if elsewhere else None)
         if slot is not None and moves.is_displaced(state, task):
             error, reason = _why_it_stays(max(now, state.at), state, slot, task)
             departure = replace(departure, error=error, reason=reason)
+        elif task.desired > TaskState.RUNNING:
+            departure = _with_node_wait(departure, node_waits.of_task(max(now, state.at), state, task))
         was_moved = task.status.state == TaskState.SHUTDOWN or is_evicted(task)
         if not departure.left or (was_moved and departure.replacement not in ("", "running")):
             found[departure.name] = departure
@@ -104,6 +107,16 @@ def unserved_slots(state: ClusterState, names: Iterable[str]) -> list[Departure]
                 left = with_state(last, state.at, TaskState.SHUTDOWN, "")
                 found.append(_departure(state, slot, left, slot.live[-1] if slot.live else last))
     return found
+
+
+def _with_node_wait(departure: Departure, wait: node_waits.NodeWait) -> Departure:
+    """Add why the node does not stop the task."""
+    if not wait.text:
+        return departure
+    departure = replace(departure, detail=f"{departure.detail}; the old task {wait.text}")
+    if wait.is_stalled:
+        return replace(departure, error=f"it {wait.text}", reason=DepartureReason.NODE_PROBLEM)
+    return departure
 
 
 def _why_it_stays(now: int, state: ClusterState, slot: Slot, task: Task) -> _Obstacle:

@@ -18,6 +18,7 @@ from swarmpy.plan.autoscale.notes import autoscale_notes
 from swarmpy.plan.canary import status as canaries
 from swarmpy.plan.canary.notes import canary_notes
 from swarmpy.plan.cron.notes import schedule_notes, status_line
+from swarmpy.plan.diagnostics import node_waits
 from swarmpy.plan.diagnostics.outages import outage_of
 from swarmpy.plan.explanation import Explanation, TaskReport
 from swarmpy.plan.lookup import references
@@ -97,7 +98,9 @@ def explain_service(now: int, state: ClusterState, service: Service, added: Iter
     slots = service_slots(state, service)
     mode = mode_of(service)
     shown = [*slots, *(Slot(task.slot, (task,)) for task in canaries.live_tasks(state, service))]
-    reports = tuple(task_report(state, slot, task) for slot in shown for task in _visible_tasks(state, slot))
+    reports = tuple(
+        task_report(state, slot, task, now) for slot in shown for task in _visible_tasks(state, slot)
+    )
     pending_task = next(
         (task for slot in shown for task in slot.live if task.status.state < TaskState.ASSIGNED), None
     )
@@ -230,7 +233,7 @@ def explain_task(now: int, state: ClusterState, task: Task) -> Explanation:
         with_volume_waits(state, task, evaluate_nodes(state, task)) if waits_for_node else ([], "")
     )
     remedy = (volume_remedy or cheapest_remedy(nodes)) if waits_for_node else ""
-    report_entry = _without_remedy(task_report(state, slot, task), remedy)
+    report_entry = _without_remedy(task_report(state, slot, task, now), remedy)
     is_live = task.desired <= TaskState.RUNNING
     failing = find_failing(now, state, service, [slot]) if service is not None and is_live else None
     settled = f"{report_entry.state} on node {report_entry.node}{'' if failing else ', as desired'}"
@@ -258,7 +261,7 @@ def explain_task(now: int, state: ClusterState, task: Task) -> Explanation:
     )
 
 
-def task_report(state: ClusterState, slot: Slot, task: Task) -> TaskReport:
+def task_report(state: ClusterState, slot: Slot, task: Task, now: int = 0) -> TaskReport:
     """Report a task's state and what it is waiting for."""
     node = state.nodes.get(task.node_id)
     waits, until = (
@@ -266,6 +269,8 @@ def task_report(state: ClusterState, slot: Slot, task: Task) -> TaskReport:
         if task.desired > TaskState.RUNNING
         else _startup_waits(state, slot, task)
     )
+    if delay := node_waits.of_task(max(now, state.at), state, task).text:
+        waits.insert(0, delay)
     if node is not None and (deadline := liveness.down_deadline(state, node)) is not None:
         waits.append(
             f"node {node.hostname} is unresponsive: if this continues, it will be marked down and the "

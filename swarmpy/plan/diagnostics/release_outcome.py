@@ -11,7 +11,7 @@ from swarmpy.model.objects import Release, ReleaseSpec, Service
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.admission.held_services import hold_status
 from swarmpy.plan.canary import notes as canary_notes
-from swarmpy.plan.diagnostics import earlier_failures
+from swarmpy.plan.diagnostics import earlier_failures, node_waits
 from swarmpy.plan.orchestrator import progress
 from swarmpy.plan.orchestrator.failures import Failing, failure_message, find_failing, update_failures
 from swarmpy.plan.orchestrator.slots import service_slots
@@ -154,6 +154,10 @@ def _problem(now: int, state: ClusterState, service: Service, failing: Failing |
     conversion = conversions.of_service(now, state, service)
     if conversion is not None and not conversion.stalled:  # its tasks are pending for as long as it takes
         return ""
+    if elapsed >= limits.PENDING_TIMEOUT * SECOND:
+        wait = node_waits.of_service(now, state, service)
+        if wait.is_stalled:
+            return wait.text
     for task in live:
         waited = min(elapsed, now - task.created_at)
         if (

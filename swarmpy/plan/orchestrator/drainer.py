@@ -31,7 +31,7 @@ from swarmpy.plan.orchestrator.update_index import PLACEMENT_TIMEOUT
 from swarmpy.plan.types import EMPTY_PLAN, Plan, earliest
 from swarmpy.plan.volumes import replicas
 from swarmpy.plan.volumes.affinity import affinity_of, exclusive_volumes
-from swarmpy.plan.volumes.mounts import moving_volume
+from swarmpy.plan.volumes.mounts import mounts_volume, moving_volume
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.cluster_state import ClusterState
 
@@ -135,10 +135,18 @@ def _outlasts(service: Service, replacement: Task) -> bool:
 
 def _may_begin(tick: int, state: ClusterState, service: Service, slot: Slot) -> bool:
     [old] = slot.live
-    if moving_volume(state, old) or is_held_by_volume(state, service, old):
+    if _has_volume_move(state, old) or is_held_by_volume(state, service, old):
         return False
     must_rest = has_run_out_of_attempts(slot) and _outlasts(service, slot.newest)
     return not must_rest or tick > slot.newest.state_since + RETRY_INTERVAL
+
+
+def _has_volume_move(state: ClusterState, task: Task) -> bool:
+    """Return whether a volume of the task has a move. A user's move that has failed counts for as long as it
+    is on record, because the drain's own begins only after that.
+    """
+    volumes = (volume for volume in state.moving_volumes() if volume.node_id == task.node_id)
+    return any(mounts_volume(state, task, volume) for volume in volumes)
 
 
 def _move(now: int, state: ClusterState, service: Service, slot: Slot) -> list[Change]:

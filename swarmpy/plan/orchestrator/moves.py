@@ -59,14 +59,13 @@ def is_displaced(state: ClusterState, task: Task) -> bool:
     ):
         return False
     node = state.nodes.get(task.node_id)
-    is_unwanted = (
-        is_evicted(task) or not is_usable(node) or (is_emptying(node) and not _has_data(state, task))
-    )
+    is_unwanted = is_evicted(task) or not is_usable(node) or (is_emptying(node) and not has_data(state, task))
     must_leave = is_unwanted and is_reachable(node) and not is_shutting_down(node)
     return must_leave and task.view.restart_policy.condition != "none"
 
 
-def _has_data(state: ClusterState, task: Task) -> bool:
+def has_data(state: ClusterState, task: Task) -> bool:
+    """Return whether the task has a volume that no other node could serve at once."""
     volumes = task_volumes(state, task, task.node_id).values()
     local = (item.name for item in volumes if is_local(state.volume_on(item.name, task.node_id) or item))
     return not all(can_switch_copy(state, name, task) for name in local)

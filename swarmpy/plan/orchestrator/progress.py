@@ -6,6 +6,7 @@ from dataclasses import dataclass
 
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task
+from swarmpy.plan.nodes import sickness
 from swarmpy.plan.orchestrator import update_failures
 from swarmpy.plan.orchestrator.modes.registry import is_job_completion, mode_of
 from swarmpy.plan.orchestrator.restart_policy import exited_on_its_own, occupants
@@ -79,9 +80,10 @@ def _keeps_old_task(state: ClusterState, service: Service, slot: Slot) -> bool:
 
 
 def count_stopping(state: ClusterState, service: Service) -> int:
-    """Count the tasks that have been told to stop, still run, and must be waited for."""
+    """Count the tasks that have been told to stop, still run, and are worth waiting for."""
     unwanted = (task for task in state.tasks_of(service.id) if task.desired > TaskState.RUNNING)
-    return sum(task.status.state == TaskState.RUNNING and not is_stopped(state, task) for task in unwanted)
+    awaited = (task for task in unwanted if not sickness.is_sick(state.nodes.get(task.node_id)))
+    return sum(task.status.state == TaskState.RUNNING and not is_stopped(state, task) for task in awaited)
 
 
 def count_finished_slots(state: ClusterState, service: Service) -> int:

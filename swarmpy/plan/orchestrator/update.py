@@ -5,16 +5,20 @@ Update progress is derived entirely from the tasks (see `update_index`).
 
 from __future__ import annotations
 
+from functools import partial
+from itertools import islice
+
 import msgspec
 
 from swarmpy.model import status_text
 from swarmpy.model.lifecycle import TERMINAL, TaskState
 from swarmpy.model.objects import Service, UpdateStatus
 from swarmpy.model.specs import SECOND, UpdateConfig
-from swarmpy.plan.orchestrator import drainer, update_failures
+from swarmpy.plan.nodes import sickness
+from swarmpy.plan.orchestrator import drainer, sick_nodes, update_failures
 from swarmpy.plan.orchestrator.restart_policy import occupants
 from swarmpy.plan.orchestrator.slot_index import SlotIndex
-from swarmpy.plan.orchestrator.slots import Slot, new_task, retire
+from swarmpy.plan.orchestrator.slots import Slot, SlotKey, new_task, retire
 from swarmpy.plan.orchestrator.standby import standby_until
 from swarmpy.plan.orchestrator.update_failures import ROLLBACK_STARTED, UPDATING
 from swarmpy.plan.orchestrator.update_index import PLACEMENT_TIMEOUT, UpdateIndex, UpdateProgress
@@ -72,7 +76,7 @@ def reconcile_update(
     busy = progress.in_flight - len(progress.stranded) + len(stranded_until) + len(progress.delayed)
     busy += len(drainer.busy_moves(now, state, service, slot_index) - index.in_flight)
     capacity = len(progress.dirty) if config.parallelism == 0 else max(0, config.parallelism - busy)
-    batch = progress.dirty[:capacity]
+    batch, index.has_postponed = _next_slots(state, service, slot_index, progress.dirty, capacity)
     if len(batch) > (max_batch := max(1, (limit - len(changes)) // 2)):  # at most two changes per slot
         batch = batch[:max_batch]
         wake_times.append(now)
@@ -82,6 +86,18 @@ def reconcile_update(
     for slot_key in batch:
         changes += _update_slot(now, state, service, slot_index.slots[slot_key], config.order, pulls=pulls)
     return Plan(tuple(changes), earliest(wake_times))
+
+
+def _next_slots(
+    state: ClusterState, service: Service, slot_index: SlotIndex, dirty: list[SlotKey], count: int
+) -> tuple[list[SlotKey], bool]:
+    """Return up to `count` slots to update, and whether any was passed over because its node is sick."""
+    if not count or not any(map(sickness.is_sick, state.nodes.rows.values())):
+        return dirty[:count], False
+    postpones = partial(sick_nodes.postpones_update, state, service)
+    possible = (key for key in dirty if not any(map(postpones, slot_index.slots[key].live)))
+    batch = list(islice(possible, count))
+    return batch, batch != dirty[:count]
 
 
 def _finish_slots(

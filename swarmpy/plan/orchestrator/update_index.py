@@ -13,6 +13,7 @@ from math import inf
 from swarmpy.model.lifecycle import TERMINAL, TaskState
 from swarmpy.model.objects import Node, Service, Task
 from swarmpy.model.specs import SECOND
+from swarmpy.plan.nodes import sickness
 from swarmpy.plan.nodes.eligibility import is_eligible
 from swarmpy.plan.nodes.status import is_active, is_usable
 from swarmpy.plan.orchestrator.enforcer import is_evicted
@@ -63,13 +64,15 @@ class UpdateIndex:
     in_flight: set[SlotKey] = field(default_factory=set)
     """Slots whose new task has not run yet."""
     stranded: dict[SlotKey, int] = field(default_factory=dict)
-    """In-flight slots that lost their node and are pending, with the time until which they block the
-    update.
+    """In-flight slots that lost their node and are pending, and a global service's on sick nodes, with the
+    time until which they block the update.
     """
     done: dict[SlotKey, int] = field(default_factory=dict)
     """Slots that this update has replaced, with the completion time."""
     failed: dict[SlotKey, Task] = field(default_factory=dict)
     """Slots whose deciding task exited by itself, with that task."""
+    has_postponed: bool = False
+    """Whether the last plan passed over a dirty slot because its node is sick."""
 
     def refresh(
         self, state: ClusterState, service: Service, slots: Iterable[tuple[SlotKey, Slot | None]]
@@ -174,7 +177,10 @@ class UpdateIndex:
 
     def _mark_in_flight(self, state: ClusterState, slot: Slot) -> None:
         self.in_flight.add(slot.slot_key)
-        if _is_stranded(state, slot):
+        node = state.nodes.get(slot.slot_key) if isinstance(slot.slot_key, str) else None
+        if node is not None and sickness.is_sick(node):
+            self.stranded[slot.slot_key] = sickness.deadline(node)
+        elif _is_stranded(state, slot):
             self.stranded[slot.slot_key] = slot.newest.state_since + PLACEMENT_TIMEOUT
 
 

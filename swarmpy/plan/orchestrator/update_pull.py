@@ -20,6 +20,7 @@ from swarmpy.model.specs import compact_json, parse_spec
 from swarmpy.plan import levels
 from swarmpy.plan.constraints import node_matches
 from swarmpy.plan.nodes.status import is_usable
+from swarmpy.plan.orchestrator import sick_nodes
 from swarmpy.plan.orchestrator.promotion import stopping_tasks
 from swarmpy.plan.orchestrator.slot_index import SlotIndex
 from swarmpy.plan.orchestrator.slots import Slot, new_task, retire
@@ -123,6 +124,8 @@ def finish_pulls(now: int, state: ClusterState, service: Service, slot_index: Sl
         *older, pull = slot.live
         if older and (paused or pull.spec_version != service.spec_version):
             changes.append(Delete("task", pull.id, "its update is paused or superseded"))
+        elif any(sick_nodes.postpones_update(state, service, old) for old in older):
+            continue
         elif not older or pull.status.state is TaskState.READY:
             if not (older and checkpoints.delays_stop(state, service)):
                 changes += _hand_over(now, state, service, slot)

@@ -27,6 +27,7 @@ from swarmpy.plan.orchestrator import (
     reaper,
     restart,
     resumption,
+    sick_nodes,
     stop_first,
     update,
     update_pull,
@@ -180,6 +181,11 @@ def _rolling_update(now: int, state: ClusterState, cached: ServiceCache, limit: 
     return update.reconcile_update(now, state, cached.service, cached.slot_index, limit)
 
 
+def _has_postponed_update(cached: ServiceCache) -> bool:
+    index = cached.slot_index.update_index
+    return index is not None and index.has_postponed
+
+
 def _finish_moves(now: int, state: ClusterState, cached: ServiceCache, _limit: int) -> Plan:
     return (
         drainer.finish_moves(now, state, cached.service, cached.slot_index) if cached.service else EMPTY_PLAN
@@ -280,6 +286,7 @@ STEPS = (
     Step(cluster=relocation.plan),
     _slot_step(enforcer.enforce_constraints, _is_constrained),
     Step(node=enforcer.enforce_resources),
+    Step(cluster=sick_nodes.evict_unstarted),
     Step(service=_advance_runs, applies_to=_is_scheduled),
     Step(service=_rebalance, applies_to=_is_rebalancing, volatile=_is_rebalancing),
     Step(service=_discard_obsolete, applies_to=lambda cached: _exists(cached) and not _is_rolling(cached)),
@@ -294,7 +301,7 @@ STEPS = (
     Step(service=_finish_moves, applies_to=_is_changing),
     Step(service=_start_moves, applies_to=_scalable(rolling=True)),  # a drain has priority over an update
     Step(service=_withdraw_pulls, applies_to=_is_pulling, volatile=_is_pulling),
-    Step(service=_rolling_update, applies_to=_is_rolling),
+    Step(service=_rolling_update, applies_to=_is_rolling, volatile=_has_postponed_update),
     Step(service=_finish_pulls, applies_to=_is_pulling, volatile=_is_pulling),
     Step(service=_stop_first, applies_to=_is_rolling, volatile=_has_unplaced_update),
     Step(service=_start_moves, applies_to=_scalable(rolling=True)),  # the update may have ended an attempt

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from swarmpy.model.lifecycle import TERMINAL, NodeState, TaskState, holds_resources
 from swarmpy.model.objects import RebalanceMove, RebalanceStatus, Service, Task
 from swarmpy.model.specs import SECOND
+from swarmpy.plan.nodes import sickness
 from swarmpy.plan.nodes.status import availability, is_active, is_reachable
 from swarmpy.plan.orchestrator import moves
 from swarmpy.plan.orchestrator.failures import failure_message
@@ -123,6 +124,8 @@ class _Mover:
             return FAILED, f"node {where} {'is down' if node else 'was removed'}"
         if item.done:
             return None
+        if sickness.is_overdue(self.tick, node):
+            return FAILED, sickness.describe(node)
         if not is_active(node):
             return CANCELLED, f"node {where} was set to {availability(node).api_name}"
         if item.old is None or replacement_reason(self._state, item.old):

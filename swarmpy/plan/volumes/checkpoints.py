@@ -7,6 +7,7 @@ from datetime import UTC, datetime
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Checkpoint, Service, Task
 from swarmpy.model.specs import SECOND, service_view
+from swarmpy.plan.nodes import sickness
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.state.table import changed_ids
@@ -69,7 +70,8 @@ def is_at_work(state: ClusterState, service: Service) -> bool:
     checkpoint = of_service(state, service.name)
     if checkpoint is None or checkpoint.reason:
         return False
-    return delays_update(state, service) and is_reachable(state.nodes.get(checkpoint.node_id))
+    node = state.nodes.get(checkpoint.node_id)
+    return delays_update(state, service) and is_reachable(node) and not sickness.is_sick(node)
 
 
 def subject(checkpoint: Checkpoint, suffix: str = "") -> str:
@@ -130,4 +132,6 @@ def progress_note(state: ClusterState, service: Service) -> str:
         update = service.update
         if update is None or update.completed_at or checkpoint.since < update.started_at:
             return ""
+    elif problem := sickness.describe(state.nodes.get(checkpoint.node_id)):
+        return f"{describe(checkpoint)}; that waits, because {problem}"
     return describe(checkpoint)

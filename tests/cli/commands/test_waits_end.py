@@ -179,3 +179,14 @@ async def test_task_may_wait_for_the_room_of_one_that_stops_slowly(web):
     await web.api.create(TaskTemplate=large("stops-slowly"), Mode={"Replicated": {"Replicas": 3}})
     await web.update(TaskTemplate=large("stops-slowly") | {"ForceUpdate": 1}, UpdateConfig={"Parallelism": 0})
     assert await web.outcomes() == ("", "")
+
+
+async def test_update_that_needs_a_sick_node_fails_and_names_it(web):
+    await web.api.create(TaskTemplate=template("good"))
+    nodes = web.control.current.nodes
+    web.control.evolve(
+        [Put(replace(one, description=replace(one.description, problem="EIO"))) for one in nodes]
+    )
+    await web.update(TaskTemplate=template("better"))
+    for error in await web.outcomes():
+        assert "reports a problem (EIO)" in error

@@ -302,3 +302,17 @@ def test_a_crash_after_the_monitor_period_names_the_restore_until_the_service_re
     assert "swarmpy service restore web" in problem.fix
     site.advance(600)
     assert site.problems() == []
+
+
+def test_a_sick_node_postpones_the_copy_and_the_new_image():
+    site = Forge()
+    site.push("app:2")
+    site.pull_images()
+    site.set_node(site.node, about={"problem": "it hangs"})
+    site.advance(DAY)
+    assert (site.step, site.startable()) == (None, ["app:1"])
+    assert "it hangs" in checkpoints.progress_note(site.state, site.service)
+    site.set_node(site.node, about={"problem": ""})
+    site.stop_retired()
+    site.pull_images()
+    site.answer("precopy")

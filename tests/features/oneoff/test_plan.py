@@ -180,6 +180,15 @@ def test_it_ends_with_its_node(cluster, fault):
         cluster.prepare(id="second", hold=True)
 
 
+def test_a_sick_node_is_named_and_gets_no_further_command(cluster):
+    home = cluster.start_crowded(stateful())
+    cluster.prepare(hold=True)
+    cluster.set_node(home, about={"problem": "it hangs"})
+    assert "it hangs" in progress(cluster.state, cluster.task).message
+    with pytest.raises(FailedPrecondition, match="it hangs"):
+        cluster.prepare(id="second", hold=True)
+
+
 def test_it_ends_with_its_service(cluster):
     cluster.deploy(spec("db", 1))
     cluster.run()

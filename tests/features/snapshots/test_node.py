@@ -592,3 +592,18 @@ def test_the_leader_clears_the_locks_of_a_volumes_repository(db):
     db.locks = locks
     db.unlock = unlock
     db.run(scenario)
+
+
+def test_a_sick_node_does_not_hold_up_the_snapshot(db):
+    async def scenario():
+        await db.deploy()
+        await db.configure()
+        db.copy_seconds[db.source] = 3600
+        db.box(db.source).dockerd.hang()
+        key = await db.start_snapshot()
+        await asyncio.sleep(150)
+        run = (await db.state()).snapshots[key]
+        assert run.state == "partial"
+        assert f"node {db.source} reports a problem" in run.errors[0]
+
+    db.run(scenario)

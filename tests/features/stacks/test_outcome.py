@@ -1,11 +1,13 @@
 """A release is judged on what it changed or made worse, and succeeds only on tasks that have stayed up."""
 
 import pytest
+from msgspec.structs import replace
 
 from swarmpy.features.stacks.plan import deploy as stack
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.plan import levels
 from swarmpy.plan.diagnostics import release_outcome
+from swarmpy.state.changes import Put
 from tests.features.stacks.harness import node
 from tests.features.stacks.test_releases import Releases, app
 
@@ -111,3 +113,13 @@ def test_a_task_that_has_just_started_is_monitored_although_its_update_has_compl
     )
     h.advance(5)
     assert release_outcome.judge(h.now, h.state, h.releases[-1]).state == "succeeded"
+
+
+def test_a_release_that_needs_a_sick_node_fails_and_the_old_version_serves():
+    h = Releases()
+    h.deploy(app(1))
+    for one in list(h.state.nodes):
+        h.put(Put(replace(one, description=replace(one.description, problem="it hangs"))))
+    h.deploy(app(2), atomic=True)
+    assert (h.states, h.images()) == (["succeeded", "failed", "succeeded"], {"app:1"})
+    assert "reports a problem (it hangs)" in h.releases[1].reason

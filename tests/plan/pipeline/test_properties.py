@@ -404,6 +404,11 @@ class Cluster(RuleBasedStateMachine):
         if present is not None and not (present.status.state == NodeState.DOWN and state != NodeState.READY):
             self.stage.set_node(name, state=state)
 
+    @rule(name=st.sampled_from(NODES), problem=st.sampled_from(["its Engine hangs", ""]))
+    def report_problem(self, name, problem):
+        if f"node-{name}" in self.stage.state.nodes:
+            self.stage.set_node(name, about={"problem": problem})
+
     @rule(name=st.sampled_from(NODES[2:]))
     def remove_node(self, name):
         if f"node-{name}" in self.stage.state.nodes:
@@ -445,7 +450,7 @@ class Cluster(RuleBasedStateMachine):
         stage = self.stage
         for present in list(stage.state.nodes):
             name = present.id.removeprefix("node-")
-            stage.set_node(name, availability="active", state=NodeState.READY)
+            stage.set_node(name, availability="active", state=NodeState.READY, about={"problem": ""})
         for _ in range(60):
             stage.run_agents(rounds=40)
             wake = stage.plan().wake_at

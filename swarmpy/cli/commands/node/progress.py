@@ -14,6 +14,7 @@ from swarmpy.cli.format.progress import MAX_PROGRESS_BARS, POLL_INTERVAL, Progre
 from swarmpy.cli.parser.definitions import CommandError
 from swarmpy.client.api import Client
 from swarmpy.client.outage import outlast_outage
+from swarmpy.model.reasons import DepartureReason
 
 MAX_FOLLOWED_SERVICES = 100
 """The number of services that one poll names, which keeps its URL short enough."""
@@ -103,6 +104,8 @@ def _check(status: dict[str, Any], availability: str) -> None:
         raise CommandError(f"stopped waiting: node {name} was set to {status['availability']} meanwhile")
     for item in filter(lambda task: task.get("error"), status["tasks"]):
         text = f"{item['name']} cannot leave node {name}"
+        if item.get("reason") == DepartureReason.NODE_PROBLEM:
+            raise CommandError(escape_control(f"{text}: {item['error']}. The other tasks go on moving."))
         advice = "see `swarmpy volume ls`"
         if service := item.get("service"):
             text += ", and keeps running there"

@@ -10,6 +10,7 @@ from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import Checkpoint, Service
 from swarmpy.model.streams.checkpoints import Step
 from swarmpy.plan.cluster import disk_settings
+from swarmpy.plan.nodes import sickness
 from swarmpy.plan.volumes import checkpoints
 from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.cluster_state import ClusterState
@@ -22,6 +23,8 @@ def due(state: ClusterState, checkpoint: Checkpoint) -> Step | None:
     """Return the step that the node can take now."""
     node = state.nodes.get(checkpoint.node_id)
     if node is None or node.status.state is not NodeState.READY:
+        return None
+    if sickness.is_sick(node):  # after a failed step, the new image would run without a copy
         return None
     step = Step(action="discard", number=checkpoint.number, volumes=checkpoint.volumes)
     if checkpoint.phase == "discarding":

@@ -18,6 +18,7 @@ from swarmpy.model.specs.container import Privileges
 from swarmpy.plan import levels
 from swarmpy.plan.agent.tasks.container import image_copy_key
 from swarmpy.plan.images import arriving_tasks
+from swarmpy.plan.nodes import sickness
 from swarmpy.plan.orchestrator.slots import is_template_dirty
 from swarmpy.state.cluster_state import ClusterState
 
@@ -27,7 +28,8 @@ MAX_SOURCES = 3
 
 def sources(state: ClusterState, node: Node, key: str) -> list[tuple[Node, Task]]:
     """Return whom to ask for the image that `node` knows by `key`: nodes, each with a task that has a
-    container of it. The node itself and managers come first. Raises ClusterError if there is nobody.
+    container of it. The node itself and managers come first, and sick nodes last. Raises ClusterError if
+    there is nobody.
     """
     wanted = next((task for task in _needing(state, node) if _key(task) == key), None)
     if wanted is None or (service := state.services.get(wanted.service_id)) is None:
@@ -40,7 +42,9 @@ def sources(state: ClusterState, node: Node, key: str) -> list[tuple[Node, Task]
     ]
     if not found:
         raise NotFound("no other node has the image")
-    found.sort(key=lambda item: (item[0].id != node.id, item[0].role is not Role.MANAGER))
+    found.sort(
+        key=lambda item: (sickness.is_sick(item[0]), item[0].id != node.id, item[0].role is not Role.MANAGER)
+    )
     if reaches_host(wanted.view) or reaches_host(service.view.task_template):
         found = [item for item in found if item[0].id == node.id or item[0].role is Role.MANAGER]
     if not found:

@@ -16,6 +16,7 @@ from swarmpy.model.objects import OneOff, Service, Task
 from swarmpy.plan import levels
 from swarmpy.plan.declaration import ROUTINE, Admitted, Declaration, Permission
 from swarmpy.plan.lookup import references
+from swarmpy.plan.nodes import sickness
 from swarmpy.plan.nodes.eligibility import is_eligible
 from swarmpy.plan.nodes.status import is_usable
 from swarmpy.plan.orchestrator.modes.registry import mode_of
@@ -52,7 +53,7 @@ def _slot_key(state: ClusterState, service: Service, wanted: str) -> SlotKey:
     """Return the slot that the user named, or else the first."""
     slots: dict[str, SlotKey] = {}
     if mode_of(service).per_node:
-        for node in state.nodes:
+        for node in sorted(state.nodes, key=sickness.is_sick):
             if is_usable(node) and is_eligible(service, node):
                 slots |= {node.hostname: node.id, node.id: node.id}
     else:
@@ -86,6 +87,8 @@ def _check_node(state: ClusterState, service: Service, node_id: str) -> None:
     where = f"the data of service {service.name} is on node {node_name(state, node_id)}"
     if not is_usable(state.nodes.get(node_id)):
         raise FailedPrecondition(f"{where}, which is down or drained: bring it back, {volumes.WITHOUT}")
+    if problem := sickness.describe(state.nodes[node_id]):
+        raise FailedPrecondition(f"{where}, and {problem}: repair it, {volumes.WITHOUT}")
     if levels.node_level(state.nodes[node_id].description) < levels.ONE_OFFS.level:
         version = levels.VERSIONS[levels.ONE_OFFS.level]
         raise FailedPrecondition(f"{where}, which needs swarmpy {version} for one-off commands: upgrade it")

@@ -7,6 +7,7 @@ from typing import Literal, NamedTuple
 from swarmpy.features.oneoff.plan import cleanup, volumes
 from swarmpy.model.lifecycle import TERMINAL, TaskState
 from swarmpy.model.objects import Task
+from swarmpy.plan.nodes import sickness
 from swarmpy.plan.volumes.mounts import node_name
 from swarmpy.state.cluster_state import ClusterState
 
@@ -33,7 +34,8 @@ def progress(state: ClusterState, task: Task) -> Progress:
         return Progress("failed", status.err or status.message)
     if status.state == TaskState.RUNNING:
         return Progress("running")
-    return _before_start(state, task)
+    found = _before_start(state, task)
+    return found._replace(message=sickness.describe(state.nodes.get(task.node_id)) or found.message)
 
 
 def _before_start(state: ClusterState, task: Task) -> Progress:

@@ -147,7 +147,15 @@ class Capture:
             listings[node.id] = found
             return ""
 
-        problems = await ask_each(self._state.nodes, lambda node: self._outlast_absence(node, ask))
+        async def wait_for(node: Node) -> str:
+            self._activities[node.id] = f"{node.hostname}: listing its volumes"
+            try:
+                return await self._outlast_absence(node, ask)
+            finally:
+                del self._activities[node.id]
+
+        self._activities.pop("", None)
+        problems = await ask_each(self._state.nodes, wait_for)
         return {**listings, **problems}
 
     def _current(self, node: Node) -> Node:

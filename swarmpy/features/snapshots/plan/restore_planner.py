@@ -14,6 +14,7 @@ from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import Node, Task, Volume, VolumeRestore
 from swarmpy.model.specs import SECOND
+from swarmpy.plan.nodes import sickness
 from swarmpy.plan.nodes.status import is_active, is_reachable
 from swarmpy.plan.types import Plan, earliest
 from swarmpy.plan.volume_lifecycle.moves import misfit, next_tasks, node_info
@@ -195,7 +196,7 @@ class Targets:
 
         obstacles = []
         for node in sorted(self._nodes, key=rank):
-            obstacle = self.obstacle(group, node)
+            obstacle = sickness.describe(node) or self.obstacle(group, node)
             if not obstacle and not is_active(node):
                 obstacle = "it is not active"
             if not obstacle:

@@ -21,6 +21,7 @@ from swarmpy.client.api import ApiError, Client, filter_query, is_tcp
 from swarmpy.client.outage import outlast_outage
 from swarmpy.features.stacks.cli import followed
 from swarmpy.model.labels import NAMESPACE_LABEL
+from swarmpy.model.limits import PENDING_TIMEOUT
 
 
 def validate_stack_name(name: str) -> str:
@@ -137,16 +138,18 @@ def remove(parsed: ParsedArgs) -> int:
 
 
 def _wait_until_stopped(client: Client, name: str) -> None:
-    """Wait for the stack's tasks to stop, ignoring tasks on nodes that are down."""
+    """Wait for the stack's tasks to stop, ignoring tasks on nodes that are down.
+
+    Raises CommandError if only nodes that report a problem have had tasks left for PENDING_TIMEOUT.
+    """
     last_reported = 0
+    shown = ""
+    advanced_at = time.monotonic()
     while True:
         tasks = list_stack_objects(client, name, "/tasks", [("desired-state", "remove")])
         tasks = [task for task in tasks if STATE_ORDER.get(task["Status"]["State"], RUNNING + 1) <= RUNNING]
-        down = (
-            {item["ID"] for item in client.get("/nodes") if item["Status"]["State"] == "down"}
-            if tasks
-            else ()
-        )
+        nodes = client.get("/nodes") if tasks else []
+        down = {item["ID"] for item in nodes if item["Status"]["State"] == "down"}
         stopping = sum(task.get("NodeID") not in down for task in tasks)
         if not stopping:
             if tasks:
@@ -157,5 +160,28 @@ def _wait_until_stopped(client: Client, name: str) -> None:
             return
         if stopping != last_reported:
             echo(f"Waiting for {stopping} {'task' if stopping == 1 else 'tasks'} of {name} to stop")
+        problems = _node_problems(nodes, {task.get("NodeID") for task in tasks} - down)
+        if problems not in ("", shown):
+            echo(f"Waiting, because {problems}")
+            shown = problems
+        if stopping != last_reported or not problems:
+            advanced_at = time.monotonic()
+        elif time.monotonic() - advanced_at >= PENDING_TIMEOUT:
+            raise CommandError(
+                f"stack {name} is removed, but not all its tasks have stopped, because {problems}. They "
+                "stop once the node is repaired"
+            )
         last_reported = stopping
         time.sleep(POLL_INTERVAL)
+
+
+def _node_problems(nodes: list[Any], awaited: set[str]) -> str:
+    """Return what the nodes with the IDs `awaited` report, or "" if one of them is healthy."""
+    problems = []
+    for node in nodes:
+        if node["ID"] not in awaited:
+            continue
+        if not (message := node["Status"].get("Message")):
+            return ""
+        problems.append(f"node {node['Description']['Hostname']} reports a problem ({message})")
+    return escape_control("; ".join(problems))

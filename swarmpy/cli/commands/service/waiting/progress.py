@@ -145,6 +145,7 @@ class ServiceProgress:
         self.outcome = OutcomeReporter(writer.report)
         self._manual_rollback = manual_rollback
         self._failure_shown = False
+        self._node_wait_shown = False
         self._writer = writer
         self._now = now
         self._converged_at: float | None = None
@@ -274,6 +275,7 @@ class ServiceProgress:
         self.converged = self._show_tasks(spec, tasks, nodes)
         has_ended = any(task["Status"]["State"] in ("failed", "rejected", "complete") for task in tasks)
         status = read_status(client, service["ID"]) if has_ended or not self.converged else {}
+        self._show_node_wait(status)
         if has_ended:
             self._show_failures(client, status)
             self._settled = _has_settled(status)
@@ -320,6 +322,13 @@ class ServiceProgress:
             self._writer.update_line("tasks", status["failing"]["summary"])
         elif self._failure_shown:
             self._writer.update_line("tasks", "no longer failing")
+
+    def _show_node_wait(self, status: dict[str, Any]) -> None:
+        if wait := status.get("node_wait"):
+            self._node_wait_shown = True
+            self._writer.update_line("node", wait["summary"])
+        elif self._node_wait_shown:
+            self._writer.update_line("node", "no longer waited for")
 
     def _check_update_status(self, status: dict[str, Any]) -> bool:
         """Process the update status. Returns True if the update is complete and only the stability check
@@ -463,6 +472,7 @@ class ServiceProgress:
                 text = task["Status"].get("Err") or task["Status"]["State"].ljust(STATE_WIDTH)
                 self._writer.update_line(f"{slot_key + 1}/{total}" if job else short_id(slot_key), text)
         self._show_failures(client, statuses[0])
+        self._show_node_wait(statuses[0])
         if statuses[0]["gave_up"] and not active and complete < total:
             reason = statuses[0]["failures"][-1]["error"] if statuses[0]["failures"] else "a task was stopped"
             raise CommandError(

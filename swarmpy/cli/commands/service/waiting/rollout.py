@@ -156,6 +156,8 @@ class RolloutProgress:
         summary = (status.get("failing") or {}).get("summary")
         if reason := self._stall.observe(status, now):
             self._fail(reason)
+        elif wait := status.get("node_wait"):
+            self.text += f", waiting: {wait['summary']}"
         elif status.get("starting"):
             self.text += f", waiting: {status['starting']}"
         elif judging := describe_judging(status):
@@ -177,7 +179,8 @@ def failure_hint(status: dict[str, Any]) -> str:
     failing = status.get("failing") or {}
     if (status.get("canary") or {}).get("state") == "aborted":
         return f"the stable version keeps running; see 'swarmpy explain {name}' and 'service logs {name}'"
-    if status.get("held") or status["pending"]:  # tasks that have not started have no logs
+    is_stalled = status.get("node_wait", {}).get("stalled")
+    if status.get("held") or status["pending"] or is_stalled:  # tasks that have not started have no logs
         return f"see 'swarmpy explain {name}'"
     if failing.get("cause") == CLEAN_EXIT:
         return (

@@ -1,10 +1,10 @@
-"""When a wait for a service gives up: its tasks have failed for good, keep failing, or fit no node."""
+"""When a wait for a service gives up: its tasks keep failing, fit no node, or wait for a sick one."""
 
 from __future__ import annotations
 
 from typing import Any
 
-from swarmpy.model.limits import MAX_SLOT_FAILURES, MIN_FAILING_SECONDS, PENDING_TIMEOUT
+from swarmpy.model.limits import MAX_SLOT_FAILURES, MIN_FAILING_SECONDS, PENDING_TIMEOUT, SICK_NODE_TIMEOUT
 
 
 class StallTimer:
@@ -15,11 +15,15 @@ class StallTimer:
         self._failures: dict[str, dict[str, float]] = {}
         """When each failed task was first seen, by slot."""
         self._restarting_since: float | None = None
+        self._most_done = -1
+        self._advanced_at = 0.0
 
     def observe(self, status: dict[str, Any], now: float, *, count_failures: bool = True) -> str:
         """Return why waiting is no use, or ""."""
         if status.get("conversion", {}).get("stalled"):
             return f"{status['conversion']['summary']}; the cluster keeps trying"
+        if status.get("node_wait", {}).get("stalled") and not self._advances(status, now):
+            return f"{status['node_wait']['summary']}; the cluster keeps trying"
         makes_room = status.get("stopping") or (status["job"] and status["running"])
         if makes_room or not status["pending"]:
             self.pending_since = None
@@ -29,6 +33,14 @@ class StallTimer:
             return reason
         is_overdue = self.pending_since is not None and now - self.pending_since >= PENDING_TIMEOUT
         return str(status["pending"]) if is_overdue else ""
+
+    def _advances(self, status: dict[str, Any], now: float) -> bool:
+        """Return whether the tasks on the healthy nodes have made progress lately."""
+        done = status["running"] + status["completed"]
+        if done > self._most_done:
+            self._most_done = done
+            self._advanced_at = now
+        return now - self._advanced_at < SICK_NODE_TIMEOUT
 
     def _observe_failures(self, status: dict[str, Any], now: float) -> str:
         error = status["failures"][-1]["error"] if status["failures"] else ""
