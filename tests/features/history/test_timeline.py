@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from swarmpy.features.history.manager.record_writer import RecordWriter
 from swarmpy.features.history.plan import events, records, timeline
 from swarmpy.model.lifecycle import NodeState
-from swarmpy.model.objects import Replica, ReplicatedVolume, VolumeUser
+from swarmpy.model.objects import Replica, ReplicatedVolume, VolumeHold, VolumeUser
 from swarmpy.model.streams.records import HOUR, MINUTE, TICK, Event, MemoryKill, Series, Span, Subject
 from swarmpy.plan.volumes.mounts import new_volume
 from swarmpy.sim.fakes.history_records import SimRecords
@@ -77,6 +77,9 @@ def test_a_failover_names_both_nodes():
     sick = before.with_changes([Put(replace(volume, error="its copy failed"))])
     [found] = events.between(sick, sick.with_changes([Put(replace(volume, step="", copies=copies[::-1]))]))
     assert found.text == "volume data failed over from w1 to w2: its copy failed"
+    held = before.with_changes([Put(replace(record, hold=VolumeHold("replication/v", 1, "a switch")))])
+    [found] = events.between(held, held.with_changes([Put(replace(volume, step="", copies=copies[::-1]))]))
+    assert (found.text, found.failed) == ("volume data switched over from w1 to w2", False)
 
 
 def test_a_night_of_crashes_takes_few_records_and_one_entry_with_the_first_task():

@@ -17,6 +17,7 @@ from swarmpy.model.kinds import REGISTRY
 from swarmpy.model.lifecycle import TERMINAL, NodeState, TaskState
 from swarmpy.model.objects import Node, Object, Release, Task
 from swarmpy.model.streams.records import MINUTE, Event, MemoryKill, Record
+from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.orchestrator.failures import failure_message, is_failure, log_task
 from swarmpy.plan.problems.nodes import outage_reason
 from swarmpy.plan.releases.history import releases_of
@@ -303,7 +304,8 @@ def _failovers(old: ClusterState, new: ClusterState) -> Iterator[Event]:
             continue
         source = before.copies[0].node_name
         target = volume.copies[0].node_name
-        has_failed = before.step == "fencing" or volume.forced
+        is_planned = record.hold and not before.error and is_reachable(old.nodes.get(before.node_id))
+        has_failed = (before.step == "fencing" and not is_planned) or volume.forced
         verb = "failed" if has_failed else "switched"
         evidence = f": {before.error}" if before.step == "fencing" and before.error else ""
         for name in sorted({user.service for user in record.users}):
