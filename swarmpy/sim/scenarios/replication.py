@@ -141,6 +141,13 @@ class ReplicationScenario(OperatedScenario):
                 machine.replicas.fail_disk(key)
                 self.sim.net.schedule(seconds, setattr, copy.resource.store, "broken", False)
 
+    def _hang_disk(self) -> None:
+        """Hang any machine's whole disk, for less or more time than its detection takes."""
+        machine = self._rng.choice(list(self.sim.machines.values()))
+        if not machine.has_broken_disk:
+            machine.break_disk()
+            self.sim.net.schedule(self._rng.uniform(5, 40), machine.repair_disk)
+
     async def _operate(self, until: float) -> None:
         operations: list[Operation] = [self.deploy, self.convert, self.switch, self._set_availability]
         while self.sim.loop.now < until:
@@ -149,6 +156,8 @@ class ReplicationScenario(OperatedScenario):
             if self._rng.random() < 0.3:
                 machine = self._rng.choice(list(self.sim.machines.values()))
                 self.fail_disk(machine, self._rng.choice(("data", "notes")), self._rng.uniform(1, 15))
+            if self._rng.random() < 0.1:
+                self._hang_disk()
             if self._rng.random() < 0.1:
                 self._backup = self._state
 

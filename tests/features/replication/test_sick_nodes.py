@@ -66,8 +66,8 @@ async def task_crashes_beside_a_failed_state_disk(cluster, primary):
 @pytest.mark.parametrize(
     "fault",
     [
-        disk_hangs,
-        disk_is_read_only,
+        pytest.param(disk_hangs, marks=pytest.mark.full),
+        pytest.param(disk_is_read_only, marks=pytest.mark.full),
         last_volume_is_read_only,
         engine_hangs_in_a_drain,
         engine_hangs_in_an_update,
@@ -90,6 +90,23 @@ def test_both_volumes_fail_over_and_the_service_can_be_updated_without_the_old_n
         await runs_on(cluster, secondary, 0)
 
     play(story, volumes=("data", "wal"))
+
+
+@pytest.mark.parametrize("fault", [disk_hangs, pytest.param(disk_is_read_only, marks=pytest.mark.full)])
+def test_the_disk_may_be_the_leaders(fault):
+    async def story(cluster):
+        primary, secondary = cluster.stage.machines
+        while not primary.is_leader():
+            for leader in [machine for machine in cluster.sim.running if machine.is_leader()]:
+                leader.kill()
+                leader.start()
+            await asyncio.sleep(8)
+        assert cluster.stage.machines == [primary, secondary]
+        await fault(cluster, primary)
+        await runs_on(cluster, secondary)
+        assert cluster.node(primary).status.state is NodeState.READY
+
+    play(story, workers=0)
 
 
 def test_a_task_that_works_stays_beside_a_failed_state_disk_and_a_hung_engine():

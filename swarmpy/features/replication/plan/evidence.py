@@ -79,23 +79,31 @@ def _storage_fault(it: Situation, node: Node) -> str:
 
 def _stuck_handover(it: Situation, node: Node) -> str:
     """Return what the node has failed to do for a task that waits for the volume, or ""."""
-    volume = it.volume
-    users = [task for task in tasks_using(it.state, volume.name, node.id) if not task.is_fenced]
-    waiting = list(_waiting_tasks(it, users))
-    if not waiting or node.status.state is not NodeState.READY:
+    if node.status.state is not NodeState.READY:
         return ""
+    users = [task for task in tasks_using(it.state, it.volume.name, node.id) if not task.is_fenced]
+    found = _late_release(it, node, users) or _failed_start(it, node, users)
+    return found if found and any(_waiting_tasks(it, users)) else ""
+
+
+def _late_release(it: Situation, node: Node, users: list[Task]) -> str:
     for task in users:
         if _is_overdue(it, node, task):
             return f"a task of {task.service_name} did not stop within its grace period"
-    if any(task.status.state is TaskState.RUNNING for task in users) or is_shutting_down(node):
-        return ""
-    is_unmounting = volume.phase == "replicated" and volume.step == "finishing"
-    if is_unmounting and _has_lasted(it, node, volume.since, UNMOUNT_TIMEOUT):
+    is_unmounting = it.volume.phase == "replicated" and it.volume.step == "finishing"
+    if is_unmounting and _has_lasted(it, node, it.volume.since, UNMOUNT_TIMEOUT):
         return f"it was not unmounted within {UNMOUNT_TIMEOUT // SECOND} s"
-    is_starting = any(task.status.state is TaskState.STARTING for task in users)
-    has_waited = _has_lasted(it, node, min(task.created_at for task in waiting), START_TIMEOUT)
-    lacks_engine = node.description.problem and has_waited and holds.is_free(it) and not is_starting
-    if lacks_engine or node.description.condition(DISK_FAILURE):
+    return ""
+
+
+def _failed_start(it: Situation, node: Node, users: list[Task]) -> str:
+    """Return why the node starts no task on an unused volume, or "". An Engine gets time to restart."""
+    states = {task.status.state for task in users}
+    if not node.description.problem or is_shutting_down(node) or TaskState.RUNNING in states:
+        return ""
+    since = min((task.created_at for task in _waiting_tasks(it, users)), default=it.now)
+    is_late = _has_lasted(it, node, since, START_TIMEOUT) and holds.is_free(it)
+    if node.description.condition(DISK_FAILURE) or (is_late and TaskState.STARTING not in states):
         return f"its task could not start: {printable(node.description.problem)}"
     return ""
 
