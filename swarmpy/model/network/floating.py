@@ -53,6 +53,8 @@ class Assignment(msgspec.Struct, frozen=True, kw_only=True):
     """After a restore, a node goes on as it was if it already takes part, and otherwise does not begin."""
     drained_holder: str = ""
     """The source address of the member to which the holder relays connections that it does not know."""
+    rivals: tuple[str, ...] = ()
+    """The underlay addresses of the preferred members that it is cut from. Both ends would become holders."""
 
 
 class FloatingAssignments(msgspec.Struct, frozen=True, kw_only=True, tag="floating-addresses"):

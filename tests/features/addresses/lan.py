@@ -137,9 +137,9 @@ class Machine(Namespace):
             self.start_daemon()
         self._loop.call_soon_threadsafe(self._part.on_message, assignments)
 
-    def assign(self, address: str, group: list[Machine], *, draining=False, suspended=False) -> None:
+    def assign(self, address: str, group: list[Machine], *, draining=False, **fields) -> None:
         peers = tuple(other.source(address) for other in group if other is not self)
-        assignment = f.Assignment(address=address, router_id=7, peers=peers, suspended=suspended)
+        assignment = f.Assignment(address=address, router_id=7, peers=peers, **fields)
         self.send(f.FloatingAssignments(addresses=(assignment,), draining=draining))
 
     def hand_over(self) -> None:

@@ -16,6 +16,7 @@ from swarmpy.model.errors import ClusterError, FailedPrecondition, InvalidArgume
 from swarmpy.model.lifecycle import NodeState, Role
 from swarmpy.model.network import floating as f
 from swarmpy.model.network.host_usage import HostAddress, HostUsage
+from swarmpy.model.network.paths import BrokenPath
 from swarmpy.model.objects import Address, NodeDescription
 from swarmpy.plan.problems.registry import find_problems
 from swarmpy.plan.restore import restore
@@ -241,3 +242,18 @@ def test_nothing_is_relayed_to_a_node_that_held_the_address_again_and_failed(sit
     for states in ({"a": f.HOLDER, "b": f.STANDBY}, {"b": f.HOLDER}):
         site.hear(**states, c=f.STANDBY)
         assert site.sent("b").addresses[0].drained_holder == ""
+
+
+def test_one_of_two_members_that_are_cut_apart_gives_way(site):
+    def giving_way(**fields):
+        for name, peer in ("ab", "ba"):
+            site.set_node(name, about={"broken_paths": (BrokenPath(f"node-{peer}", **fields),)})
+        return [name for name in SOURCES if site.sent(name).addresses[0].rivals]
+
+    assert giving_way(peer_answers=True) == [], "VRRP does not use the overlay"
+    assert giving_way() == ["b"]
+    failing = f.MemberReport(source=SOURCES["a"], state=f.HOLDER, health=election.FAILING)
+    site.submit(c.ReportFloating(reports={"node-a": f.FloatingReport(addresses={IP: failing})}))
+    assert giving_way() == ["a"]
+    site.hear({"a": election.NO_KEEPALIVED}, a=f.STOPPED)
+    assert giving_way() == []

@@ -101,6 +101,24 @@ def test_a_broken_path_moves_it_without_a_route(lan):
 
 
 @pytest.mark.full
+def test_one_of_two_members_that_are_cut_apart_gives_way_while_it_has_a_leader(lan):
+    pair = lan.nodes[:2]
+    first = lan.share(V4, pair)
+    [second] = set(pair) - {first}
+    for node in pair:
+        lan.sh(f"bridge link set dev {node.name} isolated on")
+    wait_until(lambda: lan.holders(V4) == pair, 30, "both hold it")
+    second.peers.broken = {"rival"}
+    second.assign(V4, pair, rivals=("rival",))
+    wait_until(lambda: lan.holders(V4) == [first], 30, "one gives way")
+    lan.assert_stays(V4, first)
+    assert lan.visitor.visit(V4) == first.name
+    first.power_off()
+    second.session.is_responsive = False
+    assert lan.settled(V4, [second]) is second
+
+
+@pytest.mark.full
 def test_it_fails_over_and_returns_from_a_blackout_without_a_leader_or_a_route(lan):
     for node in lan.nodes:
         node.table.routing = None

@@ -24,8 +24,8 @@ RETRY_INTERVAL = 2.0
 SURVEY_INTERVAL = 30.0
 HANDOVER_TIMEOUT = 6.0
 """Seconds after which a leaving holder concludes that no other node will take the address."""
-RELAY_TIMEOUT = 10.0
-"""Seconds without a leader after which nothing is relayed, since nobody would report the receiver as down."""
+LEADER_TIMEOUT = 10.0
+"""Seconds without a leader after which no other member is relied on, since nobody would report it as down."""
 OFF_NETWORK = "no interface that is up is on the address's network"
 
 
@@ -96,6 +96,12 @@ class Member:
             await self._instance.remove()
             raise VrrpError(OFF_NETWORK)
         self._source = self._link.source
+        if self._gives_way(assignment):
+            await self._instance.remove()
+            self._publish(
+                f.STOPPED, election.health(serves=self._serves, draining=self.draining, cut_off=False)
+            )
+            return
         if not self._instance.is_running():
             await self._instance.remove()  # a killed instance leaves the address behind
             if assignment.suspended:
@@ -106,14 +112,25 @@ class Member:
             return
         is_isolated, contacts = self._judge_contacts()
         if not self.assignment.suspended:
-            await self._instance.apply(self.assignment, self._link, insists=not is_isolated)
+            insists = not is_isolated and not self._agent.network.is_unavailable
+            await self._instance.apply(self.assignment, self._link, insists=insists)
         # The health path has the last word, because it can tell stopped daemons from a partition.
         await self._renew(contacts, cut_off=is_isolated and self._health_status != 200)
         await self._relay(self._link, assignment.drained_holder)
 
+    def _gives_way(self, assignment: f.Assignment) -> bool:
+        """Return whether to stay out for a member that is out of reach, but that a leader knows to be up."""
+        if self._has_lost_leader() or assignment.suspended:
+            return False
+        peers = self._agent.peers
+        return any(rival in peers.broken and rival not in peers.responsive for rival in assignment.rivals)
+
+    def _has_lost_leader(self) -> bool:
+        return self._without_leader.lasts(not self._agent.session.is_responsive, LEADER_TIMEOUT)
+
     async def _relay(self, link: Link, drained_holder: str) -> None:
         """Keep the drained holder's connections open. A node that cannot do so can still hold the address."""
-        if self._without_leader.lasts(not self._agent.session.is_responsive, RELAY_TIMEOUT):
+        if self._has_lost_leader():
             drained_holder = ""
         try:
             await self._instance.relay(link, drained_holder)

@@ -7,13 +7,14 @@ from collections.abc import Mapping
 
 from msgspec.structs import replace
 
-from swarmpy.features.addresses.plan.election import CUT_OFF, FAILING, PRIORITIES
+from swarmpy.features.addresses.plan.election import CUT_OFF, FAILING, OK, PRIORITIES
 from swarmpy.model import commands as c
 from swarmpy.model.network import floating as f
 from swarmpy.model.objects import Address, Node
 from swarmpy.plan.constraints import node_matches
 from swarmpy.plan.declaration import ROUTINE, Admitted, Declaration
-from swarmpy.plan.nodes.status import is_draining, is_reachable
+from swarmpy.plan.nodes.status import is_draining, is_last_resort, is_reachable, is_unavailable
+from swarmpy.plan.problems.paths import confirmed_paths
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.cluster_state import ClusterState
 
@@ -50,11 +51,33 @@ def assignments(state: ClusterState, node: Node) -> f.FloatingAssignments:
             peers=tuple(sorted(peers - {""})),
             suspended=address.suspended,
             drained_holder=_relay_target(state, address.floating),
+            rivals=_rivals(state, address, node),
         )
         assigned.append(assignment)
     return f.FloatingAssignments(
         addresses=tuple(assigned), draining=bool(assigned) and is_draining(node), ineligible=tuple(ineligible)
     )
+
+
+def _rivals(state: ClusterState, address: Address, node: Node) -> tuple[str, ...]:
+    """Return the members for whose sake the node stays out. The healthiest that hear each other remain."""
+    if not confirmed_paths(node):
+        return ()
+
+    def rank(pair: tuple[Node, f.FloatingMember]) -> tuple[bool, int, bool]:
+        one, member = pair
+        return is_unavailable(one), -PRIORITIES.get(member.health, PRIORITIES[OK]), is_last_resort(one)
+
+    remaining: list[Node] = []
+    for candidate, member in sorted(members_of(state, address), key=rank):
+        silent = {path.peer for path in confirmed_paths(candidate) if not path.peer_answers}
+        rivals = tuple(one.vtep for one in remaining if one.id in silent)
+        if candidate.id == node.id:
+            return rivals
+        cannot_start = member.state == f.STOPPED and member.error
+        if not rivals and not cannot_start:
+            remaining.append(candidate)
+    return ()
 
 
 def _drained_holder(state: ClusterState, floating: f.Floating) -> str:
