@@ -6,7 +6,8 @@ lets the reconciler be constructed first.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 
 from msgspec.structs import replace
@@ -50,6 +51,16 @@ class LocalState:
     """Upstream DNS servers configured for standalone containers, by ID."""
     standalone_polled_at: float = -1.0
     """Event loop time at which their last successful poll began; negative before the first."""
+
+    @contextmanager
+    def running_build(self, end: Callable[[str], None]) -> Iterator[None]:
+        """List a build in `builds` for the duration of the block."""
+        self.builds.append(end)
+        try:
+            yield
+        finally:
+            if end in self.builds:
+                self.builds.remove(end)
 
     def record_kill(self, task_id: str, reason: str) -> None:
         """Have the worker report `reason` with the exit of a task that a part of the agent has killed."""

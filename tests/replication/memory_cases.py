@@ -167,12 +167,13 @@ def test_many_small_workers_beside_the_database_are_killed_together(cluster, rec
 def test_a_fast_leak_on_the_leader_is_killed_and_restarted(cluster):
     via = start_hog(cluster, leader(cluster), "fast", leak(16, 0), restarts=1)
     wait_for_kills(via, "fast_hog", 2)
-    print(via.run("swarmpy stack history fast"))
+    print(via.api("/swarmpy/v1/stacks/fast/releases"))
 
 
 def test_a_slow_leak_on_the_leader_is_reported_and_then_killed(cluster):
     node = leader(cluster)
-    via = start_hog(cluster, node, "slow", leak(1, 0.5, at_once=available(node) - 200))
+    via = start_hog(cluster, node, "slow", leak(1, 0.7, at_once=available(node) - 170))
+    wait_for("a problem", lambda: "slow_hog.1 grows fastest" in str(via.api("/swarmpy/v1/summary")))
     wait_for_kills(via, "slow_hog")
 
 

@@ -6,7 +6,9 @@ import asyncio
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack
 from functools import partial
+from typing import Any
 
+from swarmpy.agent.local_state import LocalState
 from swarmpy.features.git.port import PRIVATE_IMAGE, GitPorts, OutOfMemory
 from swarmpy.features.images import streams as transfer
 from swarmpy.features.images.port import ImagePorts
@@ -28,15 +30,16 @@ async def check_buildkit(ports: GitPorts) -> BuildKitStatus:
 
 
 class BuildStream:
-    """One build. The manager's end of the stream cancels it."""
+    """One build. The manager's end of the stream cancels it, and so can the node's memory guard."""
 
-    def __init__(self, ports: GitPorts, images: ImagePorts, channel: Channel) -> None:
+    def __init__(self, ports: GitPorts, images: ImagePorts, channel: Channel, state: LocalState) -> None:
         assert ports.builder is not None
         self._builder = ports.builder
         self._registries = ports.registries
         self._store = images.store
         self._engine = images.engine
         self._channel = channel
+        self._state = state
         self._has_context = asyncio.Event()
 
     async def serve(self, exported: set[str] | None) -> None:
@@ -67,9 +70,12 @@ class BuildStream:
         await self._channel.send({"context": True})
         building = asyncio.create_task(self._builder.build(recipe, bases, self._context(), self._say, kept))
         watching = asyncio.create_task(self._until_closed())
+        ended: asyncio.Future[str] = asyncio.get_running_loop().create_future()
+        outcomes: list[asyncio.Future[Any]] = [building, watching, ended]
         try:
-            await asyncio.wait([building, watching], return_when=asyncio.FIRST_COMPLETED)
-            if not building.done():
+            with self._state.running_build(ended.set_result):
+                await asyncio.wait(outcomes, return_when=asyncio.FIRST_COMPLETED)
+            if not building.done() and not ended.done():
                 raise Unavailable("the manager has ended the build")
         finally:
             building.cancel()
@@ -77,6 +83,8 @@ class BuildStream:
             await asyncio.gather(building, watching, return_exceptions=True)
         async for _ in self._context():  # a manager that is still sending might miss an early failure
             pass
+        if ended.done():
+            raise FailedPrecondition(ended.result())
         local = await self._engine.inspect(building.result())
         if local.size > recipe.limits.size:
             raise FailedPrecondition(f"the image has {local.size >> 20:,} MiB: raise --build-size")

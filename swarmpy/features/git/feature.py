@@ -71,18 +71,19 @@ class Git(Feature):
         """Return the handlers of builds."""
         if self._images is None:
             return None
-        return _Builds([handle(BUILD, self._build), answer(CHECK_BUILDKIT, self._check_buildkit)])
+        build = partial(self._build, agent)
+        return _Builds([handle(BUILD, build), answer(CHECK_BUILDKIT, self._check_buildkit)])
 
     async def _check_buildkit(self, _request: Empty) -> BuildKitStatus:
         from swarmpy.features.git.agent import check_buildkit
 
         return await check_buildkit(self._ports())
 
-    async def _build(self, channel: Channel, _request: Empty) -> None:
+    async def _build(self, agent: AgentContext, channel: Channel, _request: Empty) -> None:
         from swarmpy.features.git.agent import BuildStream
 
         assert self._images is not None
-        stream = BuildStream(self._ports(), self._images, channel)
+        stream = BuildStream(self._ports(), self._images, channel, agent.state)
         await stream.serve(None if self._is_manager else self._exported)
 
     def api_handlers(self, api: ApiContext) -> Sequence[Handlers]:

@@ -104,3 +104,15 @@ def test_a_shortage_names_only_the_tasks_that_a_user_may_see():
     cluster.state = View(User(id="u", name="u", role="deployer", stacks=("shop",))).of(cluster.state)
     [problem] = condition_problems(facts_of(cluster))
     assert problem.detail == "short; shop_web.1 grows"
+
+
+def test_an_update_does_not_wait_for_the_backoff_and_fails_if_its_task_is_killed():
+    cluster = running()
+    for _ in range(4):
+        fail(cluster, REASON)
+    cluster.report(*cluster.running("service-web"), TaskState.FAILED, err=EXIT + REASON)
+    cluster.update("service-web", spec("web", image="app:2", UpdateConfig={"FailureAction": "pause"}))
+    cluster.run_agents()
+    [task] = cluster.running("service-web")
+    cluster.report(task, TaskState.FAILED, err=EXIT + REASON)
+    assert cluster.state.services["service-web"].update.state == "paused"

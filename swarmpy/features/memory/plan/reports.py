@@ -81,7 +81,7 @@ def build_reason(reading: Reading) -> str:
     """Return the error of a build that was ended."""
     return (
         f"it was ended to protect the services on its node, which had {_size(reading.available)} of memory "
-        "left: make the build use less, or add a worker with more memory"
+        "left: free some or add a worker, and deploy the commit again with 'swarmpy stack follow STACK'"
     )
 
 

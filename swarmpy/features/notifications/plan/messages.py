@@ -19,6 +19,7 @@ MAX_TITLE, MAX_LINE, MAX_BODY = 200, 500, 1700
 _NOUNS = {
     "node": "node",
     "reboot": "node",
+    "memory-pressure": "node",
     "disk": "disk of node",
     "node-certificate": "certificate of node",
     "service": "service",
@@ -44,7 +45,7 @@ _NAMES = {
 }
 """By key, the subjects that the problem's label names already."""
 _OBJECTS = {
-    **dict.fromkeys(("node", "node-certificate", "disk", "reboot"), "node"),
+    **dict.fromkeys(("node", "node-certificate", "disk", "reboot", "memory-pressure"), "node"),
     **dict.fromkeys(("service", "job"), "service"),
     "receiver": "receiver",
     "user": "user",
