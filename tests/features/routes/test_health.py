@@ -330,6 +330,17 @@ async def test_a_scanner_on_an_idle_site_is_no_outage(site, burst, pause):
     assert (site.notified, site.ever_ejected) == ([], set())
 
 
+@pytest.mark.parametrize(("constraints", "notified"), [([], ["route"]), (["node.labels.ssd==yes"], [])])
+async def test_a_route_without_a_task_is_reported_unless_its_service_is(site, constraints, notified):
+    site.run_agents = lambda: None
+    await site.start(replicas=1, template={"Placement": {"Constraints": constraints}})
+    await site.run(90)
+    del site.run_agents
+    site.set_node("a", labels={"ssd": "yes"})
+    await site.run(50)
+    assert (site.notified, site.problems, len(site.replicas)) == (notified, [], 1)
+
+
 async def test_the_setting_outlasts_a_spec_without_it_and_is_validated(site):
     site.set_labels({})
     assert site.state.cluster.replace_ejected

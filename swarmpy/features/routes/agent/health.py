@@ -130,7 +130,8 @@ class HealthMonitor:
             for pool, servers in backend.pools.items():
                 sample = readings.get(pool, PoolTraffic()).since(earlier.get(pool, PoolTraffic()))
                 outcomes = {key: one.total for key, one in sample.tasks.items()}
-                if servers and sample.is_vacant:  # without any task, the service has a problem of its own
+                # A service that is scaled to 0 has neither servers nor a hold timeout.
+                if sample.is_vacant and (servers or backend.route.hold_timeout):
                     outcomes = {"": Outcomes(sample.received, unanswered=sample.received)}
                 self._logs[backend.route.address].add(now, outcomes)
                 if detector := self._detectors.get(pool):

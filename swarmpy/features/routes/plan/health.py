@@ -18,6 +18,8 @@ from swarmpy.model.streams.traffic import Outcomes
 from swarmpy.plan.lookup.routes import cluster_routes
 from swarmpy.plan.lookup.task_names import replica_on_node
 from swarmpy.plan.orchestrator.enforcer import is_evicted
+from swarmpy.plan.problem_types import MINUTE
+from swarmpy.plan.problems.services import assess
 from swarmpy.plan.volumes.mounts import node_name
 from swarmpy.state.cluster_state import ClusterState
 
@@ -76,12 +78,22 @@ def _route_failure(
     if known is not None:
         return None if failures.has_recovered(periods) and not _lacks_findings(state, survey) else known
     run = failures.failing_periods(periods)
-    if not run:
+    if not run or _is_known_gap(now, state, state.services[stored.id], reports.values()):
         return None
     seconds = (len(run) - 1) * PERIOD
     figures = f"in {seconds} s, {sum(run, Outcomes()).describe_failures()}"
     evidence = "; ".join(filter(None, (figures, _culprit(state, stored.id, reports))))
     return RouteFailure(route=address, since=now - seconds * SECOND, evidence=evidence)
+
+
+def _is_known_gap(now: int, state: ClusterState, service: Service, reports: Collection[RouteReport]) -> bool:
+    """Return whether the route failed for lack of a task, and that has just ended or is a problem already."""
+    failed = sum((Counter(one.failures) for one in reports), Counter[str]())
+    if 2 * failed[""] < failed.total():
+        return False
+    if serving := list(filter(replacement.is_serving, state.tasks_of(service.id))):
+        return all(now < task.state_since + MINUTE for task in serving)
+    return assess(now, state, service).status.severity is not None
 
 
 def _lacks_findings(state: ClusterState, survey: Survey) -> bool:

@@ -195,6 +195,8 @@ class SimProxy:
         if self.config is None or self.config.refusing:
             raise ConnectionRefusedError
         began = int(asyncio.get_running_loop().time() * 1e9)
+        if matched := self._match(host, path):
+            self._received[matched.name] += 1
         backend, task_id, is_canary = await self._hold(host, path, preview=preview)
         if task_id:
             status = self.statuses.get(task_id, 200)
@@ -208,7 +210,6 @@ class SimProxy:
         pool = backend.name if backend else ""
         if is_canary:
             pool += CANARY_SUFFIX
-        self._received[pool] += 1
         self._count_task(pool, task_id, Outcomes())
         self._in_progress.append(entry)
         try:
