@@ -19,6 +19,7 @@ from swarmpy.model.errors import FailedPrecondition, InvalidArgument
 from swarmpy.model.labels.ejection import REPLACE_LABEL
 from swarmpy.model.labels.routes import LABEL
 from swarmpy.model.lifecycle import Role, TaskState
+from swarmpy.model.network.paths import BrokenPath
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.problem_types import Facts
 from swarmpy.sim.fakes.routes.proxy import SimProxy
@@ -220,6 +221,17 @@ async def test_a_failure_that_only_another_node_sees_replaces_nothing(site):
     site.entry.hanging = {next(task.id for task in site.tasks() if task.node_id == "node-b")}
     await site.run(400, rate=1)
     assert (site.replicas, site.ejected, site.notified) == (tasks, site.entry.hanging, [])
+
+
+async def test_a_task_behind_a_broken_path_is_not_replaced(site):
+    tasks = await site.start()
+    node = site.state.nodes["node-b"]
+    paths = (BrokenPath("node-c", peer_answers=True),)
+    site.put(Put(replace(node, description=replace(node.description, broken_paths=paths))))
+    site.statuses.update({task.id: 500 for task in site.state.tasks_on(node.id)})
+    await site.run(100)
+    assert site.replicas == tasks
+    assert "broken network path" in site.problems[0].detail
 
 
 async def test_an_ejected_task_returns_when_its_siblings_go_or_fail_too(site):

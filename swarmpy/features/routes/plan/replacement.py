@@ -96,8 +96,11 @@ def _task_obstacle(state: ClusterState, service: Service, task: Task, ejection: 
         return "it is the only replica"
     if _writes_alone(state, service, task, siblings):
         return "it is the only writer of a volume"
-    if not is_active(state.nodes.get(task.node_id)):
+    node = state.nodes.get(task.node_id)
+    if node is None or not is_active(node):
         return "its node takes no new tasks"
+    if node.description.path_verdict is not None:
+        return "its node has a broken network path"
     return "it still has requests in progress" if ejection.cause == "busy" else ""
 
 
