@@ -165,6 +165,7 @@ missing_for_test() {
     has named || echo bind9
     has pdns_server || printf '%s\n' pdns-server pdns-backend-sqlite3
     has sudo || echo sudo
+    has systemd-run || echo systemd # runs only in a VM
     has wirefilter || echo vde2
     has tcpdump || echo tcpdump
     has mkfs.xfs || echo xfsprogs

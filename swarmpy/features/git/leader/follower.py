@@ -27,7 +27,7 @@ logger = logging.getLogger(__name__)
 
 MAX_POLLS = 4
 MAX_BUILDS = 2
-"""Concurrent builds in the cluster. Previews get one of them, so production never queues behind previews."""
+"""Concurrent builds in the cluster. Previews get one of them, so that one is always left for production."""
 MIN_RETRY, MAX_RETRY = 1.0, 60.0
 Job = Callable[[], Awaitable[object]]
 
