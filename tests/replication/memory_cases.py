@@ -1,6 +1,8 @@
 """The Django site serves, with default settings, while another stack exhausts a node's memory.
 
 Run by `make test-replication`. These kernels have no swap and no PSI. Each node leaves a trace in out/memory.log.
+User-mode Linux kills a process whose scattered pages exceed the host's `vm.max_map_count`, which can be at 256 MiB.
+So no process here maps that much.
 """
 
 from __future__ import annotations
@@ -37,9 +39,16 @@ WORKERS = ["sh", "-c", "while true; do dd if=/dev/zero bs=25M count=1 | sleep 99
 
 
 def leak(mebibytes: int, pause: float, *, at_once: int = 0) -> list[str]:
-    """Return a command that takes `at_once` MiB, and then `mebibytes` more after each pause."""
-    step = f"(time.sleep({pause}), b'x' * ({mebibytes} << 20))"
-    return ["python", "-c", f"import time; first = b'x' * ({at_once} << 20); [{step} for _ in range(9999)]"]
+    """Return a command that takes `at_once` MiB of shared memory, and `mebibytes` more after each pause."""
+    program = f"""
+import os, time
+file, chunk = os.memfd_create("leak"), bytes(1 << 20)
+for size in [{at_once}] + [{mebibytes}] * 9999:
+    for _ in range(size):
+        os.write(file, chunk)
+    time.sleep({pause})
+"""
+    return ["python", "-c", program]
 
 
 def available(node: Node) -> int:
@@ -77,7 +86,8 @@ def on(node: Node, **settings: object) -> dict:
 def start_hog(cluster: Cluster, node: Node, stack: str, command: list[str], restarts: int = 0) -> Node:
     """Deploy the service STACK_hog on `node`, and return the node to watch it from."""
     policy = {"max_attempts": restarts} if restarts else {"condition": "none"}
-    hog = {"image": "python:3.11", "command": command, "deploy": on(node, restart_policy=policy)}
+    settings = on(node, restart_policy=policy, update_config={"monitor": "5m"})
+    hog = {"image": "python:3.11", "command": command, "deploy": settings}
     via = another(cluster, node)
     deploy(via, stack, json.dumps({"services": {"hog": hog}}))
     return via
@@ -167,7 +177,7 @@ def test_many_small_workers_beside_the_database_are_killed_together(cluster, rec
 def test_a_fast_leak_on_the_leader_is_killed_and_restarted(cluster):
     via = start_hog(cluster, leader(cluster), "fast", leak(16, 0), restarts=1)
     wait_for_kills(via, "fast_hog", 2)
-    print(via.api("/swarmpy/v1/stacks/fast/releases"))
+    wait_for("its release to fail", lambda: "failed" in via.run("swarmpy stack history fast"), 20)
 
 
 def test_a_slow_leak_on_the_leader_is_reported_and_then_killed(cluster):
@@ -183,7 +193,7 @@ def test_a_steady_database_that_fills_a_node_survives_an_import_and_a_snapshot(c
     buffers = available(node) - 190
     database = {
         "image": "postgres:15",
-        "command": ["-c", f"shared_buffers={buffers}MB"],
+        "command": f"-c shared_buffers={buffers}MB -c bgwriter_lru_maxpages=0 -c autovacuum=off",
         "environment": {"POSTGRES_PASSWORD": "secret"},
         "volumes": [f"data:{postgres.DATA}"],
         "deploy": on(node),
@@ -194,9 +204,15 @@ def test_a_steady_database_that_fills_a_node_survives_an_import_and_a_snapshot(c
         psql = "docker exec $(docker ps -qf name=big_db) psql -U postgres -Atc"
         return node.run(f"{psql} {shlex.quote(sql)}", 600)
 
-    wait_for("the database", lambda: query("CREATE UNLOGGED TABLE big (id int PRIMARY KEY, body text)"))
-    rows = buffers * 512 * 5 // 4  # of 2 KiB each, and a quarter more than the buffers hold
-    query(f"INSERT INTO big SELECT id, repeat(md5(id::text), 60) FROM generate_series(1, {rows}) id")
+    wait_for(
+        "the database",
+        lambda: query("CREATE UNLOGGED TABLE IF NOT EXISTS big (id int PRIMARY KEY, body text)"),
+    )
+    rows = 0
+    while rows < buffers * 512 * 1.1:  # of 2 KiB each
+        series = f"generate_series({rows + 1}, {rows + 80_000})"
+        query(f"INSERT INTO big SELECT id, repeat(md5(id::text), 60) FROM {series} id")
+        rows += 80_000
     print(f"\n{buffers} MiB of buffers on {node}, {available(node)} MiB available")
     repository = cluster.directory / "repository"
     repository.mkdir()
@@ -206,12 +222,13 @@ def test_a_steady_database_that_fills_a_node_survives_an_import_and_a_snapshot(c
     via.run("echo secret >/run/password")
     via.run("swarmpy snapshot configure --repo /opt/r/r --password-file /run/password", 300)
     via.run("swarmpy snapshot create", 600)
-    assert int(query("SELECT count(*) FROM big")) == rows
+    assert int(query("SELECT max(id) FROM big")) == rows
 
     start_hog(cluster, node, "small", leak(4, 0.2))
     wait_for_kills(via, "small_hog")
     assert [task["Status"]["State"] for task in tasks(via, "big_db")] == ["running"]
     via.run("swarmpy stack rm big")
+    wait_for("its memory to be free", lambda: available(node) > buffers)
 
 
 @pytest.fixture(scope="module")
@@ -219,7 +236,7 @@ def project(cluster):
     """A repository that the stack `built` follows."""
     made = Project(cluster.directory / "git")
     via = cluster.nodes[0]
-    via.run("swarmpy image push redis:7", 300)
+    via.run("swarmpy image push redis:7 && swarmpy grant add built image=redis", 300)
     compose = "services: {app: {build: ., deploy: {replicas: 0}}}"
     made.push("First", {"compose.yaml": compose, "Dockerfile": "FROM redis:7"})
     with made.served(HOST, 22, cluster.enter) as url:
@@ -254,6 +271,6 @@ def test_a_build_is_ended_before_the_task_that_grows_beside_it(cluster, project)
 
 
 def test_a_build_that_wants_more_than_a_node_has_fails_and_says_so(cluster, project):
-    step = "RUN dd if=/dev/zero of=/dev/null bs=1500M count=1"
+    step = "RUN for i in $(seq 15); do dd if=/dev/zero bs=100M count=1 | sleep 40 & done; wait; false"
     commit = project.push("Too much", {"Dockerfile": f"FROM redis:7\n{step}"})
-    print(wait_for_build(cluster, commit, "no node can spare enough").string)
+    wait_for_build(cluster, commit, "no node can spare enough")
