@@ -13,6 +13,7 @@ import msgspec
 from swarmpy.model.lifecycle import TERMINAL, TaskState
 from swarmpy.model.objects import ADOPTED_LABEL, Service, Task
 from swarmpy.model.specs import SECOND
+from swarmpy.plan.nodes import sickness
 from swarmpy.plan.orchestrator import moves
 from swarmpy.plan.orchestrator.drain_delay import ACK_TIMEOUT, drain_delay
 from swarmpy.plan.orchestrator.slots import Slot, is_stopped
@@ -56,7 +57,16 @@ def start_time(state: ClusterState, slot: Slot, task: Task) -> tuple[int | None,
     if exclusive_volumes(state, state.services.get(task.service_id), task):
         return None, "only one task may write to its volume"
     start_at = max(task.not_before, task.created_at) + stop_timeout(state, stopping)
+    if all(_is_stuck_without_data(state, old) for old in stopping):
+        overdue_at = max(sickness.deadline(state.nodes[old.node_id]) for old in stopping)
+        start_at = min(start_at, max(task.not_before, overdue_at))
     return start_at, "timed out waiting for the old task to stop"
+
+
+def _is_stuck_without_data(state: ClusterState, task: Task) -> bool:
+    """Return whether a sick node may never stop the task, which writes to nothing that its successor uses."""
+    writes = any(mount.type != "tmpfs" and not mount.read_only for mount in task.view.container.mounts)
+    return bool(task.slot) and not (writes or task.job) and sickness.is_sick(state.nodes.get(task.node_id))
 
 
 def stop_timeout(state: ClusterState, stopping: Iterable[Task]) -> int:

@@ -16,6 +16,7 @@ from collections.abc import Iterable, Iterator
 from swarmpy.model.lifecycle import TERMINAL, NodeState, TaskState
 from swarmpy.model.objects import Task
 from swarmpy.plan.agent.tasks.container import TASK_LABEL
+from swarmpy.plan.nodes.sickness import is_overdue
 from swarmpy.plan.orchestrator import moves
 from swarmpy.plan.orchestrator.drain_delay import ACK_TIMEOUT, drain_delay
 from swarmpy.plan.orchestrator.restart_policy import exited_on_its_own
@@ -150,6 +151,11 @@ class SlotChecker(Checker):
         earliest = self.earliest_start.get(task.id, 0)
         if state.at < earliest:
             yield "restart-delay", f"task {task.name} started {(earliest - state.at) / 1e9:.2f} s too early"
+        self.overdue.update(
+            item.id
+            for item in state.tasks_of(task.service_id)
+            if item.desired > TaskState.RUNNING and is_overdue(state.at, state.nodes.get(item.node_id))
+        )
         late = state.at - max(task.not_before, task.created_at) - STOP_TIMEOUT_NS
         if late >= 0:
             self.overdue.update(

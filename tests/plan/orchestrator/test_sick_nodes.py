@@ -144,3 +144,19 @@ def test_a_drain_says_why_a_task_does_not_stop(problem, cause):
     [departure] = departures(cluster.state, cluster.state.nodes["node-w1"], cluster.now)
     assert cause in departure.detail
     assert (bool(departure.error), len(cluster.running(key))) == (bool(problem), 3)
+
+
+@pytest.mark.parametrize(
+    ("mounts", "running"), [([], 1), ([{"Type": "bind", "Source": "/nfs", "Target": "/d"}], 0)]
+)
+def test_a_lone_replica_without_data_leaves_a_sick_node_as_it_would_a_dead_one(mounts, running):
+    cluster = Cluster()
+    key = cluster.create(spec("web", template={"ContainerSpec": {"Image": "app", "Mounts": mounts}}))
+    cluster.run_agents()
+    [home] = cluster.tasks_per_node(key)
+    cluster.hang(home)
+    cluster.run_for(30)
+    cluster.set_node(home, availability="drain")
+    cluster.run_for(40)
+    assert cluster.tasks_per_node(key).keys().isdisjoint([home])
+    assert len(cluster.running(key)) == running
