@@ -14,6 +14,7 @@ from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.objects import Node
 from swarmpy.model.streams import volumes as vs
 from swarmpy.plan.lookup.stacks import owned
+from swarmpy.plan.nodes.sickness import is_sick
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.volumes.mounts import tasks_using
 from swarmpy.streams.calls import open_call
@@ -38,7 +39,7 @@ async def remove_preview(leader: LeaderContext, stack: str) -> None:
     for image in state.images:  # one that keeps a name would never expire
         for name in (name for name in image.tags if image.pushed_for.get(repository_of(name)) == stack):
             await leader.submit(c.UntagImage(name=name))
-    for node in sorted(state.nodes, key=lambda node: not is_reachable(node)):
+    for node in sorted(state.nodes, key=lambda node: not is_reachable(node) or is_sick(node)):
         await _remove_volumes(leader, node, stack)
     await leader.submit(c.ForgetPreview(stack=stack))
 
