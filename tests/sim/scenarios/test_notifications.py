@@ -194,6 +194,11 @@ def test_a_slow_or_failing_receiver_delays_no_other_and_catches_up_in_order():
         assert (len(stored.queue), stored.error) == (2, "the receiver answered with HTTP status 500")
         assert stored.failures <= 6
         assert cluster.messenger.attempts[OTHER] <= 2 * stored.failures
+        # Recover between two deliveries. One that is under way would succeed with its short substitute.
+        for _ in range(600):
+            if (await cluster.receiver(OTHER)).failures > stored.failures:
+                break
+            await asyncio.sleep(1)
         cluster.messenger.refusing.clear()
         await cluster.expect(DOWN_AND_UP, quiet=5, url=OTHER)
         stored = await cluster.receiver(OTHER)

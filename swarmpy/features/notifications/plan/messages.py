@@ -6,6 +6,7 @@ import re
 from collections.abc import Iterable, Sequence
 from datetime import UTC, datetime
 
+from swarmpy.model import conditions
 from swarmpy.model.lifecycle import UNHEALTHY, NodeState
 from swarmpy.model.objects import Alert, Notification, NotificationLevel
 from swarmpy.model.specs import SECOND
@@ -16,10 +17,9 @@ from swarmpy.state.cluster_state import ClusterState
 
 MAX_TITLE, MAX_LINE, MAX_BODY = 200, 500, 1700
 """Characters, as stored. A message is shortened further if its receiver needs that."""
+_NODE_KINDS = ("node", "reboot", "node-flapping", "network-path", *conditions.LABELS)
 _NOUNS = {
-    "node": "node",
-    "reboot": "node",
-    "memory-pressure": "node",
+    **dict.fromkeys(_NODE_KINDS, "node"),
     "disk": "disk of node",
     "node-certificate": "certificate of node",
     "service": "service",
@@ -45,7 +45,7 @@ _NAMES = {
 }
 """By key, the subjects that the problem's label names already."""
 _OBJECTS = {
-    **dict.fromkeys(("node", "node-certificate", "disk", "reboot", "memory-pressure"), "node"),
+    **dict.fromkeys((*_NODE_KINDS, "node-certificate", "disk"), "node"),
     **dict.fromkeys(("service", "job"), "service"),
     "receiver": "receiver",
     "user": "user",
