@@ -286,7 +286,7 @@ def _stranded(old: ClusterState, new: ClusterState) -> Iterator[Event]:
         yield Event(
             kind=STRANDED,
             subject=subjects.of_service(service),
-            variant=node.id,
+            variant=f"{node.id} {outcome}",
             at=task.updated_at,
             end=task.updated_at,
             text=f"{outcome} after {node.hostname} was lost: {reason}"[:MAX_TEXT],
