@@ -7,6 +7,7 @@
     python -m tests.faults --only daemon-leader --kills 50    50 kills of one kind
     python -m tests.faults --underlay wireguard               over the WireGuard underlay
     python -m tests.faults --no-data                          without the database and the snapshots
+    python -m tests.faults --results FILE --remaining         once each, the cases that FILE lacks
     python -m tests.faults --list                             list the cases
     python -m tests.faults --results FILE --write             append outcomes to FILE, and write the table of
                                                               all of them to docs/reference/reliability.md
@@ -44,7 +45,7 @@ from tests.faults.campaign import (
 )
 from tests.faults.cases import CASES, Case
 from tests.faults.harness import Harness
-from tests.faults.recorder import Recorder
+from tests.faults.recorder import PAUSE, Recorder
 from tests.report import RELIABILITY, Report, add_write_option
 
 
@@ -67,6 +68,9 @@ def main() -> int:
     if not chosen:
         print(f"no case's name or family holds {asked.only!r}; --list names them", file=sys.stderr)
         return 2
+    if asked.remaining:
+        done = {outcome.case for outcome in earlier}
+        chosen = [case for case in dict.fromkeys(chosen) if case.name not in done]
     missing = {case.name: lack for case in chosen if (lack := missing_programs(case))}
     if asked.data and not postgres.installation():
         missing["the database"] = "postgresql is not installed: run tools/setup.sh test, or add --no-data"
@@ -75,7 +79,7 @@ def main() -> int:
             print(f"NOTHING WAS SHOWN: {name}: {lack}", file=sys.stderr)
         return 2
     with Report("tests.faults", write=asked.write, page=RELIABILITY) as found:
-        outcomes = _run(asked, rng, chosen)
+        outcomes = _run(asked, rng, chosen) if chosen else []
         kept = earlier + outcomes
         title = "Recovery time after a leader or a machine is killed"
         found.chart(
@@ -114,10 +118,13 @@ def _parse_args() -> argparse.Namespace:
     parser.add_argument(
         "--no-data", dest="data", action="store_false", help="run no database and take no snapshots"
     )
+    parser.add_argument("--no-snapshots", dest="snapshots", action="store_false", help="take no snapshots")
+    parser.add_argument("--pause", type=float, default=PAUSE, help="seconds between an API client's requests")
     parser.add_argument("--list", action="store_true", help="name the cases")
     parser.add_argument(
         "--results", type=Path, help="append outcomes to this file; the table is of all it holds"
     )
+    parser.add_argument("--remaining", action="store_true", help="once each, the cases that --results lacks")
     add_write_option(parser)
     parser.add_argument(
         "--logs", type=Path, default=Path(tempfile.gettempdir()) / f"swarmpy-faults-{os.getpid()}",
@@ -130,7 +137,7 @@ def _parse_args() -> argparse.Namespace:
 
 def _run(asked: argparse.Namespace, rng: random.Random, chosen: Sequence[Case]) -> list[Outcome]:
     started = time.monotonic()
-    cases = chosen if asked.kills else chain(chosen, rounds(rng, asked.only))
+    cases = chosen if asked.kills or asked.remaining else chain(chosen, rounds(rng, asked.only))
     if asked.rounds:
         cases = islice(cases, asked.rounds * len(chosen))
     budget = math.inf if asked.kills or asked.rounds else asked.budget
@@ -145,11 +152,12 @@ def _run(asked: argparse.Namespace, rng: random.Random, chosen: Sequence[Case]) 
             Path(cluster.socket(manager, "SWARMPY_HOST").removeprefix("unix://"))
             for manager in cluster.managers
         ]
-        recorder = Recorder(sockets, asked.seed)
-        recorder.begin()
+        recorder = Recorder(sockets, asked.seed, asked.pause)
         try:
             field = Harness(cluster, recorder, rng)
-            with prepared(field, data=asked.data) as features:
+            with prepared(field, data=asked.data, snapshots=asked.snapshots) as features:
+                recorder.begin()  # only now: busy daemons have priority over the Engines
+                tell("the workload runs")
                 for outcome in campaign(field, features, cases, budget=budget, logs=asked.logs, tell=tell):
                     outcomes.append(outcome)
                     if asked.results:

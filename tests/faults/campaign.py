@@ -27,7 +27,15 @@ from tests.e2e.traffic import traffic, wait_for_response
 from tests.faults import disks, upgrades  # noqa: F401 - importing registers their cases
 from tests.faults.cases import CASES, Case
 from tests.faults.features import Feature, workload
-from tests.faults.harness import DATABASE, MAX_DOWNTIME, PORT, WAIT_TIMEOUT, WATCHED, Containers, Harness
+from tests.faults.harness import (
+    DATABASE,
+    KEPT,
+    MAX_DOWNTIME,
+    PORT,
+    WAIT_TIMEOUT,
+    Containers,
+    Harness,
+)
 
 RATE = 20.0
 """Requests per second sent to the published port during a case."""
@@ -59,7 +67,9 @@ class Outcome(msgspec.Struct, kw_only=True):
     None if they were not checked.
     """
     restarts: int | None = None
+    database_restarts: int | None = None
     requests: int | None = None
+    """Those to the published port. The site's are in `checked`."""
     failed: int | None = None
     slowest: float = 0.0
     """Latency in seconds of the slowest request that did not time out."""
@@ -112,21 +122,24 @@ def run_case(case: Case, field: Harness, features: Sequence[Feature]) -> Outcome
     field.recorder.forget()
     started, reads = time.monotonic(), field.recorder.reads()
     problems: list[str] = []
-    kept = (*WATCHED, DATABASE)
-    before = field.containers(kept) if case.keeps else {}
-    restarts, load, hopeless = None, None, False
+    database = field.containers([DATABASE])
+    restarts, database_restarts, load, hopeless = None, None, None, False
     try:
         with ExitStack() as clients:
             if case.keeps:
                 load = clients.enter_context(traffic(field.cluster, *targets(field), rate=RATE))
             for feature in features:
-                clients.enter_context(feature.during(keeps=case.keeps))
+                clients.enter_context(feature.during(serves=case.serves))
             case.play(field)
             field.figures["whole again"] = field.await_whole()
-        if case.keeps:
-            restarts = None if field.away > MAX_DOWNTIME else differences(before, field.containers(kept))
-            if restarts:
-                problems.append(f"{restarts} containers were restarted, removed or made")
+            for feature in features:
+                feature.await_recovery()
+        after = field.containers(KEPT)
+        restarts, database_restarts = ended(field.before, after), ended(database, after)
+        if case.keeps and field.away <= MAX_DOWNTIME and after != field.before:
+            problems.append(f"{restarts} containers ended, and {ended(after, field.before)} started")
+        if case.keeps_database and database_restarts:
+            problems.append("the database was restarted")
         for feature in features:
             feature.check()
     except Exception as error:  # any error becomes the case's result
@@ -144,7 +157,7 @@ def run_case(case: Case, field: Harness, features: Sequence[Feature]) -> Outcome
         case=case.name, family=case.family, date=f"{datetime.now(UTC):%Y-%m-%d}", commit=commit(),
         load=os.getloadavg()[0], patience=field.recorder.timeout, seconds=time.monotonic() - started,
         problems=problems, figures=dict(field.figures), counts=dict(field.counts), acked=field.recorder.acked(),
-        checked=dict(field.checked), underlay=field.lab.underlay,
+        checked=dict(field.checked), underlay=field.lab.underlay, database_restarts=database_restarts,
         reads=field.recorder.reads() - reads, keeps=case.keeps, restarts=restarts, requests=result.get("sent"),
         failed=result.get("failed"), slowest=result.get("slowest", 0.0), hopeless=hopeless or bool(dead),
     )  # fmt: skip
@@ -170,9 +183,9 @@ def targets(field: Harness) -> list[str]:
     return [f"{field.lab.node(name).address}:{PORT}" for name in field.members]
 
 
-def differences(before: Containers, after: Containers) -> int:
-    """Count the containers that differ between `before` and `after`."""
-    return sum(len(set(before[name].items()) ^ set(after[name].items())) for name in before)
+def ended(before: Containers, after: Containers) -> int:
+    """Count the containers of `before` that were stopped or restarted."""
+    return sum(len(before[name].items() - after[name].items()) for name in before)
 
 
 def recover(field: Harness) -> bool:
@@ -216,12 +229,11 @@ def campaign(
 
 
 @contextmanager
-def prepared(field: Harness, *, data: bool) -> Iterator[list[Feature]]:
+def prepared(field: Harness, *, data: bool, snapshots: bool = True) -> Iterator[list[Feature]]:
     """Create the monitored services and the features' `workload`, and wait until they respond."""
-    field.prepare()
-    for target in targets(field):
-        wait_for_response(field.cluster, "c1", target)
-    with workload(field, data=data) as features:
+    with workload(field, data=data, snapshots=snapshots) as features:
+        for target in targets(field):
+            wait_for_response(field.cluster, "c1", target)
         yield features
 
 
@@ -242,7 +254,7 @@ def describe(outcome: Outcome) -> str:
     line = f"{outcome.case}: {figures}; {outcome.acked} writes, {outcome.reads} reads"
     if outcome.keeps:
         line += f", {outcome.requests or 0} requests"
-        line += "; containers were not judged" * (outcome.restarts is None)
+    line += f", restarts {outcome.restarts}, of the database {outcome.database_restarts}"
     line += "".join(f", {what} {number}" for what, number in outcome.checked.items())
     return line + "".join(f"\n    PROBLEM {text}" for text in outcome.problems)
 

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 
 from swarmpy.lab import lab as labs
 from tests.faults.evidence import frames_lost
-from tests.faults.harness import MAX_DOWNTIME, WAIT_TIMEOUT, Harness
+from tests.faults.harness import MAX_DOWNTIME, STEADY, WAIT_TIMEOUT, Harness
 
 
 @dataclass(frozen=True, slots=True)
@@ -18,6 +18,8 @@ class Case:
 
     - `keeps`: no container may be restarted, removed or created, and no request to the published port may
       fail.
+    - `serves`: no request to the site may fail. By default, the same as `keeps`.
+    - `keeps_database`: the database may not be restarted, even if its node is marked down.
     - `weight`: runs per campaign round.
     - `needs`: programs required on this host.
     - `kills`: daemons, Engines or nodes killed, excluding setup.
@@ -30,6 +32,8 @@ class Case:
     weight: int
     needs: tuple[str, ...]
     kills: int
+    serves: bool = False
+    keeps_database: bool = False
 
 
 CASES: dict[str, Case] = {}
@@ -43,11 +47,14 @@ def case(
     weight: int = 1,
     needs: tuple[str, ...] = (),
     kills: int = 0,
+    serves: bool | None = None,
+    keeps_database: bool = False,
 ) -> Callable[[Callable[[Harness], None]], Callable[[Harness], None]]:
     """Register a case."""
 
     def register(play: Callable[[Harness], None]) -> Callable[[Harness], None]:
-        CASES[name] = Case(name, family, play, keeps, weight, needs, kills)
+        must_serve = keeps if serves is None else serves
+        CASES[name] = Case(name, family, play, keeps, weight, needs, kills, must_serve, keeps_database)
         return play
 
     return register
@@ -122,6 +129,16 @@ def engine(field: Harness) -> None:
     field.await_write()
 
 
+@case("engine-slow", "kill -9 of Engines", keeps=True, kills=1)
+def engine_slow(field: Harness) -> None:
+    """The Engine of one of the site's replicas is away for 10 s, as in a package upgrade."""
+    name = field.rng.choice([name for name, found in field.containers([STEADY]).items() if found])
+    field.kill([name], "engine")
+    time.sleep(10)
+    field.start([name], "engine")
+    field.await_write()
+
+
 def _node(field: Harness, name: str) -> None:
     field.settle(name)
     field.kill([name], "node")
@@ -184,9 +201,17 @@ def stop_long(field: Harness) -> None:
     _frozen(field, field.rng.choice(field.members), 11, 15)
 
 
-@case("stop-engine", "Engines stopped and continued", keeps=True)
+@case("stop-database", "daemons stopped and continued", serves=True, keeps_database=True)
+def stop_database(field: Harness) -> None:
+    """Stop the daemon of the database's node for 15 s. A replica of the site runs there too."""
+    name = field.database_node()
+    field.settle(name)
+    _frozen(field, name, 15, 15)
+
+
+@case("stop-engine", "Engines stopped and continued", keeps=True, serves=False)
 def stop_engine(field: Harness) -> None:
-    """The Engine is unresponsive but loses no state."""
+    """The Engine is unresponsive but loses no state. The first DNS queries wait for their clients' retry."""
     name = field.rng.choice(field.members)
     node = field.lab.node(name)
     field.strike(name)
@@ -203,11 +228,18 @@ def stop_engine(field: Harness) -> None:
 # ---------------------------------------------------------------- network
 
 
-def _cut(field: Harness, near: list[str], far: list[str], *, one_way: bool = False, last: float = 6) -> None:
+def _cut(
+    field: Harness,
+    near: list[str],
+    far: list[str],
+    *,
+    one_way: bool = False,
+    seconds: tuple[float, float] = (1, 6),
+) -> None:
     with frames_lost(field):
         field.cut(near, far, one_way=one_way)
         field.strike(*near)  # only now: writes may be acknowledged while the partition is set up
-        field.nap(1, last)
+        field.nap(*seconds)
         field.await_write()
     field.heal()
     field.count("partitions")
@@ -228,6 +260,12 @@ def cut_minority(field: Harness) -> None:
 @case("cut-follower", "partitions")
 def cut_follower(field: Harness) -> None:
     _cut(field, [field.follower()], [])
+
+
+@case("cut-database", "partitions", keeps_database=True)
+def cut_database(field: Harness) -> None:
+    """Isolate the database's node for 7 s, so that it is marked down."""
+    _cut(field, [field.database_node()], [], seconds=(7, 7))
 
 
 @case("cut-bridge", "partitions")

@@ -1,4 +1,4 @@
-"""The workload that runs beside each fault: a route, users' tokens, a database and snapshots."""
+"""The workload that runs beside each fault: a routed site, its database, users' tokens and snapshots."""
 
 from __future__ import annotations
 
@@ -30,8 +30,18 @@ from tests.faults.harness import DATABASE, HOST, WAIT_TIMEOUT, Harness
 from tests.faults.recorder import FAILURES
 
 VOLUME = "app_data"
-HTTPS_RATE = 10.0
+HTTPS_RATE = 5.0
 """Requests per second, each with a new TLS handshake."""
+HTTPS_WORKERS = 25
+"""Enough to keep up that rate while every request times out."""
+PAGE = "/cgi-bin/rows"
+PAGE_SCRIPT = r"""#!/bin/sh
+startup='\0\0\0\27\0\3\0\0user\0postgres\0\0' query='Q\0\0\0\34select max(n) from rows\0' end='X\0\0\0\4'
+printf "$startup$query$end" | nc -w 5 db 5432 | grep -q 'SELECT 1' || printf 'Status: 500 Error\r\n'
+printf 'Content-Type: text/plain\r\n\r\n'
+"""
+"""Resolves `db` and queries it. It speaks PostgreSQL's protocol itself, since psql would take most of a core."""
+SITE_COMMAND = ("sh", "-c", f'printf %s "$0" >/www{PAGE}; chmod +x /www{PAGE}; exec serve', PAGE_SCRIPT)
 KEPT_TOKENS = 3
 """How many valid and how many revoked tokens are checked."""
 USERS, SNAPSHOTS = "/swarmpy/v1/users", "/swarmpy/v1/snapshots"
@@ -44,9 +54,12 @@ class Feature:
         self.field = field
 
     @contextmanager
-    def during(self, *, keeps: bool) -> Iterator[None]:
-        """Use the feature for the duration of a case. `keeps` is that of the case."""
+    def during(self, *, serves: bool) -> Iterator[None]:
+        """Use the feature for the duration of a case. `serves` is that of the case."""
         yield
+
+    def await_recovery(self) -> None:
+        """Wait, while the clients still run, for an outage that outlasts the cluster's recovery."""
 
     def check(self) -> None:
         """Assert the feature's guarantees once the cluster has recovered."""
@@ -73,6 +86,7 @@ class _HttpsLoad(LoadGenerator):
     """Requests for HOST over TLS. The certificate must be valid for it, and issued by the CA in `context`."""
 
     context: ssl.SSLContext
+    path: str
 
     def _connect(self, target: str) -> http.client.HTTPConnection:
         connection = http.client.HTTPConnection(HOST)
@@ -81,14 +95,15 @@ class _HttpsLoad(LoadGenerator):
         return connection
 
     def _send(self, connection: http.client.HTTPConnection) -> None:
-        connection.request("GET", "/", headers=self._headers)
+        connection.request("GET", self.path, headers=self._headers)
 
 
 class Route(Feature):
-    """No HTTPS request fails in a case that must not affect containers, and all nodes serve after any."""
+    """No request for the site's `path` fails in a case that `serves`, and all nodes serve after any."""
 
-    def __init__(self, field: Harness) -> None:
+    def __init__(self, field: Harness, path: str) -> None:
         super().__init__(field)
+        self.path = path
         root = ("swarm", "ca", "--internal")
         wait_until(lambda: field.cluster.swarmpy(*root, check=False).stdout, WAIT_TIMEOUT, "there is a CA")
         self.context = ssl.create_default_context(cadata=field.cluster.swarmpy(*root).stdout)
@@ -98,22 +113,24 @@ class Route(Feature):
         load = _HttpsLoad(
             targets, timeout=5 * timeout_scale(), rate=rate, max_requests=requests, keep_alive=False
         )
-        load.context = self.context
+        load.context, load.path = self.context, self.path
         return load
 
     @contextmanager
-    def during(self, *, keeps: bool) -> Iterator[None]:
-        if not keeps:
-            yield
-            return
+    def during(self, *, serves: bool) -> Iterator[None]:
         load = self._load(rate=HTTPS_RATE / timeout_scale())
-        with self.running(load.run_worker, load.stopped):
+        with ExitStack() as workers:
+            for _ in range(HTTPS_WORKERS):
+                workers.enter_context(self.running(load.run_worker, load.stopped))
             yield
-        self.field.checked["https"] += load.stats.sent
-        if load.stats.failed:
+        self.field.checked.update({"https": load.stats.sent, "https failed": load.stats.failed})
+        if serves and load.stats.failed:
             self.field.problems.append(
                 f"{load.stats.failed} HTTPS requests failed: {load.stats.failures[:3]}"
             )
+
+    def await_recovery(self) -> None:
+        self.check()
 
     def check(self) -> None:
         def served() -> bool:
@@ -168,7 +185,7 @@ class Tokens(Feature):
         return response.status in (401, 429)
 
     @contextmanager
-    def during(self, *, keeps: bool) -> Iterator[None]:
+    def during(self, *, serves: bool) -> Iterator[None]:
         def client() -> None:
             while not stopped.wait(0.5):
                 self._replace_a_user()
@@ -195,6 +212,8 @@ class Database(Feature):
         (directory := field.lab.folder / "database").mkdir()
         self.database, self._rows = test_database.Database(field.cluster, directory), 0
         self.database.deploy()
+        trust = 'sed -i s/scram-sha-256/trust/ "$PGDATA/pg_hba.conf" && kill -HUP 1'  # for PAGE_SCRIPT
+        field.cluster.swarmpy("exec", DATABASE, "sh", "-c", f"until pg_isready; do sleep 1; done; {trust}")
         cleanup.enter_context(self.database.start_client())
         cleanup.callback((directory / "stop").touch)
         self.home = field.cluster.tasks(DATABASE)[0]["Node"]
@@ -266,7 +285,7 @@ class Snapshots(Feature):
         self.field.checked["complete snapshots"] += self._finish()["state"] == "complete"
 
     @contextmanager
-    def during(self, *, keeps: bool) -> Iterator[None]:
+    def during(self, *, serves: bool) -> Iterator[None]:
         def client() -> None:
             while not stopped.wait(0.5):
                 if self._has_ended():
@@ -292,10 +311,16 @@ class Snapshots(Feature):
 
 
 @contextmanager
-def workload(field: Harness, *, data: bool) -> Iterator[list[Feature]]:
-    """Set up the features and wait until they work. `data` adds the database and the snapshots."""
+def workload(field: Harness, *, data: bool, snapshots: bool) -> Iterator[list[Feature]]:
+    """Set up the services and features, and wait for them. `data` adds the database, which `snapshots` need."""
     with ExitStack() as cleanup:
-        features = [Route(field), Tokens(field), *([Database(field, cleanup)] if data else [])]
+        if data:
+            database = Database(field, cleanup)
+            field.prepare(("--network", "app_default"), SITE_COMMAND)
+            features = [database, Route(field, PAGE), Tokens(field)]
+        else:
+            field.prepare()
+            features = [Route(field, "/"), Tokens(field)]
         for feature in features:
             feature.check()
-        yield [*features, Snapshots(field)] if data else features
+        yield [*features, Snapshots(field)] if data and snapshots else features

@@ -26,12 +26,13 @@ REPLICAS = 5
 PORT = 8080
 HOST = "steady.test"
 WATCHED = (STEADY, EVERY)
+KEPT = (*WATCHED, DATABASE)
 WAIT_TIMEOUT = 60.0
 """Default timeout for waits, in seconds."""
 MAX_DOWNTIME = 9.0
 """Seconds without heartbeats after which a node may be marked down although it answers TCP probes (10 s after
 the last heartbeat, at one per second). On an overloaded host a daemon can take this long to start; its
-replicas then move, so containers are not checked.
+replicas then move, which is then no problem.
 """
 MAX_RESTART_DOWNTIME = 30.0
 """Seconds for which a daemon may be down after a graceful shutdown."""
@@ -62,11 +63,13 @@ class Harness:
         """The longest downtime of a daemon or Engine, in seconds; see MAX_DOWNTIME."""
         self._gone: dict[str, float] = {}
         self._pulses = 0
+        self.before: Containers = {}
+        """The containers of `KEPT` after the case's setup."""
 
-    def prepare(self) -> None:
-        """Create the services that must survive every fault."""
+    def prepare(self, flags: Sequence[str] = (), command: tuple[str, ...] = ()) -> None:
+        """Create the services that must survive every fault. The arguments are for the routed one."""
         served = ("-p", f"{PORT}:80", "--route", f"{HOST},port=80,tls=internal")
-        self.cluster.create(STEADY, "--replicas", str(REPLICAS), *served)
+        self.cluster.create(STEADY, "--replicas", str(REPLICAS), *served, *flags, command=command)
         self.cluster.create(EVERY, "--mode", "global")
         self.cluster.create(
             PULSE, "--replicas", "0", "--stop-grace-period", "1s", image="registry:5000/sleeper:latest"
@@ -78,6 +81,7 @@ class Harness:
         self.figures, self.counts, self.problems, self.struck = {}, {}, [], []
         self.struck_at = self.felt_at = 0.0
         self.away, self._gone, self.checked = 0.0, {}, Counter()
+        self.before = self.containers(KEPT)
         self.repair()
 
     # -------------------------------------------------- faults
@@ -178,15 +182,34 @@ class Harness:
             wait_until(self.whole, WAIT_TIMEOUT, "the cluster is whole")
 
     def settle(self, name: str) -> None:
-        """Ensure that a replica runs on the node. After a failure, replicas stay on the other nodes."""
-        key = self.rows()[name]["ID"]
-        while key not in {task["NodeID"] for task in self.running(STEADY)}:
-            self.cluster.swarmpy("service", "update", "-d", "--force", STEADY, node=self.cluster.managers[0])
-            wait_until(
-                lambda: len(self.running(STEADY)) == REPLICAS and self.whole(),
-                WAIT_TIMEOUT,
-                "replicas are spread",
-            )
+        """Ensure that a replica runs on the node, even if earlier failures have ranked it last."""
+        rows = self.rows()
+
+        def has_replica() -> bool:
+            return rows[name]["ID"] in {task["NodeID"] for task in self.running(STEADY)}
+
+        if has_replica():
+            return
+        others = [f"/nodes/{rows[other]['ID']}" for other in self.others(name)]
+        try:
+            self.at_once(lambda node: self._update(node, Availability="pause"), others)
+            self._update(f"/services/{STEADY}", Mode={"Replicated": {"Replicas": REPLICAS + 1}})
+            wait_until(has_replica, WAIT_TIMEOUT, f"a replica runs on {name}")
+        finally:
+            self.at_once(lambda node: self._update(node, Availability="active"), others)
+            self._update(f"/services/{STEADY}", Mode={"Replicated": {"Replicas": REPLICAS}})
+        wait_until(self.whole, WAIT_TIMEOUT, "the fullest node has stopped a replica")
+        self.before = self.containers(KEPT)
+
+    def _update(self, path: str, **fields: object) -> None:
+        """Replace fields of a node's or service's spec."""
+
+        def is_accepted() -> bool:
+            found = self.get(path)
+            url = f"{path}/update?version={found['Version']['Index']}"
+            return self.recorder.insist("POST", url, found["Spec"] | fields, "", good=(200,))[0] == 200
+
+        wait_until(is_accepted, WAIT_TIMEOUT, f"{path} is updated")
 
     # -------------------------------------------------- waiting
 
@@ -288,6 +311,10 @@ class Harness:
 
     def worker(self) -> str:
         return self.rng.choice(self.cluster.workers)
+
+    def database_node(self) -> str:
+        """Return the database's node, or a worker if there is no database."""
+        return next((name for name, found in self.containers([DATABASE]).items() if found), self.worker())
 
     def others(self, *names: str) -> list[str]:
         """Return all members except `names`."""

@@ -41,9 +41,10 @@ class NoResponseError(Exception):
 
 
 class Recorder:
-    """Runs all clients against the managers' API `sockets`."""
+    """Runs all clients against the managers' API `sockets`, with `pause` seconds between a client's requests."""
 
-    def __init__(self, sockets: Sequence[Path], seed: int) -> None:
+    def __init__(self, sockets: Sequence[Path], seed: int, pause: float = PAUSE) -> None:
+        self._pause = pause
         self._sockets = list(sockets)
         self._rng = random.Random(seed)
         self._stopped = threading.Event()
@@ -79,7 +80,8 @@ class Recorder:
         """Stop all clients."""
         self._stopped.set()
         for thread in self._threads:
-            thread.join()
+            if thread.is_alive():
+                thread.join()
 
     # -------------------------------------------------- results
 
@@ -205,7 +207,7 @@ class Recorder:
 
     def _writes(self, register: Register) -> None:
         value, tries = 1, 0
-        while not self._stopped.wait(PAUSE):
+        while not self._stopped.wait(self._pause):
             version, spec, held = self._look(register)
             if held == value and tries:  # the previous attempt was applied
                 register.write_acked(value)
@@ -247,12 +249,12 @@ class Recorder:
 
     def _reads(self, number: int) -> None:
         rng = random.Random(number)
-        while not self._stopped.wait(PAUSE):
+        while not self._stopped.wait(self._pause):
             self._read(rng.choice(self.registers), rng.choice(self._sockets), f"reader {number}")
 
     def _keeps_book(self) -> None:
         number = 0
-        while not self._stopped.wait(10 * PAUSE):
+        while not self._stopped.wait(10 * self._pause):
             number += 1
             name, old = f"book-{number}", f"book-{number - LIVE_OBJECTS}"
             started = time.monotonic()

@@ -80,12 +80,11 @@ def table(outcomes: Sequence[Outcome]) -> str:
     for outcome in sorted(outcomes, key=lambda item: (item.family, item.case)):
         by_case.setdefault(outcome.case, []).append(outcome)
     lines = [
-        "| Fault | Case | Runs | Writes acknowledged | Reads | Next write (s) | Recovery (s) | Containers affected "
-        "| Requests sent | Requests failed | Slowest request (s) | Problems |",
+        "| Fault | Case | Runs | Writes acknowledged | Reads | Next write (s) | Recovery (s) | Containers restarted "
+        "| Database restarts | Site requests | Failed | Problems |",
         "|---|---|---|---|---|---|---|---|---|---|---|---|",
     ]
     for name, all_of_it in by_case.items():
-        keeps = all_of_it[0].keeps
         cells = [
             all_of_it[0].family,
             f"`{name}`",
@@ -94,10 +93,10 @@ def table(outcomes: Sequence[Outcome]) -> str:
             f"{sum(item.reads for item in all_of_it):,}",
             _figures(all_of_it, FAILOVER),
             _figures(all_of_it, "whole again"),
-            _sum_known(item.restarts for item in all_of_it) if keeps else "–",
-            f"{sum(item.requests or 0 for item in all_of_it):,}" if keeps else "–",
-            _sum_known(item.failed for item in all_of_it) if keeps else "–",
-            f"{max(item.slowest for item in all_of_it):.2f}" if keeps else "–",
+            _sum_known(item.restarts for item in all_of_it),
+            _sum_known(item.database_restarts for item in all_of_it),
+            _sum_known(item.checked.get("https") for item in all_of_it),
+            _sum_known(item.checked.get("https failed") for item in all_of_it),
             f"{sum(bool(item.problems) for item in all_of_it)}",
         ]
         lines.append("| " + " | ".join(cells) + " |")
@@ -161,9 +160,9 @@ def _totals(outcomes: Sequence[Outcome]) -> list[str]:
         f"- {sum(item.acked for item in outcomes):,} acknowledged writes and "
         f"{sum(item.reads for item in outcomes):,} reads: {contradictions} were lost, stale or never written.",
         f"- {sum(item.restarts or 0 for item in kept)} containers affected by {killed} daemon kills and by "
-        f"{sum(not item.counts.get(DAEMONS) for item in kept)} other cases that must not affect any. Cases "
-        "not checked, because a daemon's restart exceeded the heartbeat timeout or the case was aborted: "
-        f"{len(keeping) - len(kept)}.",
+        f"{sum(not item.counts.get(DAEMONS) for item in kept)} other cases that must not affect any. In "
+        f"these, {sum(item.failed or 0 for item in keeping):,} of {sum(item.requests or 0 for item in keeping):,} "
+        f"requests to the published port failed. Cases that were aborted: {len(keeping) - len(kept)}.",
         *_features(outcomes),
         *_combined(outcomes, FAILOVER, FAILOVERS, "Failover, {} kills of the leader's daemon or machine"),
         *_combined(outcomes, ELSEWHERE, LOSSES, "Tasks rescheduled, {} machine kills"),

@@ -36,10 +36,14 @@ def test_the_table_counts_kills_restarts_and_problems() -> None:
     bad = outcome(
         "daemon-leader", 1.5, keeps=True, counts={"daemons killed": 1}, restarts=2, requests=1, failed=1
     )
-    good.slowest = 0.25
+    good.checked, bad.checked = {"https": 7, "https failed": 0}, {"https": 5, "https failed": 3}
+    good.database_restarts, bad.database_restarts = 0, 1
     bad.problems.append("2 containers were restarted, removed or made")
     text = report.table([good, bad])
-    assert "| f | `daemon-leader` | 2 | 1,000 | 0 | 1.00 / 1.50 | – | 2 | 10 | 1 | 0.25 | 1 |" in text
+    assert "| f | `daemon-leader` | 2 | 1,000 | 0 | 1.00 / 1.50 | – | 2 | 1 | 12 | 3 | 1 |" in text
+    assert "1 of 10 requests to the published port failed" in text
+    bad.keeps = False
+    assert "| 2 | 1 | 5 | 3 | 1 |" in report.table([bad])
     assert "2 cases in 2 minutes, 1 with a problem. Faults injected: daemons killed 2." in text
     assert "2 containers affected by 2 daemon kills" in text
 
@@ -47,10 +51,10 @@ def test_the_table_counts_kills_restarts_and_problems() -> None:
 def test_unchecked_values_are_not_shown_as_zero() -> None:
     broken = outcome("engine", 1.0, keeps=True, problems=["OSError: it broke off"])
     well = outcome("engine", 1.0, keeps=True, restarts=0, requests=50, failed=0)
-    assert "| – (1 not checked) | 0 | – (1 not checked) | 0.00 | 1 |" in report.table([broken])
+    assert "| – (1 not checked) " * 4 + "| 1 |" in report.table([broken])
     text = report.table([broken, well])
-    assert "| 0 (1 not checked) | 50 | 0 (1 not checked) | 0.00 | 1 |" in text
-    assert "or the case was aborted: 1." in text
+    assert "| 0 (1 not checked) | – (2 not checked) |" in text
+    assert "Cases that were aborted: 1." in text
 
 
 def test_table_describes_its_runs() -> None:
