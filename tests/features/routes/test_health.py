@@ -245,6 +245,27 @@ async def test_an_ejected_task_returns_when_its_siblings_go_or_fail_too(site):
     assert site.ejected == set()
 
 
+async def test_a_worker_that_is_often_busy_returns_soon_each_time(site):
+    busy, *_ = await site.start()
+    for _ in range(5):
+        site.hanging.add(busy)
+        await site.run(25, rate=1)
+        site.hanging.clear()
+        await site.run(30, rate=1)
+        assert site.ejected == set()
+    assert (site.ever_ejected, site.notified) == ({busy}, [])
+
+
+async def test_the_backoff_ends_when_the_siblings_are_overloaded(site):
+    outlier, *others = await site.start()
+    site.page_fails = lambda task: task == outlier
+    await site.run(130)
+    site.page_fails = lambda _task: False
+    site.hanging.update(others)
+    await site.run(25)
+    assert outlier not in site.ejected
+
+
 async def test_a_task_is_not_compared_with_another_version(site):
     old = await site.start()
     site.deploy("web", ROUTE, 3, image="app:2", UpdateConfig={"Parallelism": 1, "Delay": 600 * SECOND})

@@ -31,6 +31,11 @@ PASSED_PROBES = 3
 """Probes in a row that a task must pass after a failed one, to return or to count against a sibling."""
 MIN_EJECTION, MAX_EJECTION = 30.0, 300.0
 """The first ejection's least duration, which doubles with each further one, and the limit of that."""
+BUSY_FACTOR = 0.1
+BUSY_MEMORY = 120.0
+"""The part of that duration for a task whose probe has timed out within this time. It may only have been
+busy, and then its siblings need it back.
+"""
 PROBATION = 600.0
 """The time in service after which a task's ejections are forgotten."""
 SAMPLES = 15
@@ -43,7 +48,7 @@ OUTLIER_SHARE, OUTLIER_FACTOR = 0.25, 5
 class _Verdict:
     cause: EjectionCause
     evidence: str
-    until: float
+    since: float
 
 
 @dataclass(slots=True)
@@ -65,6 +70,15 @@ class _Record:
     duration: float = 0.0
     """The least duration of its last ejection."""
     readmitted_at: float = -math.inf
+    timed_out_at: float = -math.inf
+
+    def may_return(self, now: float, *, is_needed: bool) -> bool:
+        """Return whether its ejection is over. One that `is_needed` does not wait for its backoff."""
+        verdict = self.verdict
+        if verdict is None or (verdict.cause != "requests" and self.passed < PASSED_PROBES):
+            return False
+        factor = BUSY_FACTOR if now < self.timed_out_at + BUSY_MEMORY else 1
+        return is_needed or now >= verdict.since + factor * self.duration
 
 
 class OutlierDetector:
@@ -109,7 +123,7 @@ class OutlierDetector:
             return
         is_relapse = now < record.readmitted_at + PROBATION
         record.duration = min(2 * record.duration, MAX_EJECTION) if is_relapse else MIN_EJECTION
-        record.verdict = _Verdict(cause, evidence, now + record.duration)
+        record.verdict = _Verdict(cause, evidence, now)
 
     def _readmit(self, now: float, task_id: str) -> None:
         record = self._records[task_id]
@@ -135,14 +149,18 @@ class OutlierDetector:
                 record.is_suspect |= record.passed < PASSED_PROBES
                 record.latest.append(traffic.total)
                 record.since_probe += traffic.total
-            verdict = record.verdict
-            if verdict is None or now < verdict.until:
-                continue
-            if verdict.cause == "requests" or record.passed >= PASSED_PROBES:
-                self._readmit(now, key)
-        # The tasks of a sticky route have different visitors, so their requests cannot be compared.
-        if not self.route.sticky:
-            for group in self._groups():
+        for group in self._groups():
+            records = {server.task_id: self._record(server) for server in group}
+            is_needed = all(
+                not one.passed and (one.waiting or _share(_sum(one.latest)).observed >= OUTLIER_SHARE)
+                for one in records.values()
+                if one.verdict is None
+            )
+            for key, record in records.items():
+                if record.may_return(now, is_needed=is_needed):
+                    self._readmit(now, key)
+            # The tasks of a sticky route have different visitors, so their requests cannot be compared.
+            if not self.route.sticky:
                 self._eject_outlier(now, group, sample)
 
     def _eject_outlier(self, now: float, group: list[Server], sample: Mapping[str, TaskTraffic]) -> None:
@@ -211,6 +229,8 @@ class OutlierDetector:
         """Judge the suspects by their answers and their siblings'."""
         for server, answer in {**suspects, **controls}.items():
             record = self._record(server)
+            if answer == NO_ANSWER:
+                record.timed_out_at = now
             if not passes(answer.status):
                 record.passed = 0
                 continue
