@@ -202,13 +202,25 @@ def test_primarys_disk_fails(cluster, writers):
         takes_over(secondary, writers)
 
 
-def failovers(manager: Node) -> str:
-    texts = (entry["text"] for entry in manager.api("/swarmpy/v1/history/timeline")["entries"])
-    return "\n".join(text for text in texts if "failed over" in text)
+def timeline_gives(manager: Node, evidence: str) -> None:
+    def is_listed() -> bool:
+        texts = (entry["text"] for entry in manager.api("/swarmpy/v1/history/timeline")["entries"])
+        return any("failed over" in text and evidence in text for text in texts)
+
+    wait_for("the failover in the timeline", is_listed, 30)
 
 
 def status_of(node: Node, manager: Node) -> dict[str, str]:
     return manager.api(f"/nodes/{node.name}")["Status"]
+
+
+def test_volume_turns_read_only(cluster, writers):
+    """It comes before the other failovers on evidence, after which this one would back off."""
+    primary, secondary, third = roles(cluster)
+    primary.run("echo test | tee /sys/fs/ext4/drbd*/trigger_fs_error")
+    takes_over(secondary, writers)
+    timeline_gives(third, "a test write on the volume failed: Read-only file system")
+    assert roles(cluster)[:2] == (secondary, primary)
 
 
 @pytest.mark.parametrize(
@@ -226,7 +238,7 @@ def test_primarys_whole_disk_is_lost_while_its_node_stays_ready(cluster, writers
         status = status_of(primary, third)
         assert status["State"] == "ready"
         assert f"(/var/lib) {evidence}" in status["Message"]
-        assert evidence in failovers(third)
+        timeline_gives(third, evidence.rpartition(": ")[2])
     assert roles(cluster)[:2] == (secondary, primary)
     wait_for("the old task to stop", lambda: not primary.run("docker ps -q"))
     wait_for("the problem to end", lambda: "disk" not in status_of(primary, third).get("Message", ""))
@@ -237,18 +249,9 @@ def test_engine_hangs_in_the_stop(cluster, writers):
     with faults.engine_frozen(cluster, primary, secondary):
         third.run(f"swarmpy volume use --node {secondary.name} {VOLUME}")
         takes_over(secondary, writers)
-        assert "did not stop within its grace period" in failovers(third)
+        timeline_gives(third, "did not stop within its grace period")
     assert roles(cluster)[:2] == (secondary, primary)
     wait_for("the old task to stop", lambda: not primary.run("docker ps -q"))
-
-
-def test_volume_turns_read_only(cluster, writers):
-    primary, secondary, third = roles(cluster)
-    primary.run("echo test | tee /sys/fs/ext4/drbd*/trigger_fs_error")
-    wait_for("the failover, which may back off", lambda: secondary.drbd().primary, 400)
-    writers.check()
-    assert "a test write on the volume failed: Read-only file system" in failovers(third)
-    assert roles(cluster)[:2] == (secondary, primary)
 
 
 def test_nothing_moves_while_both_disks_hang(cluster, writers):

@@ -93,9 +93,11 @@ def disk_hangs(node: Node):
 @contextmanager
 def _until_reboot(node: Node, command: str) -> Iterator[None]:
     node.run(command)
-    yield
-    node.power_off()
-    node.boot()
+    try:
+        yield
+    finally:
+        node.power_off()
+        node.boot()
 
 
 def file_system_fails(node: Node):
