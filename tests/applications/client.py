@@ -72,6 +72,10 @@ class Client:
         """Request a page from every node, apart from the regular traffic."""
         return self._call("get", path)
 
+    def visit(self, paths: list[str]) -> None:
+        """Add these requests to the regular traffic, all at once."""
+        self._call("visit", *paths)
+
     def _call(self, *command: str) -> list[Exchange]:
         print(json.dumps(command), file=self._process.stdin, flush=True)
         return [Exchange(**fields) for fields in json.loads(self._process.stdout.readline())]
@@ -144,6 +148,11 @@ class _User:
 
     async def get(self, path: str) -> list[Exchange]:
         return await asyncio.gather(*(self._send("GET", path, node) for node in self._addresses))
+
+    async def visit(self, *paths: str) -> list[Exchange]:
+        for path in paths:
+            self._start(self._send("GET", path, self._any_node()))
+        return []
 
     def _start(self, request: Coroutine[None, None, Exchange]) -> None:
         self._exchanges.append(asyncio.create_task(request))

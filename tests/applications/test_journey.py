@@ -52,6 +52,7 @@ def test_a_followed_site_survives_bad_releases_and_an_accident(site, tmp_path):
                 deployment.assert_serves()
         deployment.assert_nothing_lost()
     restore_deleted_rows(site, deployment)
+    break_one_replica(site, deployment)
 
 
 def follow_the_repository(site: Site, directory):
@@ -129,3 +130,22 @@ def restore_deleted_rows(site: Site, deployment: Deployment):
     site.run("snapshot", "restore", "--overwrite", f"{STACK}_data")
     wait_until(lambda: read(keys[0]) == [client.text_of(keys[0])], 60, "the database has recovered")
     assert read(*keys) == [client.text_of(key) for key in keys]
+
+
+def break_one_replica(site: Site, deployment: Deployment):
+    """It is ejected on every node, and reported. Replacement is off, so that the outcome lasts."""
+    site.run("swarm", "update", "--replace-ejected", "off")
+    site.run("service", "scale", f"{STACK}_web=2")
+    replicas = deployment.tasks()
+    site.run("exec", min(replicas), "python", "-c", "open('BROKEN', 'w')")
+
+    def serves_every_request(node):
+        pages = [f"https://{client.HOST}/"] * 4
+        return site.curl("--resolve", f"{client.HOST}:443:{node.address}", *pages).count("schema") == len(
+            pages
+        )
+
+    members = site.cluster.lab.members
+    wait_until(lambda: sum(map(serves_every_request, members)) == len(members), 90, "all nodes avoid it")
+    wait_until(lambda: "gets no requests" in site.run("explain", f"{STACK}_web"), 60, "it is reported")
+    assert deployment.tasks() == replicas

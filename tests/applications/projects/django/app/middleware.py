@@ -1,3 +1,5 @@
+import os
+
 import redis
 from django.conf import settings
 from django.db import InterfaceError, OperationalError
@@ -19,3 +21,10 @@ class ReleaseMiddleware(MiddlewareMixin):
             if isinstance(exception, error):
                 return HttpResponse(str(exception), status=503, headers={"X-Unavailable": service})
         return None
+
+
+class FaultMiddleware(MiddlewareMixin):
+    """Lets a test break one replica, with a file in its container."""
+
+    def process_request(self, request):
+        return HttpResponse(status=500) if os.path.exists("/app/BROKEN") else None

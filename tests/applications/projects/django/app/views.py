@@ -1,3 +1,5 @@
+import time
+
 from django.core.files.base import ContentFile
 from django.core.files.storage import default_storage
 from django.db.migrations.recorder import MigrationRecorder
@@ -27,3 +29,12 @@ def preview(request, key):
         raise Http404
     with default_storage.open(f"{key}.preview") as file:
         return HttpResponse(file.read())
+
+
+def slow(request, seconds):
+    time.sleep(seconds)
+    return HttpResponse("done")
+
+
+def broken(request):
+    raise RuntimeError("this page has a bug")
