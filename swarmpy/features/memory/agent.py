@@ -23,6 +23,8 @@ logger = logging.getLogger(__name__)
 SETTING_FILE = f"{journal.DIRECTORY}/memory-guard"
 SETTLE_TIME = {Danger.IMMINENT: 2.0, Danger.EXHAUSTED: 0.3}
 """Seconds after a kill in which its memory may come back, before the next one."""
+BUILD_SETTLE_TIME = 5.0
+"""The same after a build, which the Engine has to stop, for as long as the node can wait."""
 
 
 class MemoryGuard(AgentPart):
@@ -38,6 +40,7 @@ class MemoryGuard(AgentPart):
         self._history: list[growth.Sample] = []
         self._shortage = reports.Shortage()
         self._killed_at = float("-inf")
+        self._build_ended_at = float("-inf")
 
     async def restore(self) -> None:
         """Read the last setting, so that it also applies while there is no leader."""
@@ -113,8 +116,10 @@ class MemoryGuard(AgentPart):
         return any(one.labels.get(TASK_LABEL) in new and 0 < one.started_at < long_ago for one in listed)
 
     def _relieve(self, reading: Reading, danger: Danger) -> None:
+        if reading.at - self._build_ended_at < BUILD_SETTLE_TIME and pressure.can_wait(self._recent):
+            return
         if self._state.builds:
-            self._killed_at = reading.at
+            self._build_ended_at = reading.at
             end_build = self._state.builds.pop()
             end_build(reports.build_reason(reading))
             logger.warning("build ended for lack of memory: available=%d", reading.available)

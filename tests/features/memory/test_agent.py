@@ -32,10 +32,10 @@ class Node(AgentRig):
         await self.leader.send(ClusterUpdate(node_role="worker", managers=(), memory_guard=is_on))
         await asyncio.sleep(1)
 
-    async def leak(self) -> bool:
+    async def leak(self, up_to=990) -> bool:
         """Let the task take nearly all memory, and return whether it was killed."""
         [container] = self.containers_of("t1")
-        for size in range(0, 1000, 10):
+        for size in range(0, up_to + 1, 10):
             kernel.set_node(self.root, 1000 - size)
             if kernel.set_cgroup(self.root, f"docker/{container.id}", anon=size).read_text():
                 self.dockerd.exit_container(container, 137)
@@ -99,5 +99,20 @@ def test_a_large_task_that_is_adopted_without_a_journal_has_not_grown(tmp_path):
         await node.start()
         await asyncio.sleep(30)
         assert switch.read_text() == ""
+
+    node.run(scenario)
+
+
+def test_a_task_is_spared_while_an_ended_build_frees_its_memory(tmp_path):
+    node = Node(tmp_path)
+
+    async def scenario():
+        await node.start()
+        node.state.builds.append(lambda _reason: None)
+        assert not await node.leak(up_to=950)
+        assert node.state.builds == []
+        kernel.set_node(tmp_path, 300)
+        await asyncio.sleep(10)
+        assert node.leader.state("t1") == "running"
 
     node.run(scenario)

@@ -65,10 +65,20 @@ def danger(recent: Sequence[Reading]) -> Danger:
     )
     if last.available < last.floor or (is_thrashing and last.available < 2 * last.floor):
         return Danger.EXHAUSTED
-    expected = last.available - (first.available - last.available) / seconds * LOOKAHEAD
-    if last.available < 3 * last.floor and (is_thrashing or expected < last.floor):
+    if last.available < 3 * last.floor and (is_thrashing or _expected(recent) < last.floor):
         return Danger.IMMINENT
     return Danger.NONE
+
+
+def can_wait(recent: Sequence[Reading]) -> bool:
+    """Return whether a node in danger has time left for memory that is about to be freed."""
+    return _expected(recent) >= recent[-1].floor / 2
+
+
+def _expected(recent: Sequence[Reading]) -> float:
+    """Return the available memory after `LOOKAHEAD`, at the present rate."""
+    rate = (recent[-1].available - recent[0].available) / max(recent[-1].at - recent[0].at, RATE_PERIOD)
+    return recent[-1].available + rate * LOOKAHEAD
 
 
 def interval(reading: Reading) -> float:
