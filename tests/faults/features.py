@@ -82,7 +82,7 @@ class Feature:
         job.result()
 
 
-class _HttpsLoad(LoadGenerator):
+class HttpsLoad(LoadGenerator):
     """Requests for HOST over TLS. The certificate must be valid for it, and issued by the CA in `context`."""
 
     context: ssl.SSLContext
@@ -108,9 +108,9 @@ class Route(Feature):
         wait_until(lambda: field.cluster.swarmpy(*root, check=False).stdout, WAIT_TIMEOUT, "there is a CA")
         self.context = ssl.create_default_context(cadata=field.cluster.swarmpy(*root).stdout)
 
-    def _load(self, *, rate: float = 0, requests: int = 0) -> _HttpsLoad:
+    def _load(self, *, rate: float = 0, requests: int = 0) -> HttpsLoad:
         targets = [self.field.lab.node(name).address for name in self.field.members]
-        load = _HttpsLoad(
+        load = HttpsLoad(
             targets, timeout=5 * timeout_scale(), rate=rate, max_requests=requests, keep_alive=False
         )
         load.context, load.path = self.context, self.path
