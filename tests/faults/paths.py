@@ -33,7 +33,7 @@ class _BalancedLoad(HttpsLoad):
         raise ConnectionError("no node passes its health path")
 
 
-def _visit(field: Harness, route: Route) -> None:
+def visit(field: Harness, route: Route) -> None:
     addresses = [field.lab.node(name).address for name in field.members]
     options = {
         "timeout": 5 * timeout_scale(),
@@ -73,7 +73,7 @@ def _play(field: Harness, victim: str, inject: Callable[[], object], undo: Calla
             wait_until(lambda: path_problems(field.cluster), WAIT_TIMEOUT, "the broken path is a problem")
             field.figures["broken path reported"] = time.monotonic() - field.struck_at
             time.sleep(max(0.0, field.struck_at + STEERING_TIME - time.monotonic()))
-            _visit(field, route)
+            visit(field, route)
             details = path_problems(field.cluster)
             assert [victim in text for text in details] == [True], f"not one problem for {victim}: {details}"
             field.repair()
