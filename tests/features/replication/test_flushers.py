@@ -6,15 +6,18 @@ from swarmpy.features.replication.adapter.flushers import Flushers
 from swarmpy.features.replication.adapter.writeback import TEST_FILE
 
 
-async def test_each_test_write_returns_its_own_result(tmp_path):
+@pytest.mark.parametrize("broken", ["files", "."])
+async def test_a_test_write_covers_the_volume_and_the_disk_below_it(tmp_path, broken):
+    root = tmp_path / "files"
+    root.mkdir()
     flushers = Flushers()
-    (tmp_path / TEST_FILE).mkdir()
-    flushers.start(tmp_path)
+    (tmp_path / broken / TEST_FILE).mkdir()
+    flushers.start(root)
     try:
         with pytest.raises(IsADirectoryError):
-            await flushers.test_write(tmp_path)
-        (tmp_path / TEST_FILE).rmdir()
-        await flushers.test_write(tmp_path)
-        assert (tmp_path / TEST_FILE).stat().st_size == 4096
+            await flushers.test_write(root)
+        (tmp_path / broken / TEST_FILE).rmdir()
+        await flushers.test_write(root)
+        assert (tmp_path / broken / TEST_FILE).stat().st_size == 4096
     finally:
-        await flushers.stop(tmp_path)
+        await flushers.stop(root)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import errno
 import logging
 import os
 import time
@@ -230,15 +229,8 @@ class DrbdReplicas:
                 self._flushers.start(files.root)
 
     async def test_write(self, copy_id: str) -> None:
-        """Write a block beside the volume's directory, in the process that flushes it.
-
-        A loop device goes on overwriting its file on a file system that has turned read-only, until it
-        needs a new block. Such a file system cannot be trusted, so it fails the test too.
-        """
-        root = self._files(copy_id).root
-        if (await asyncio.to_thread(os.statvfs, root.parent)).f_flag & os.ST_RDONLY:
-            raise OSError(errno.EROFS, os.strerror(errno.EROFS))
-        await self._flushers.test_write(root)
+        """Write a block beside the volume's directory, in the process that flushes it."""
+        await self._flushers.test_write(self._files(copy_id).root)
 
     async def grow(self, copy_id: str) -> None:
         """Grow the device and then the file system. The new space is zeroed, so it needs no resync."""

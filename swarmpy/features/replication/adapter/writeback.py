@@ -51,8 +51,10 @@ def _write_block(directory: int) -> int:
 
 
 def _serve_test_writes(directory: int) -> None:
+    """Also write beside the backing files: a loop device goes on overwriting those after ext4 has failed."""
+    storage = os.open("..", os.O_PATH, dir_fd=directory)
     for _ in sys.stdin:
-        os.write(sys.stdout.fileno(), b"%d\n" % _write_block(directory))
+        os.write(sys.stdout.fileno(), b"%d\n" % (_write_block(directory) or _write_block(storage)))
 
 
 def main(path: str) -> None:
