@@ -9,12 +9,11 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from swarmpy.adapters.linux.cgroup_kill import kill_cgroup
+from swarmpy.adapters.linux.meminfo import read_memory
 from swarmpy.features.memory.plan.pressure import Reading
 
 _INITIAL_CGROUP_NAMESPACE = 0xEFFFFFFB
-_MEMINFO = re.compile(r"(MemTotal|MemAvailable|SwapFree): +(\d+)")
 _VMSTAT = re.compile(r"\n(pgmajfault|workingset_refault)(?:_file)? (\d+)")
-_ZFS_CACHE = re.compile(r"\n(size|c_min) +\d+ +(\d+)")
 _USE_V1 = re.compile(r"^total_(?:rss|shmem|swap) (\d+)", re.MULTILINE)
 _USE_V2 = re.compile(r"^(?:anon|shmem|kernel_stack|pagetables|sock|slab_unreclaimable) (\d+)", re.MULTILINE)
 
@@ -36,15 +35,13 @@ class KernelMemory:
         return is_contained and (self._proc / "meminfo").stat().st_dev == self._proc.stat().st_dev
 
     def read(self, now: float) -> Reading:
-        """Return the node's figures. ZFS gives up its cache on demand, but MemAvailable leaves that out."""
-        kibibytes = self._figures("meminfo", _MEMINFO)
+        """Return the node's figures."""
+        memory = read_memory(self._proc)
         events = self._figures("vmstat", _VMSTAT)
-        zfs = self._figures("spl/kstat/zfs/arcstats", _ZFS_CACHE)
-        zfs_cache = max(zfs.get("size", 0) - zfs.get("c_min", 0), 0)
         return Reading(
             at=now,
-            total=kibibytes["MemTotal"] * 1024,
-            available=(kibibytes["MemAvailable"] + kibibytes["SwapFree"]) * 1024 + zfs_cache,
+            total=memory.total,
+            available=memory.available + memory.swap_free,
             major_faults=events.get("pgmajfault", 0),
             reread=events.get("workingset_refault", 0) * mmap.PAGESIZE,
         )

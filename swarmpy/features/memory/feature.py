@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from msgspec.structs import replace
-
 from swarmpy.node.feature import Feature
 
 if TYPE_CHECKING:
@@ -28,7 +26,7 @@ class Memory(Feature):
         from swarmpy.features.memory.plan import problems, settings
         from swarmpy.plan.rules import Rules
 
-        return Rules(amendments=(settings.amend,), problems=(problems.kill_problems,))
+        return Rules(amendments=(settings.GUARD.amend,), problems=(problems.kill_problems,))
 
     def agent_part(self, agent: AgentContext) -> AgentPart | None:
         """Return the guard, unless the node shares a machine's memory with others, as a lab's nodes do."""
@@ -42,4 +40,4 @@ class Memory(Feature):
         """Turn the guard on in a new cluster, unless its spec says otherwise."""
         from swarmpy.features.memory.plan import settings
 
-        return settings.with_label_applied(replace(cluster, memory_guard=True))
+        return settings.GUARD.for_new_cluster(cluster)
