@@ -53,7 +53,8 @@ class FileDisk:
         self._root = os.fspath(root)
         self._thread = DiskThread()
         self._append_file: tuple[str, int] | None = None
-        os.makedirs(root, mode=_DIR_MODE, exist_ok=True)
+        if not os.path.isdir(root):  # mkdir waits for a frozen file system even if there is nothing to do
+            os.makedirs(root, mode=_DIR_MODE, exist_ok=True)
 
     # -------------------------------------------------- reading
 

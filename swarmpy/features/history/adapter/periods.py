@@ -23,6 +23,7 @@ MAX_RESERVED_BYTES = 5 << 30
 """The history leaves a tenth of the disk free, or this much on a large disk."""
 _DAMAGE = (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
 _PRAGMAS = """
+PRAGMA locking_mode = EXCLUSIVE;
 PRAGMA journal_mode = WAL;
 PRAGMA synchronous = NORMAL;
 PRAGMA wal_autocheckpoint = 256;
@@ -30,7 +31,11 @@ PRAGMA journal_size_limit = 1048576;
 PRAGMA cache_size = -512;
 PRAGMA secure_delete = ON;
 """
-"""A commit does not flush the disk, which Raft shares. A power cut undoes the last commits and no more."""
+"""A commit does not flush the disk, which Raft shares. A power cut undoes the last commits and no more.
+
+The exclusive lock keeps the WAL's index on the heap. In a mapped file, a page fault on a disk that hangs
+would hold a kernel lock for which the daemon's other threads wait too.
+"""
 
 
 class DamagedError(OSError):
