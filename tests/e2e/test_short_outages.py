@@ -84,6 +84,7 @@ def test_the_database_serves_as_soon_as_the_network_does(cluster):
         wait_for(cluster, "Down")
         time.sleep(2)
     with traffic(cluster, "m1:80", "m3:80", rate=6, host=HOST) as sent:
+        print(wait_until(lambda: serves(cluster, "m2"), 60, "m2 serves"), "s until m2 serves visitors")
         wait_for(cluster, "Ready")
         time.sleep(8)
     print(sent.result)

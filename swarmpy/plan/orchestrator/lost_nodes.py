@@ -81,7 +81,8 @@ def _mark_down(now: int, node: Node, timeout: int) -> Put:
     previous = "suspect" if node.status.state == NodeState.DISCONNECTED else "unknown"
     liveness = msgspec.structs.replace(node.liveness, may_serve=True)
     was_expected = node.status.grace_until >= node.status.since + timeout or is_rebooting(node)
-    if not was_expected:
+    has_connected = bool(node.description.os)  # a slow join is no loss
+    if has_connected and not was_expected:
         liveness = msgspec.structs.replace(liveness, losses=liveness.losses + 1, lost_at=now)
     return Put(
         msgspec.structs.replace(with_liveness(node, liveness), status=status),

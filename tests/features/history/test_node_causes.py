@@ -11,6 +11,7 @@ from swarmpy.model.network.floating import HOLDER, Floating, FloatingMember
 from swarmpy.model.objects import Address, NodeDescription
 from swarmpy.ports.system import MemoryCounters
 from swarmpy.state.changes import Put
+from tests.plan.harness import spec
 from tests.plan.nodes.outages import Outages
 
 
@@ -45,6 +46,19 @@ def test_loss_and_return_have_their_causes(answering, reported, loss, cause):
     assert down.startswith(f"node went down: heartbeat failure; the machine {loss}")
     assert back == "node came back"
     assert cause in detail
+
+
+def test_a_network_cut_is_named_although_a_probe_passes_just_before_the_session():
+    h = Timeline()
+    h.deploy(spec("agent", None))
+    h.lose("w1")
+    h.advance(2)
+    h.submit(c.ObserveHostAlive(node="node-w1"))
+    before = h.state
+    h.connect("w1")
+    [back] = events.between(before, h.state)
+    assert "cut off from the network" in back.details[0]
+    assert "without a restart" in back.details[1]
 
 
 def test_a_short_power_cut_is_named_and_an_announced_restart_is_not():

@@ -80,3 +80,11 @@ def test_a_condition_is_a_problem_with_bounded_text_and_ranks_its_node_last():
     h.deploy(spec("web", 4))
     assert {kind: one.detail for kind, one in h.problems().items()} == {MEMORY_PRESSURE: "x" * 499}
     assert "w1" not in h.where("web")
+
+
+def test_a_slow_join_is_not_counted_as_dropping_out():
+    h = Outages(make_node("w4", os=""))
+    for _ in range(2):
+        h.lose("w4")
+        h.connect("w4", os="linux")
+    assert not h.problems()

@@ -226,7 +226,8 @@ def _nodes(old: ClusterState, new: ClusterState) -> Iterator[Event]:
         elif was_down and not is_down:
             event = _node_event(NODE_CHANGE, node, node.status.since, "node came back")
             cause = node_causes.of_return(before, node)
-            yield replace(event, variant=f"{event.text} {cause}".strip(), details=_details(cause))
+            details = _details(cause, node_causes.resumed_tasks(old, new, key))
+            yield replace(event, variant=f"{event.text} {cause}".strip(), details=details)
         if node.view.availability != before.view.availability:
             yield _node_event(
                 NODE_CHANGE, node, node.updated_at, f"availability set to {node.view.availability}"

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from swarmpy.model.conditions import LABELS
+from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Node
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.problems import paths
@@ -22,9 +23,17 @@ def of_return(before: Node, node: Node) -> str:
         return REBOOTED
     if old.started_at != new.started_at:
         return _restart(before, node)
-    if before.liveness.host_answers:
+    if before.liveness.host_answers and before.liveness.host_since <= before.status.since:
         return "neither the machine nor its daemon had restarted"
     return "the machine had not restarted, so it was cut off from the network or suspended"
+
+
+def resumed_tasks(old: ClusterState, new: ClusterState, node_id: str) -> str:
+    """Say that a returning node has kept tasks, or return "". It names none, since all users see this."""
+    later = (new.tasks.get(task.id) for task in old.tasks_on(node_id) if task.is_resumable)
+    if any(task is not None and task.desired is TaskState.RUNNING for task in later):
+        return "its tasks that could not move are back in service, without a restart"
+    return ""
 
 
 def _restart(before: Node, node: Node) -> str:
