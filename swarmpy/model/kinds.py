@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Generic, TypeVar
 
+from swarmpy.model.labels import dependencies
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import (
     Address,
@@ -113,6 +114,12 @@ def _by_node(item: Task | StandaloneContainer | Volume) -> tuple[str, ...]:
     return (item.node_id,) if item.node_id else ()
 
 
+def _by_requirement(item: Service) -> tuple[str, ...]:
+    if dependencies.LABEL not in item.spec and dependencies.ORDER_LABEL not in item.spec:
+        return ()
+    return dependencies.required(item.view.labels)
+
+
 def _by_canary_state(item: Service) -> tuple[str, ...]:
     if not item.canary:
         return ()
@@ -130,6 +137,7 @@ SERVICE: Kind[Service] = Kind(
         NAME_INDEX: _by_name,
         "network": lambda item: tuple(vip.network_id for vip in item.vips),
         "held": lambda item: ("",) if item.held else (),
+        "requires": _by_requirement,
         "canary": _by_canary_state,
         "judged": lambda item: ("",) if (item.update or item.traffic_check) and item.view.routes else (),
         "scheduled": lambda item: () if item.runs is None else ("",),

@@ -155,6 +155,10 @@ class ClusterState:
         rows = self.indexes["service", "held"].get("")
         return sorted(rows.values(), key=lambda service: service.id) if rows else []
 
+    def services_requiring(self, name: str) -> list[Service]:
+        """Return the services that depend on the one named `name`, or start after it, in no set order."""
+        return list(self.indexes["service", "requires"].get(name.lower(), {}).values())
+
     def service_named(self, name: str) -> Service | None:
         """Return the service named `name` (case-insensitive)."""
         return self.named(SERVICE, name)

@@ -53,6 +53,11 @@ def predecessors(labels: Mapping[str, str]) -> list[str]:
     return [name for name in names if _NAME.fullmatch(name)]
 
 
+def required(labels: Mapping[str, str]) -> tuple[str, ...]:
+    """Return the names in both of a service's labels, in lower case and sorted."""
+    return tuple(sorted({*from_labels(labels), *predecessors(labels)}))
+
+
 def find_cycle(graph: Mapping[str, Iterable[str]]) -> list[str]:
     """Return a cycle such as [a, b, a], where each service depends on the next, or []."""
     try:
