@@ -21,6 +21,10 @@ class ComposeError(Exception):
         self.text = text
 
 
+class NoComposeFile(ComposeError):
+    """No file was named, and none has a default name."""
+
+
 def quote(text: str) -> str:
     """Quote text from a file for a message, shortened to 80 characters."""
     return f'"{text}"' if len(text) <= 80 else f'"{text[:77]}..."'

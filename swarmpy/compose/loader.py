@@ -22,7 +22,7 @@ from swarmpy.compose.context import (
     display_name,
 )
 from swarmpy.compose.envfile import read_dotenv, read_env_file
-from swarmpy.compose.errors import ComposeError, quote, suggest
+from swarmpy.compose.errors import ComposeError, NoComposeFile, quote, suggest
 from swarmpy.compose.merge import KINDS, merge_files, merge_included, merge_service
 from swarmpy.compose.problems import Problems, strict
 from swarmpy.compose.project import Project
@@ -144,7 +144,7 @@ def _default_file(context: Context) -> str:
     found = [name for name in DEFAULT_FILES if os.path.isfile(name)]
     if not found:
         names = ", ".join(DEFAULT_FILES)
-        raise ComposeError("", f"no Compose file in the working directory ({names}); name one with -c")
+        raise NoComposeFile("", f"no Compose file in the working directory ({names}); name one with -c")
     if len(found) > 1:
         context.warn(f"{found[0]}:1", f"using this file, not {', '.join(found[1:])}; choose with -c")
     for override in filter(os.path.isfile, _OVERRIDE_FILES):

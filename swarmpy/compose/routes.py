@@ -73,3 +73,23 @@ def label(service: Section) -> dict[str, str]:
     if (deploy.get("mode") or "").endswith("-job"):
         raise ComposeError(where, f"a job cannot have {KEY}: remove them, or use mode replicated or global")
     return {routes.LABEL: text}
+
+
+def of_service(service: Section) -> tuple[routes.Route, ...]:
+    """Return the routes in a service's `x-routes` and `deploy.labels`. Raises ComposeError."""
+    return routes.routes_of(label(service) or service.get("deploy", {}).get("labels", {}))
+
+
+def copies(services: Section) -> Iterator[ComposeError]:
+    """Yield an error for each `x-routes` that several services have from the same line of a file."""
+    holders: dict[tuple[str, tuple[routes.Route, ...]], list[str]] = {}
+    for name, service in services.items():
+        if service.get(KEY):
+            holders.setdefault((service.at(KEY), of_service(service)), []).append(name)
+    for (where, _), names in holders.items():
+        if len({services[name].where for name in names}) > 1:
+            yield ComposeError(
+                where,
+                f"a YAML anchor or `extends` copies this {KEY} to several services ({', '.join(names)}), but "
+                f"a route leads to one: give the others `{KEY}: !reset []`",
+            )

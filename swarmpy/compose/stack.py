@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Any
 
-from swarmpy.compose import equivalents, optional
+from swarmpy.compose import equivalents, optional, routes
 from swarmpy.compose.build import image_name
 from swarmpy.compose.context import read_bytes
 from swarmpy.compose.errors import ComposeError, message, quote
@@ -54,6 +54,8 @@ def convert(project: Project, namespace: str) -> Stack:
             continue
         for key, attachment in service_networks(service).items():
             networks.setdefault(key, scope.definition("networks", key, attachment.where))
+    for copied in routes.copies(project.model["services"]):
+        project.problems.add(copied)
     specs = dict(zip(project.model["services"], stack.services, strict=True))
     stack.optional = optional.convert(project, scope, specs, stack.warnings)
     for kind, bodies, definitions in (

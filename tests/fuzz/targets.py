@@ -71,7 +71,7 @@ from swarmpy.compose import (
 from swarmpy.compose.context import Context
 from swarmpy.features.addresses.adapter.vrrp import packets as survey_packets
 from swarmpy.features.addresses.plan import public_addresses
-from swarmpy.features.git.plan import classic, dockerfile, instructions, path_volumes
+from swarmpy.features.git.plan import classic, dockerfile, instructions, path_volumes, stored_routes
 from swarmpy.features.git.plan import settings as git_settings
 from swarmpy.features.history.adapter import chunks as log_chunks
 from swarmpy.features.history.adapter import json_file
@@ -1611,6 +1611,18 @@ def followed_dockerfiles(text: str) -> None:
             assert re.fullmatch(r"(base|stage)_\d+|scratch", source)
     if rewritten.need is None:
         assert not any("\n" in classic.with_directory_target(line) for line in rewritten.classic_body)
+
+
+@target(_joined("web=", "api", "=", "a.test", "*", "/b", ",port=80", ",tls=off", ";"))
+def followed_routes(text: str) -> None:
+    with suppress(ClusterError):
+        stored_routes.changed({"web": "a.test"}, [], [text])
+    try:
+        stored = stored_routes.changed({}, [text], [])
+    except ClusterError:
+        return
+    stored_routes.check(stored)
+    assert stored_routes.changed(stored, [], stored_routes.by_address(stored)) == {}
 
 
 @target(_joined("ssh://", "https://", "git@", "host", ":", "22", "/", "-o", "[::1]"))

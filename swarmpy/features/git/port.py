@@ -60,6 +60,7 @@ class LoadOptions(msgspec.Struct, frozen=True, kw_only=True):
     networks: tuple[dict[str, Any], ...] = ()
     """The name, `Internal` and `Options` of the networks that the stack is granted."""
     grants: tuple[str, ...] = ()
+    routes: dict[str, str] = {}
 
     @classmethod
     def of(cls, state: ClusterState, follow: Follow, settings: FollowSettings, commit: str) -> LoadOptions:
@@ -77,6 +78,7 @@ class LoadOptions(msgspec.Struct, frozen=True, kw_only=True):
             commit=commit,
             branch=follow.branch,
             grants=tuple(map(str, owner.grants)),
+            routes=settings.routes,
             parent=follow.parent,
             is_preview=bool(follow.parent),
             deployed=deployment.deployed_specs(state, follow.id),
@@ -102,6 +104,8 @@ class Project(msgspec.Struct, frozen=True, kw_only=True):
     """The names of its objects and env files, which a log does not mask."""
     error: str = ""
     """A line for each reason why it cannot be deployed."""
+    lacks_compose_file: bool = False
+    """If so, `error` is one message of several lines."""
     has_stand_ins: bool = False
     """Whether `request` has stand-ins for required variables, which `error` names."""
 

@@ -65,6 +65,8 @@ class FollowSettings(StrictStruct, frozen=True, kw_only=True):
     preview_grants: tuple[str, ...] = ()
     env: EnvSettings | None = None
     preview_env: EnvSettings | None = None
+    routes: dict[str, str] = {}
+    """By service in the Compose file, the routes that replace its own, in the syntax of the label."""
 
     def __repr__(self) -> str:
         return f"FollowSettings(branch={self.branch!r})"

@@ -22,6 +22,7 @@ from swarmpy.model.kinds import REGISTRY
 from swarmpy.model.labels import NAMESPACE_LABEL, dependencies, devices, snapshots
 from swarmpy.model.labels.registry import PREFIX
 from swarmpy.model.labels.replication import declared_sizes
+from swarmpy.model.labels.routes import Route
 from swarmpy.model.labels.volumes import DISPOSABLE_LABEL
 from swarmpy.model.lifecycle import Role
 from swarmpy.model.specs import base, container, files, network, service, task
@@ -53,6 +54,7 @@ FILE_LOG_OPTIONS = frozenset(
 )
 ENDPOINT_SYSCTLS = "com.docker.network.endpoint.sysctls"
 FREE_ENDPOINT_OPTIONS = frozenset({"com.docker.network.endpoint.ifname"})
+PORT_KINDS = ("port", "host-port")
 PROXY_LABELS = ("traefik.", "caddy")
 """Prefixes of the labels from which other programs take host names."""
 _TMPFS_OPTION = re.compile(
@@ -141,7 +143,16 @@ def _routes(subject: Subject, _labels: Mapping[str, str]) -> Iterator[Grant | Ne
             if not (
                 stack_of(found) == subject.owner.stack if found else subject.owner.owns_name(route.secret)
             ):
-                yield Need("", Grant("secret", route.secret), f"certificate of {route.host}")
+                yield _certificate_need(route)
+
+
+def _certificate_need(route: Route) -> Need:
+    return Need("", Grant("secret", route.secret), f"certificate of {route.host}")
+
+
+def is_for_route(need: Need, route: Route) -> bool:
+    """Return whether a need is for exactly this route's address, or for its certificate."""
+    return need.grant == Grant("host", route.address) or need._replace(field="") == _certificate_need(route)
 
 
 def _dependencies(subject: Subject, labels: Mapping[str, str]) -> Iterator[Need]:
@@ -389,7 +400,7 @@ def _count(number: int) -> list[Grant]:
 
 
 def _objection_to_port(spec: service.ServiceSpec, target: int, protocol: str) -> str:
-    """Return why a container's port should not be published, or ""."""
+    """Return why a container's port should not be published. Nobody can tell from a file that it is safe."""
     image = repository_of(spec.task_template.container.image)
     private = databases.listening_on(target, image) or developer_tools.listening_on(target, image)
     if private:
@@ -402,20 +413,23 @@ def _objection_to_port(spec: service.ServiceSpec, target: int, protocol: str) ->
             "would let visitors bypass the route with its HTTPS and access rules: remove it from `ports`, "
             f"and give the route port={target}"
         )
-    return ""
+    return "would open it to anyone who can reach a node: services reach each other by name without it"
+
+
+def port_grant(port: service.Port) -> Grant:
+    """Return the grant that covers a published port. One that the cluster chooses has the number 0."""
+    value = str(port.published_port)
+    if port.protocol.lower() not in ("", "tcp"):
+        value += f"/{port.protocol.lower()}"
+    return Grant("host-port" if port.publish_mode.lower() == "host" else "port", value)
 
 
 def _ports(subject: Subject, endpoint: service.EndpointSpec) -> Iterator[Need]:
     for port in endpoint.ports:
-        protocol = port.protocol.lower() or "tcp"
-        value = str(port.published_port)
-        if protocol != "tcp":
-            value += f"/{protocol}"
-        objection = _objection_to_port(subject.spec, port.target_port, protocol)
-        if port.publish_mode.lower() == "host":
-            yield Need("", Grant("host-port", value), port.host_ip, objection=objection)
-        elif port.published_port:  # otherwise the cluster chooses one that is free
-            yield Need("", Grant("port", value), port.host_ip, objection=objection)
+        grant = port_grant(port)
+        if port.published_port or grant.kind == "host-port":  # otherwise the cluster chooses one that is free
+            objection = _objection_to_port(subject.spec, port.target_port, port.protocol.lower() or "tcp")
+            yield Need("", grant, port.host_ip, objection=objection)
 
 
 # ---- networks

@@ -17,11 +17,12 @@ from swarmpy.model.errors import PermissionDenied
 from swarmpy.model.grants import MAX_LENGTH, Grant, effect_of
 from swarmpy.model.kinds import REGISTRY
 from swarmpy.model.labels import NAMESPACE_LABEL, autoscale
+from swarmpy.model.labels.routes import Route
 from swarmpy.model.labels.snapshots import COMMAND_LABEL
 from swarmpy.model.lifecycle import TERMINAL
 from swarmpy.model.objects import Service, Task, User
 from swarmpy.model.specs import FileSpec, NetworkSpec, ServiceSpec, TaskTemplate, service_view
-from swarmpy.plan.access import fields
+from swarmpy.plan.access import fields, followed_routes
 from swarmpy.plan.access.fields import Need
 from swarmpy.plan.access.ownership import Owner, specs_of, stack_of
 from swarmpy.plan.releases.specs import text_of
@@ -136,19 +137,22 @@ def service_needs(
         raise PermissionDenied(
             f"Labels[{NAMESPACE_LABEL}]: only an admin can move a service to another stack"
         )
-    _check_catch_all(old, spec)
+    given = followed_routes.authorized(state, user, stack)
+    _check_catch_all(old, spec, given)
     needed = [need for need in fields.needs(owner, spec) if need.grant not in declared]
+    needed = [need for need in needed if not any(fields.is_for_route(need, route) for route in given)]
     present = fields.needs(owner, old.view) if old and needed else []
     kept = [need for need in needed if any(_includes(one, need) for one in present)]
     return [need for need in needed if need not in kept], kept
 
 
-def _check_catch_all(old: Service | None, spec: ServiceSpec) -> None:
-    """Raise PermissionDenied if the spec adds a route for the host *.
+def _check_catch_all(old: Service | None, spec: ServiceSpec, given: list[Route]) -> None:
+    """Raise PermissionDenied if the spec adds a route for the host * that no admin has `given`.
 
     No grant covers a catch-all route, because it gets the requests for other stacks' removed hosts.
     """
     present = {route.address for route in old.view.routes} if old else set()
+    present.update(route.address for route in given)
     if any(route.host == "*" and route.address not in present for route in spec.routes):
         raise PermissionDenied("only an admin can add a route for the host *: name the hosts instead")
 

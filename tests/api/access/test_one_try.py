@@ -47,9 +47,9 @@ async def test_the_second_try_succeeds(team: Team) -> None:
     [command] = [line.partition(": swarmpy ")[2] for line in output.splitlines() if "grant add" in line]
     assert sorted(shlex.split(command)[3:]) == [
         *("capability=SYS_NICE", "host=shop.example.com", "network=back"),
-        *("port=8000", "subnet=10.9.0.0/24", "ulimit=memlock"),
+        *("subnet=10.9.0.0/24", "ulimit=memlock"),
     ]
-    await team.run("swarmpy", team.admin, *shlex.split(command))
+    await team.run("swarmpy", team.admin, *shlex.split(command), "port=8000")
     await team.ci.call("POST", "/secrets/create", {"Name": "shop_key", "Data": "eA=="})
     fixed = PROJECT.replace('"15432:5432"', "").replace('"443:443"', "").replace("name: billing_data", "")
     code, output = await team.deploy_file("swarmpy", team.ci, fixed)
@@ -67,7 +67,7 @@ async def test_grants_are_checked_before_the_build_and_a_local_name_needs_none(t
         "services: {a: {build: ., image: backend, ports: ['81:81']}, b: {build: ., image: acme/b}}"
     )
     _, output = await team.run("swarmpy", team.ci, "stack", "deploy", "--build", "-c", str(path), "shop")
-    assert "grant add shop push=acme/b port=81\n" in output
+    assert "grant add shop push=acme/b\n" in output
 
 
 async def test_a_long_list_names_its_limit(team: Team) -> None:

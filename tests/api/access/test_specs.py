@@ -110,7 +110,7 @@ async def test_refused_until_granted(team: Team, patch: dict[str, Any], field: s
         assert status == 403, reply
         assert field in reply["message"]
         assert f"needs the grant {grant}," in reply["message"]
-        is_advised = patch != container(Mounts=[SOCKET])
+        is_advised = patch != container(Mounts=[SOCKET]) and not grant.startswith(("port=", "host-port="))
         assert reply["message"].endswith(shlex.join(["swarmpy", "grant", "add", "shop", grant])) == is_advised
     assert team.state is before
     await team.grant(grant)

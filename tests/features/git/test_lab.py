@@ -269,8 +269,8 @@ def test_limits_guards_images_and_the_webhook(site: Site, subtests: pytest.Subte
 
     assert hook("wrong") == "401"
     with subtests.test("a deployer's rights"):
-        assert "grant add shop port=2222" in fails(
-            {"compose.yaml": compose.replace("build: .", "build: ., ports: ['${PORT}:80']")}
+        assert "grant add shop bind=/2222" in fails(
+            {"compose.yaml": compose.replace("build: .", "build: ., volumes: ['/${PORT}:/a']")}
         )
     with subtests.test("another stack's image"):
         cluster.engine("tag", WEB_2, "bank-web", node="m1")

@@ -298,6 +298,11 @@ def plan(h, stack, spec):
     return deployment.plan(h.state, checked, "seed", stacks.Survey(), ADMIT_STEP)
 
 
+def test_stored_routes_need_upgraded_managers():
+    with pytest.raises(FailedPrecondition, match=r"0\.6\.0"):
+        Harness(routes={"web": "shop.test"})
+
+
 def test_a_preview_has_none_of_productions_hosts_ports_or_grants():
     h = Harness()
     h.put(Put(StackGrants(id="shop", grants=("capability=NET_ADMIN",))))
@@ -534,7 +539,7 @@ def test_a_new_working_directory_belongs_to_the_user(text, base_user, owner):
 def test_no_grant_is_advised_for_a_debuggers_port():
     spec = service("shop")
     spec["EndpointSpec"] = {"Ports": [{"PublishedPort": port, "TargetPort": port} for port in (3000, 9229)]}
-    with pytest.raises(stacks.StackError, match=r"(?s)debugger on the internet.*grant add shop port=3000$"):
+    with pytest.raises(stacks.StackError, match=r"(?s)debugger on the internet(?!.*grant add)"):
         plan(Harness(), "shop", spec)
 
 

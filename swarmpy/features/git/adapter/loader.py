@@ -18,11 +18,12 @@ from swarmpy.cli.parser.definitions import CommandError
 from swarmpy.compose import build as sections
 from swarmpy.compose import image_names
 from swarmpy.compose.context import EnvSyntax, display_name
+from swarmpy.compose.errors import NoComposeFile
 from swarmpy.compose.problems import Problems
 from swarmpy.compose.readers import Section as Definition
 from swarmpy.compose.scope import NAME_KEY, Scope, is_external
 from swarmpy.compose.variables import environment_of, lost_variables
-from swarmpy.features.git.adapter import placeholders, sources
+from swarmpy.features.git.adapter import placeholders, sources, starter, stored_routes
 from swarmpy.features.git.adapter.env_files import StoredEnvFiles
 from swarmpy.features.git.adapter.jail import MAX_DATA_BYTES
 from swarmpy.features.git.adapter.sections import check_section, ignore_rules
@@ -94,6 +95,8 @@ def load(options: LoadOptions) -> tuple[Project, Contexts]:
                 checked.append(check_section(build, warnings))
         contexts = [(build.context, ignore_rules(build)) for build in builds]
         request = describe_stack(project, options.stack, stack, sources.describe(project))
+    except NoComposeFile:
+        return Project(error=starter.advice(options), lacks_compose_file=True), []
     except _BAD_INPUT as error:
         problems.add(_as_compose_error(error))
         return Project(error=_explain(problems), names=(*names, *env_files.missing)), []
@@ -124,7 +127,7 @@ def _with_preview_hosts(options: LoadOptions) -> LoadOptions:
 def _load_files(options: LoadOptions, env_files: StoredEnvFiles, problems: Problems) -> compose.Project:
     reads_dotenv = variables.reads_dotenv(options.variables, options.env, previews=options.is_preview)
     try:
-        return compose.load(
+        project = compose.load(
             options.files,
             environ=options.variables | options.provided,
             env_files=[] if reads_dotenv else [EMPTY_FILE],
@@ -138,6 +141,8 @@ def _load_files(options: LoadOptions, env_files: StoredEnvFiles, problems: Probl
         )
     finally:
         env_files.report_missing(problems)  # a missing file may be the cause of another error
+    stored_routes.apply(project, options)
+    return project
 
 
 def _names(project: compose.Project, stack: str) -> Iterator[str]:

@@ -21,13 +21,15 @@ from swarmpy.api.errors import HttpError, plain_errors
 from swarmpy.api.router import Route
 from swarmpy.features.git.api.trial import Trial
 from swarmpy.features.git.plan import settings as rules
-from swarmpy.features.git.plan import status, variables, webhooks
+from swarmpy.features.git.plan import status, stored_routes, variables, webhooks
 from swarmpy.features.git.port import GitPorts
 from swarmpy.features.stacks.plan.releases import overrides
 from swarmpy.model.commands import FollowStack, RequestPoll, UnfollowStack
+from swarmpy.model.kinds import SERVICE
 from swarmpy.model.objects import Build, BuildLimits, Follow, FollowSettings, GitRepository
 from swarmpy.plan import levels
 from swarmpy.plan.access.roles import LOGS, READ
+from swarmpy.plan.lookup.stacks import owned
 from swarmpy.state.cluster_state import ClusterState
 
 _NOT_DEPLOYED = {
@@ -51,19 +53,28 @@ class _Changes(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     webhook: bool | None = None
     settings: dict[str, Any] = {}
     limits: dict[str, Any] = {}
+    add_routes: tuple[str, ...] = ()
+    remove_routes: tuple[str, ...] = ()
+
+    @property
+    def _setting_names(self) -> set[str]:
+        names = set(self.settings)
+        if self.add_routes or self.remove_routes:
+            names.add("routes")
+        return names
 
     @property
     def deploys(self) -> bool:
         """Whether the request asks for a deployment, which repeats a failed commit and may end a rollback."""
-        return self == _Changes() or bool(self.url or self.limits or self.settings.keys() - _NOT_DEPLOYED)
+        return self == _Changes() or bool(self.url or self.limits or self._setting_names - _NOT_DEPLOYED)
 
     def keeps_source(self, old: Follow) -> bool:
-        """Return whether the request gives variables, logins or limits, and no other URL, branch or files."""
+        """Return whether the request gives variables, logins, routes or limits, for the same source."""
         if old.repository is None or old.settings is None:
             return False
         source = {"branch": old.settings.branch, "files": list(old.settings.files)}
         return (
-            bool(self.limits or self.settings.keys() & {"variables", "logins"})
+            bool(self.limits or self._setting_names & {"variables", "logins", "routes"})
             and self.url in ("", old.repository.url)
             and all(self.settings.get(key, value) == value for key, value in source.items())
         )
@@ -125,7 +136,7 @@ class FollowsApi:
                     if field in changes.settings:
                         accepted = variables.replaced(state, name, accepted, previews=previews)
                 commit = reply.get("kept_commit") or listing.heads[accepted.branch]
-                await self._try_variables(state, old, repository, accepted, commit)
+                await self._try_settings(state, old, repository, accepted, commit)
             if accepted or repository.private_key:
                 command = FollowStack(stack=name, repository=repository, settings=accepted, redeploy=deploys)
                 if holds:
@@ -143,17 +154,21 @@ class FollowsApi:
             reply.setdefault("warnings", []).append(warning)
         port = state.cluster.api.port if state.cluster and state.cluster.api else 0
         webhook = {"webhook_secret": settings.webhook_secret, "webhook_port": port} if changes.webhook else {}
-        return render.json_response(reply | webhook)
+        return render.json_response(reply | webhook | {"routes": _routes(settings)})
 
-    async def _try_variables(
+    async def _try_settings(
         self, state: ClusterState, old: Follow, repository: GitRepository, new: FollowSettings, commit: str
     ) -> None:
-        """Raise ClusterError if the new variables are refused. A first attempt has nothing to lose."""
+        """Raise ClusterError if new variables or routes are refused. A first attempt has nothing to lose."""
         if old.settings is None:
             return
-        advice = "The file replaces all stored variables; 'swarmpy stack env set' changes only some."
+        has_variables = (new.variables, new.env) != (old.settings.variables, old.settings.env)
+        routes_other_services = bool(new.routes.keys() - old.settings.routes.keys())
+        advice = ""
+        if has_variables or not routes_other_services:
+            advice = "The file replaces all stored variables; 'swarmpy stack env set' changes only some."
         trial = Trial(self._ports().repositories, repository, state, old.settings, new, advice=advice)
-        if (new.variables, new.env) != (old.settings.variables, old.settings.env):
+        if has_variables or (routes_other_services and owned(state, SERVICE, old.id)):
             await trial.check(old, commit)
         if new.previews and new.preview_variables != old.settings.preview_variables:
             await trial.check_running(old.id, previews=True)
@@ -189,6 +204,9 @@ class FollowsApi:
     def _settings(self, old: FollowSettings, changes: _Changes) -> FollowSettings:
         if changes.settings.keys() & {"env", "preview_env"}:
             raise HttpError(400, "env files are no settings: use POST /swarmpy/v1/stacks/{name}/env")
+        if "routes" in changes.settings:
+            raise HttpError(400, "routes are no settings: use add_routes and remove_routes")
+        routes = stored_routes.changed(old.routes, changes.add_routes, changes.remove_routes)
         limits = body.convert(BuildLimits, msgspec.to_builtins(old.limits) | changes.limits)
         new = body.convert(FollowSettings, msgspec.to_builtins(old) | changes.settings)
         secret = old.webhook_secret
@@ -196,7 +214,7 @@ class FollowsApi:
             secret = (secret or self._context.entropy.token(24).hex()) if changes.webhook else ""
         for auth in new.logins.values():
             body.validate_auth(auth)
-        new = replace(new, limits=limits, webhook_secret=secret)
+        new = replace(new, limits=limits, webhook_secret=secret, routes=routes)
         rules.check(new)
         return new
 
@@ -267,6 +285,11 @@ def _keys(repository: GitRepository) -> render.Json:
     return {"public_key": repository.public_key, "host_key": key and f"{kind} SHA256:{digest}"}
 
 
+def _routes(settings: FollowSettings) -> dict[str, str]:
+    """Return the service of each stored route, by address. Its options may have the hashes of passwords."""
+    return {address: service for address, (service, _) in stored_routes.by_address(settings.routes).items()}
+
+
 def _follow(state: ClusterState, follow: Follow) -> render.Json:
     origin = status.origin_of(state, follow)
     last = status.last_build(state, follow.id)
@@ -276,6 +299,7 @@ def _follow(state: ClusterState, follow: Follow) -> render.Json:
         "branch": follow.branch,
         "preview_of": follow.parent,
         "host": follow.host,
+        "routes": _routes(follow.settings or FollowSettings()),
         "state": status.outcome(state, follow),
         "summary": status.summary(state, follow),
         "polled_at": render.timestamp(origin.polled_at) if origin.polled_at else None,

@@ -1,4 +1,4 @@
-"""Loads a commit with new variables before they are stored, so that a refusal changes nothing."""
+"""Loads a commit with new variables or routes before they are stored, so that a refusal changes nothing."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ class Trial:
             return
         raise FailedPrecondition(
             f"commit {commit[:7]} of stack {follow.id} is refused: {error}. "
-            f"Nothing was stored. {self._advice}"
+            f"Nothing was stored. {self._advice}".rstrip()
         )
 
     async def _load(self, follow: Follow, commit: str, settings: FollowSettings) -> str:

@@ -33,6 +33,7 @@ _LIMITS = {
     "build-size": "size",
     "build-timeout": "timeout",
 }
+_ROUTES = {"route": "add_routes", "route-rm": "remove_routes"}
 _HEADERS = {
     "Number": "BUILD",
     "CreatedSince": "CREATED",
@@ -117,6 +118,7 @@ def _changes(parsed: ParsedArgs) -> Json:
         "webhook": parsed.get_bool("webhook") if parsed.has("webhook") else None,
         "settings": settings,
         "limits": {field: parsed.values[flag] for flag, field in _LIMITS.items() if parsed.has(flag)},
+        **{field: parsed.get_list(flag) for flag, field in _ROUTES.items() if parsed.has(flag)},
     }
 
 
@@ -138,6 +140,8 @@ def follow(parsed: ParsedArgs) -> int:
     if "url" in reply:
         summary += f" of {reply['url']}"
     echo(escape_control(summary))
+    for address, service in reply.get("routes", {}).items():
+        echo(f"Stored route: {service}={address}")
     for warning in reply.get("warnings", ()):
         warn(f"Warning: {warning}")
     if secret := reply.get("webhook_secret"):

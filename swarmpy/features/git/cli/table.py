@@ -29,6 +29,8 @@ _FOLLOW_FLAGS = (
         "previews", STRING, 'Deploy each branch that matches this pattern as a stack of its own; "" for none'
     ),
     Flag("registry-auth", LIST, "Store this machine's login for a registry, such as ghcr.io or docker.io"),
+    Flag("route", LIST, "Store a route as SERVICE=ROUTE; it overrides the service's own, and needs no grant"),
+    Flag("route-rm", LIST, "Remove the stored route with this HOST[/PATH]"),
     Flag("token-file", STRING, "Read the token for an HTTPS URL from a file"),
     Flag("webhook", BOOL, "Accept a webhook that starts a poll early, and print its URL and secret"),
 )
@@ -108,7 +110,7 @@ COMMANDS = (
         completes="stack",
         examples={
             "Deploy the default branch whenever it changes": (
-                "swarmpy stack follow shop git@example.com:acme/shop.git"
+                "swarmpy stack follow --route web=shop.example.com shop git@example.com:acme/shop.git"
             ),
             "Deploy the newest commit again, after a failure or a rollback": "swarmpy stack follow shop",
         },

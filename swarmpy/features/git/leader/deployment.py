@@ -23,6 +23,7 @@ from swarmpy.features.git.plan import (
     preview_hosts,
     preview_specs,
     previews,
+    published_ports,
     status,
     waits,
 )
@@ -95,6 +96,10 @@ class Deployment:
         self._found_overrides: tuple[Override, ...] = ()
         self._kept_overrides: tuple[Override, ...] = ()
 
+    @property
+    def _owner(self) -> Owner:
+        return Owner(self._leader.state, self._follow.id)
+
     async def run(self, slots: AsyncExitStack | None = None) -> None:
         """Deploy the commit, or record why it failed. Raises Unavailable if it should be tried again.
 
@@ -159,7 +164,12 @@ class Deployment:
             request = self._request()
             if self._follow.parent:
                 await self._grant_preview_hosts(request)
+                notes = []
+            else:
+                notes = published_ports.leave_out(self._owner, request.services, self._build.commit)
             await self._plan(user, request)  # a stack that would be refused is not built
+            for note in notes:
+                self._log.say(f"Note: {note}")
             await self._pin_pulled(request)
             built = await self._build_images(user, checkout, holds) if self._project.sections else {}
         for spec in request.services:
@@ -168,7 +178,7 @@ class Deployment:
         await slots.aclose()
         await self._wait_for_release()
         for name, image in built.items():
-            if Owner(self._leader.state, self._follow.id).may_push(repository_of(name)):
+            if self._owner.may_push(repository_of(name)):
                 await self._leader.submit_for(_caller(user), RecordImage(image=image, name=name))
         await self._release(user, request, await self._plan(user, request))
 
@@ -179,6 +189,8 @@ class Deployment:
         return is_new and self._project.committed_at > 0 and age > previews.LIFETIME
 
     def _request(self) -> Request:
+        if self._project.lacks_compose_file:
+            raise InvalidArgument(self._project.error)
         try:
             request = decoding.convert(self._project.request, Request)
         except msgspec.ValidationError as error:
@@ -208,6 +220,8 @@ class Deployment:
             obstacles = preview_grants.PreviewObstacles(
                 self._follow, self._settings.preview_grants, request.locations, self._log.mask
             )
+        elif not published_ports.has_route(self._owner, request.services):
+            obstacles = published_ports.UnroutedObstacles(self._follow.id, request.locations, self._log.mask)
         for line in self._project.error.splitlines():
             obstacles.add_error("stack", self._follow.id, InvalidArgument(line))
         obstacles.has_stand_ins = self._project.has_stand_ins

@@ -6,7 +6,7 @@ import zlib
 
 from msgspec.structs import replace
 
-from swarmpy.features.git.plan import preview_grants, previews, settings, status, variables
+from swarmpy.features.git.plan import preview_grants, previews, settings, status, stored_routes, variables
 from swarmpy.features.stacks.plan.releases import execution, overrides
 from swarmpy.features.stacks.plan.releases.ledger import Ledger
 from swarmpy.features.users.plan.admission import check_stack_name
@@ -17,6 +17,7 @@ from swarmpy.model.ids import derive_id
 from swarmpy.model.kinds import SERVICE, USER
 from swarmpy.model.objects import Build, BuildState, Follow, Release, User
 from swarmpy.plan import levels
+from swarmpy.plan.access.ownership import Owner
 from swarmpy.plan.declaration import ROUTINE, AdmitStep, Admitted, Compound, Declaration
 from swarmpy.plan.diagnostics import release_outcome
 from swarmpy.plan.levels import FOLLOWS, STORED_ENV, FeatureGate
@@ -60,6 +61,8 @@ def _follow(now: int, state: ClusterState, command: c.FollowStack) -> Admitted:
             repository = replace(old.repository, **keys)
         return [Put(replace(old, repository=repository), "deploy key")], c.Result(id=old.id)
     settings.check(command.settings)
+    old_routes = old.settings.routes if old.settings else {}
+    stored_routes.check_unclaimed(Owner(state, old.id), old_routes, command.settings.routes)
     user = _deployer(state, old.id)
     new = replace(old, repository=command.repository, settings=command.settings, user_id=user.id, error="")
     new = replace(new, branch=command.settings.branch, changed_at=now, requested_at=now)
@@ -81,6 +84,8 @@ def _follow(now: int, state: ClusterState, command: c.FollowStack) -> Admitted:
             ledger.apply(Put(item, "grants changed") for item in (grants, replace(preview, redeploy=True)))
         elif old.settings and old.settings.preview_variables != command.settings.preview_variables:
             ledger.apply([Put(replace(preview, redeploy=True), "variables changed")])
+        elif old_routes != command.settings.routes:
+            ledger.apply([Put(replace(preview, redeploy=True), "routes changed")])
     return ledger.changes, c.Result(id=old.id)
 
 
@@ -97,6 +102,8 @@ def _features_of_follow(command: c.FollowStack) -> list[FeatureGate]:
         features.append(STORED_ENV)
     if command.settings and command.settings.preview_grants:
         features.append(levels.PREVIEW_GRANTS)
+    if command.settings and command.settings.routes:
+        features.append(levels.STORED_ROUTES)
     return features
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from typing import NamedTuple
 
-from swarmpy.features.git.plan import preview_grants
+from swarmpy.features.git.plan import preview_grants, stored_routes
 from swarmpy.model import codec
 from swarmpy.model.errors import InvalidArgument
 from swarmpy.model.labels.routes import parse_host
@@ -75,6 +75,7 @@ def check(settings: FollowSettings) -> None:
     if not 1 <= settings.preview_limit <= MAX_PREVIEWS:
         raise InvalidArgument(f"invalid --preview-limit: use 1 to {MAX_PREVIEWS}")
     preview_grants.parse_common(settings.preview_grants)
+    stored_routes.check(settings.routes)
     if settings.previews:
         _check_domain(settings.preview_domain)
 

@@ -103,7 +103,7 @@ def _with_proxy_ports(
     settings = cluster_settings(state)
     taken = (str(settings.http_port), str(settings.https_port))
     for need in needs:
-        if need.grant.kind not in ("port", "host-port") or need.grant.value not in taken:
+        if need.grant.kind not in fields.PORT_KINDS or need.grant.value not in taken:
             yield need
         elif not service.routes:
             yield need._replace(objection="would not help, as routes answer there: use `x-routes` instead")

@@ -1,0 +1,47 @@
+"""The advice for a commit without a Compose file at its root. It runs in the sandbox."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+from swarmpy.compose.errors import message
+from swarmpy.features.git.plan.instructions import MAX_LENGTH
+from swarmpy.features.git.port import LoadOptions
+
+MAX_LISTED = 5
+_EXPOSE = re.compile(rb"^[ \t]*EXPOSE[ \t]+([0-9]{1,5})\b", re.IGNORECASE | re.MULTILINE)
+_VOLUME = re.compile(rb'^[ \t]*VOLUME[ \t\["]+(/[\w./-]{1,200})(?:["\s]|$)', re.IGNORECASE | re.MULTILINE)
+
+
+def advice(options: LoadOptions) -> str:
+    """Name the Compose files elsewhere in the commit, and write one for its Dockerfile."""
+    text = "the commit has no compose.yaml or docker-compose.yml at its root"
+    others = [str(path) for folder in ("", "*/") for path in sorted(Path().glob(f"{folder}*compose*.y*ml"))]
+    choice = "name another file with --compose-file"
+    if others:
+        choice += message("", f" (it has {', '.join(others[:MAX_LISTED])})")
+    if not Path("Dockerfile").is_file():
+        return f"{text}: commit one, or {choice}"
+    with open("Dockerfile", "rb") as file:
+        lines = _compose_file(file.read(MAX_LENGTH), options)
+    if others:
+        return "\n".join([f"{text}: {choice}, or commit this as compose.yaml:", *lines])
+    return "\n".join([f"{text}: for its Dockerfile, commit this as compose.yaml:", *lines])
+
+
+def _compose_file(dockerfile: bytes, options: LoadOptions) -> list[str]:
+    """Return the lines of a file that suits the stack's stored route and variables."""
+    port = [b"8000", *_EXPOSE.findall(dockerfile)][-1].decode()
+    folder = [b"/data", *_VOLUME.findall(dockerfile)][-1].decode()
+    lines = ["services:", f"  {next(iter(options.routes), 'web')}:", "    build: ."]
+    if options.variables:
+        lines.append("    env_file: .env  # the stored variables")
+    return [
+        *lines,
+        f"    expose: [{port}]  # the port that it listens on",
+        "    # Each release loses the files outside volumes. For uploads or a database, name their folder:",
+        f"    # volumes: [data:{folder}]",
+        "volumes:",
+        "  data:",
+    ]

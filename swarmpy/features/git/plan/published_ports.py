@@ -1,0 +1,83 @@
+"""Leaves out the ports that a commit publishes for development, if its stack has a route instead."""
+
+from __future__ import annotations
+
+from swarmpy.features.git.plan import status
+from swarmpy.features.git.plan.deployment import Json
+from swarmpy.features.stacks.plan.obstacles import Obstacles
+from swarmpy.model.labels import ROUTES_LABEL
+from swarmpy.model.specs import Port, compact_json, service_view
+from swarmpy.plan.access.fields import PORT_KINDS, Need, port_grant
+from swarmpy.plan.access.ownership import Owner, specs_of
+
+MAX_LISTED = 4
+"""The ports of one service that the note names."""
+
+
+def has_route(owner: Owner, services: list[Json]) -> bool:
+    """Return whether the stack has a stored route, or one in these specs."""
+    follow = owner.state.follows.get(owner.stack)
+    if follow and follow.settings and follow.settings.routes:
+        return True
+    return any(ROUTES_LABEL in spec.get("Labels", {}) for spec in services)
+
+
+def leave_out(owner: Owner, services: list[Json], commit: str) -> list[str]:
+    """Remove from the specs each port that is neither granted nor open now, and return at most one note.
+
+    Without a route, the ports are the only way in. They stay, and admission asks for their grants.
+    """
+    if not has_route(owner, services) and not _runs_with_route(owner, commit):
+        return [] if owner.own_services else [_route_advice(owner.stack)]
+    deployed = (spec for service in owner.own_services for spec in specs_of(service))
+    open_now = {_identity(spec.name, port) for spec in deployed for port in spec.ports}
+    listed = []
+    for spec in services:
+        view = service_view(compact_json(spec))
+        kept = []
+        omitted = []
+        for raw, port in zip(spec.get("EndpointSpec", {}).pop("Ports", ()), view.ports, strict=True):
+            if owner.has_grant(port_grant(port)) or _identity(view.name, port) in open_now:
+                kept.append(raw)
+            else:
+                omitted.append(port)
+        if kept:
+            spec["EndpointSpec"]["Ports"] = kept
+        if omitted:
+            listed.append(f"{view.name} ({_numbers(omitted)})")
+    return [f"`ports` without a grant are not published: {', '.join(listed)}"] if listed else []
+
+
+def _runs_with_route(owner: Owner, commit: str) -> bool:
+    """Return whether the commit runs with a route now. Its ports must not keep an admin from removing it."""
+    is_running = status.running_commit(owner.state, owner.state.follows[owner.stack]) == commit
+    return is_running and any(service.view.routes for service in owner.own_services)
+
+
+def _identity(service: str, port: Port) -> tuple[str, int, str]:
+    """A fixed port stays the same one if another service takes it over."""
+    protocol = port.protocol.lower() or "tcp"
+    if port.published_port:
+        return "", port.published_port, protocol
+    return service, port.target_port, protocol
+
+
+def _numbers(ports: list[Port]) -> str:
+    numbers = list(dict.fromkeys(str(port.published_port or port.target_port) for port in ports))
+    text = ", ".join(numbers[:MAX_LISTED])
+    return f"{text} and {len(numbers) - MAX_LISTED} more" if len(numbers) > MAX_LISTED else text
+
+
+def _route_advice(stack: str) -> str:
+    return f"the stack has no route; add one with 'swarmpy stack follow --route SERVICE=HOST {stack}'"
+
+
+class UnroutedObstacles(Obstacles):
+    """The obstacles of a stack without a route, for whose ports a route is the remedy."""
+
+    def remedy(self, needs: list[Need]) -> str:
+        """Return the advice to add a route, and the command for the other grants."""
+        sentences = [super().remedy(needs)]
+        if any(need.grant.kind in PORT_KINDS for need in needs):
+            sentences.insert(0, f"With a route, such ports are left out, but {_route_advice(self._stack)}")
+        return ". ".join(filter(None, sentences))

@@ -1,0 +1,36 @@
+"""The routes that the commits of a followed stack may have without a grant."""
+
+from __future__ import annotations
+
+from swarmpy.model.labels import routes
+from swarmpy.model.objects import Release, User
+from swarmpy.model.specs import service_view
+from swarmpy.plan.releases import history
+from swarmpy.plan.releases.specs import text_of
+from swarmpy.state.cluster_state import ClusterState
+
+
+def authorized(state: ClusterState, user: User, stack: str) -> list[routes.Route]:
+    """Return the routes of `stack follow --route`, if `user` deploys the stack's commits.
+
+    A failed release may also return to the routes from before it, which an admin may just have replaced.
+    """
+    follow = state.follows.get(stack)
+    if follow is None or follow.settings is None or follow.user_id != user.id:
+        return []
+    found = [route for text in follow.settings.routes.values() for route in routes.parse(text)]
+    if target := _rollback_target(state, stack):
+        for spec in history.specs_of(state, target).values():
+            found += service_view(text_of(spec)).routes
+    return found
+
+
+def _rollback_target(state: ClusterState, stack: str) -> Release | None:
+    last = history.latest(state, stack)
+    if last is None:
+        return None
+    if last.state == "failed" and last.atomic:
+        return history.last_successful(state, stack, last.number)
+    if last.restores and last.steps:
+        return history.last_successful(state, stack, last.restores + 1)
+    return None

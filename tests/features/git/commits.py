@@ -1,0 +1,98 @@
+"""Takes the files of a commit through the real loader and the leader's `Deployment`, to a settled release."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from contextlib import asynccontextmanager
+from types import SimpleNamespace
+
+import pytest
+
+from swarmpy.features.git.adapter import loader, sources
+from swarmpy.features.git.leader.deployment import Deployment, Site
+from swarmpy.features.git.plan import status, stored_routes
+from swarmpy.features.git.port import Checkout, GitPorts
+from swarmpy.model import commands as c
+from swarmpy.model.objects import FollowSettings, GitRepository, StackGrants
+from swarmpy.sim.fakes.git import SimGit
+from swarmpy.state.changes import Put
+from tests.features.rules import ADMIT_STEP
+from tests.features.stacks.test_releases import Releases
+
+
+class _Leader:
+    def __init__(self, harness):
+        self._harness = harness
+        self.clock = self
+        self.entropy = SimpleNamespace(token=os.urandom)
+        self.open_stream = None
+
+    @property
+    def state(self):
+        return self._harness.state
+
+    def now(self):
+        return self._harness.now
+
+    async def submit(self, command):
+        return self._harness.submit(command)
+
+    async def submit_for(self, _caller, command):
+        return self._harness.submit(command)
+
+
+class _Folder(SimGit):
+    @asynccontextmanager
+    async def check_out(self, repository, commit, options):
+        yield Checkout(loader.load(options)[0], None)
+
+
+class Commits(Releases):
+    """The followed stack "s", whose repository is `folder`."""
+
+    def __init__(self, folder):
+        super().__init__(level=5)
+        self.folder = folder
+        self.stored = {}
+        self.head = "c0"
+        self.follow()
+
+    def follow(self, *added, removed=(), **settings):
+        routes = stored_routes.changed(self.stored, added, removed)
+        options = FollowSettings(branch="main", routes=routes, **settings)
+        self.submit(c.FollowStack(stack="s", repository=GitRepository(url="git.test:s"), settings=options))
+        self.stored = routes
+
+    def grant(self, *grants):
+        self.put(Put(StackGrants(id="s", grants=grants)))
+
+    def push(self, text=None, expected="succeeded", stack="s"):
+        """Deploy a commit with this Compose file, or else the last one again. Return its log and error."""
+        if text is not None:
+            (self.folder / "compose.yaml").write_text(text)
+            self.head = f"c{self.state.version}"
+        else:
+            self.submit(c.RequestPoll(stack="s", redeploy=True))
+        heads = dict.fromkeys(("main", "cart"), self.head)
+        self.submit(c.RecordPoll(stack="s", at=self.now, heads=heads))
+        site = Site(_Leader(self), "", ADMIT_STEP, GitPorts(_Folder(), SimGit()), None)
+        asyncio.run(Deployment(site, status.last_build(self.state, stack)).run())
+        self.settle()
+        self.submit(c.SettleBuilds())
+        build = status.last_build(self.state, stack)
+        output = status.log_of(build) + build.reason
+        assert build.state == expected, output
+        return output
+
+
+@pytest.fixture
+def commits(tmp_path, monkeypatch):
+    folder = tmp_path / "checkout"
+    folder.mkdir()
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(loader, "DIRECTORY", str(folder))
+    monkeypatch.setattr(sources, "CHECKOUT", str(folder))
+    (tmp_path / "empty").touch()
+    monkeypatch.setattr(loader, "EMPTY_FILE", str(tmp_path / "empty"))
+    return Commits(folder)
