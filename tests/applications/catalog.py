@@ -178,6 +178,25 @@ VITE = replace(
     ),
 )
 
+NGINX_GUNICORN = replace(
+    DJANGO,
+    name="nginx-gunicorn",
+    has_worker=False,
+    extends="django",
+    setup=(Edit("app/settings.py", '"CONN_MAX_AGE": 60,\n', '        "CONN_HEALTH_CHECKS": True,\n'),),
+)
+
+NGINX_FPM = replace(
+    PHP,
+    name="nginx-fpm",
+    extends="php",
+    setup=(
+        Edit("index.php", "('php://input')]);\n", "        copy('php://input', \"/app/uploads/$key\");\n"),
+    ),
+)
+
+BEHIND_NGINX = (NGINX_GUNICORN, NGINX_FPM)
+"""Another service has the route. It serves /static/RELEASE and /uploads/KEY from the application's volumes."""
 ALL = (DJANGO, NODE, PHP)
 PACKAGED = (ISSO, VITE)
 """These are released by `git push`."""

@@ -6,7 +6,7 @@ import re
 from collections.abc import Callable
 
 from tests.applications.catalog import Edit
-from tests.applications.client import HOST
+from tests.applications.client import HOST, text_of
 from tests.applications.deployment import STACK, WEB, Deployment
 
 _THREE_REPLICAS = Edit("compose.yaml", "  web:\n", "    deploy:\n      replicas: 3\n")
@@ -92,6 +92,31 @@ def drain(deployment: Deployment) -> None:
         deployment.swarmpy("node", "update", "--availability", "active", node)
 
 
+def good_behind(deployment: Deployment) -> None:
+    """nginx keeps running, and serves the new release's static files and the uploads."""
+    front = deployment.tasks("front")
+    deployment.release_good()
+    assert deployment.tasks("front") == front
+    assert {one.body for one in deployment.client.get("/static/RELEASE")} == {deployment.good_releases[-1]}
+    assert {one.body for one in deployment.client.get("/uploads/note-0")} == {text_of("note-0")}
+
+
+def write_errors_behind(deployment: Deployment) -> None:
+    assert re.search(
+        r"\d+ of \d+ requests failed", deployment.release_bad(deployment.application.write_errors)
+    )
+    deployment.assert_serves()
+
+
+def drain_database(deployment: Deployment) -> None:
+    """Unlike in `drain`, no error is excused, because the routed service requires the database."""
+    [node] = deployment.tasks("db").values()
+    deployment.swarmpy("node", "update", "--availability", "drain", "--wait", node)
+    deployment.assert_serves()
+    assert node not in deployment.tasks("db").values()
+    deployment.swarmpy("node", "update", "--availability", "active", node)
+
+
 def _release_that_never_serves(deployment: Deployment, edit: Edit) -> str:
     """Unless they must make room on a volume, the good tasks and their connections are left alone."""
     before, single_writer = deployment.tasks(), _is_single_writer(deployment)
@@ -130,3 +155,10 @@ STEPS: dict[str, Callable[[Deployment], None]] = {
     step.__name__: step
     for step in (good, migration, crash, errors, write_errors, atomic, slow, scale, rollback, drain)
 }
+BEHIND_STEPS: dict[str, Callable[[Deployment], None]] = {
+    "good": good_behind,
+    "write_errors": write_errors_behind,
+    "drain": drain_database,
+    "slow": slow,
+}
+"""For an application behind nginx."""
