@@ -20,6 +20,7 @@ from swarmpy.manager.leader_client import LeaderClient
 from swarmpy.manager.leader_loop import LeaderContext, LeaderLoop
 from swarmpy.manager.logs import LogBroker
 from swarmpy.manager.membership.certificates import CertificateService
+from swarmpy.manager.membership.cut_nodes import CutNodes
 from swarmpy.manager.membership.reachability import ReachabilityChecker
 from swarmpy.manager.membership.roles import RoleManager
 from swarmpy.manager.parts import ManagerContext, ManagerPart
@@ -39,7 +40,6 @@ from swarmpy.ports import (
     Body,
     CallHandler,
     Channel,
-    ChannelHandler,
     Clock,
     Entropy,
     Peer,
@@ -106,6 +106,7 @@ class Manager:
         prober = TcpProber(transport, submit, self._state, self._writer.now)
         self._dispatcher = Dispatcher(submit, self._state, clock, log, prober, instance)
         self._reachability = ReachabilityChecker(member_id, log, transport)
+        self._cut_nodes = CutNodes(log, self._state, self.leader.call, self._reachability)
         self._roles = RoleManager(member_id, log, store, self._reachability, submit)
         self._certificates = CertificateService(
             submit, self._state, clock, TokenRefusals(self._writer.counters)
@@ -188,11 +189,12 @@ class Manager:
         on_call("node.leave", self._leader_only(self._original_only(self._serve_leave)))
         on_call("node.ends", self._leader_only(self._original_only(self._serve_shutdown)))
         on_call("node.probe", self._reachability.serve)
+        on_call("node.redirected", self._managers_only(self._cut_nodes.serve))
         for part in self._parts:
             for method, handler in part.calls().items():
                 on_call(method, handler)
         on_channel("stream.attach", self._streams.serve_attach)
-        on_channel("session", self._leader_only_channel(self._dispatcher.serve))
+        on_channel("session", self._serve_session)
         on_channel("logs.publish", self._broker.serve_publish)
 
     async def start(self, *, retry: bool = False) -> None:
@@ -225,6 +227,7 @@ class Manager:
         """Stop the leader services and the Raft log."""
         for part in self._parts:
             await part.stop()
+        await self._cut_nodes.stop()
         if self._task is not None:
             self._task.cancel()
             await asyncio.gather(self._task, return_exceptions=True)
@@ -378,14 +381,13 @@ class Manager:
 
         return serve
 
-    def _leader_only_channel(self, handler: ChannelHandler) -> ChannelHandler:
-        async def serve(channel: Channel, hello: Body) -> None:
-            error = self._not_leader_error()
-            if error is not None:
-                raise error
-            await handler(channel, hello)
-
-        return serve
+    async def _serve_session(self, channel: Channel, hello: Body) -> None:
+        error = self._not_leader_error()
+        if error is not None:
+            self._cut_nodes.on_redirect(channel.peer.node_id)
+            raise error
+        self._cut_nodes.on_arrival(channel.peer.node_id)
+        await self._dispatcher.serve(channel, hello)
 
     async def _serve_ca_bundle(self, _peer: Peer, _body: Body) -> Body:
         cluster = self._store.state.cluster

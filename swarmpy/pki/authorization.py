@@ -119,8 +119,9 @@ _ALL_RULES = (
     Rule("net.examine", "call", _MANAGERS, max_body=4 * MIB),
     Rule("net.applied", "call", _MANAGERS, max_body=1 * KIB, max_reply=4 * MIB),
     Rule("net.told", "call", _MANAGERS, max_body=1 * KIB, max_reply=4 * MIB),
-    # The leader dials a new manager's advertised address to verify that it reaches that node.
     Rule("notify.outage", "call", _MANAGERS, max_body=1 * KIB, max_reply=64 * KIB),
+    Rule("node.redirected", "call", _MANAGERS, max_body=1 * KIB, max_reply=1 * KIB),
+    # The leader dials a new manager's advertised address to verify that it reaches that node.
     Rule("node.probe", "call", _MANAGERS, max_body=1 * KIB, max_reply=1 * KIB, new_connection=True),
 )
 

@@ -67,7 +67,7 @@ class ReachabilityChecker:
         if member_id == self._member_id:
             witnesses, reason = await self._find_witnesses(address, self._other_voters())
             if witnesses:
-                await self._transfer_leadership(witnesses, reason)
+                await self.transfer_leadership(witnesses, reason)
         else:
             _, reason = await self._probe(member_id, address, {})
         if reason:
@@ -96,7 +96,7 @@ class ReachabilityChecker:
             failures = failures + 1 if witnesses else 0
             if failures >= MAX_FAILED_CHECKS:
                 try:
-                    await self._transfer_leadership(witnesses, reason)
+                    await self.transfer_leadership(witnesses, reason)
                 except RaftError as error:
                     logger.warning("leadership transfer failed: error=%s", error)
             await asyncio.sleep(RECHECK_INTERVAL if reason else CHECK_INTERVAL)
@@ -148,7 +148,7 @@ class ReachabilityChecker:
             "" if responder == member_id else "a different manager responded at that address",
         )
 
-    async def _transfer_leadership(self, witnesses: Collection[str], reason: str) -> None:
+    async def transfer_leadership(self, witnesses: Collection[str], reason: str) -> None:
         """Transfer leadership to a witness that is reachable in Raft.
 
         Transfers back off, because the successor may be unreachable too. Raises RaftError if the transfer

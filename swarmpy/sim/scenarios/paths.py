@@ -10,6 +10,7 @@ from typing import Any
 
 from swarmpy.model.commands import CreateNetwork, CreateService
 from swarmpy.model.labels import ROUTES_LABEL
+from swarmpy.model.lifecycle import Role
 from swarmpy.model.network.dataplane import OverlayProbe
 from swarmpy.plan.orchestrator.progress import compute_progress
 from swarmpy.ports import ControlPlane
@@ -20,7 +21,7 @@ from swarmpy.sim.faults.base import Undo
 from swarmpy.sim.scenarios.leader_faults import LeaderFaultScenario
 from swarmpy.state.cluster_state import ClusterState
 
-BROKEN = ("overlay-blocked", "database-blocked", "cut-from-database")
+BROKEN = ("overlay-blocked", "database-blocked", "cut-from-database", "leader-cut-from-database")
 HARMLESS = ("lossy", "stalled", "cut-off")
 """Faults that must lead to no verdict, neither while they last nor as they end."""
 LOSS = 0.3
@@ -69,6 +70,8 @@ class PathScenario(LeaderFaultScenario):
                 self.sim.report_violation("visitors-are-steered", failure)
 
     def _failed_requests(self) -> Iterator[str]:
+        if not compute_progress(self._state, self._state.services["db"]).converged:
+            yield "the database is out of service"
         for entry in self.sim.machines.values():
             config = entry.kernel.proxy.config
             if config is None or config.cut_off:
@@ -82,7 +85,7 @@ class PathScenario(LeaderFaultScenario):
 
     def _inject(self, fault: str, victim: SimMachine) -> Undo:
         sim = self.sim
-        if fault == "cut-from-database":
+        if fault in ("cut-from-database", "leader-cut-from-database"):
             return sim.net.partition([victim.host], [self._database.host])
         if fault == "cut-off":
             return sim.net.partition([victim.host], [one.host for one in sim.machines.values()])
@@ -126,7 +129,11 @@ class PathScenario(LeaderFaultScenario):
     async def _run_round(self, fault: str) -> None:
         sim = self.sim
         victims = sim.running
-        if fault in BROKEN:  # a leader that is cut from the database's node would mark that down
+        if fault == "leader-cut-from-database":
+            victims = [one for one in victims if one is not self._database and one.is_leader()]
+            if sum(node.role is Role.MANAGER for node in self._state.nodes) < 3:
+                return  # no other manager could lead
+        elif fault in BROKEN:
             victims = [one for one in victims if one is not self._database and not one.is_leader()]
         if not victims:
             return
