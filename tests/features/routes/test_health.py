@@ -398,3 +398,14 @@ def test_an_older_node_never_sees_the_option():
     cluster.put(Put(replace(before.nodes["node-a"], role=Role.MANAGER)))
     with pytest.raises(FailedPrecondition, match=r"routes with eject need swarmpy 0\.6\.0"):
         cluster.deploy("web", f"{ROUTE},eject=false")
+
+
+async def test_a_route_has_not_recovered_because_the_daemon_that_counted_its_failures_restarted(site):
+    site.statuses.update(dict.fromkeys(await site.start(), 500))
+    await site.run(100)
+    site.monitors["node-a"] = HealthMonitor(lambda: None)
+    site.set_node("a", since=site.now)
+    await site.run(30, rate=0)
+    assert [problem.kind for problem in site.problems] == ["route"]
+    await site.run(280, rate=0)
+    assert site.problems == []

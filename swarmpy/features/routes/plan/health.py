@@ -13,7 +13,7 @@ from swarmpy.model.commands import RecordRouteHealth
 from swarmpy.model.conditions import printable
 from swarmpy.model.objects import Ejection, Replacement, RouteFailure, RouteHealth, Service, Task
 from swarmpy.model.specs import SECOND
-from swarmpy.model.streams.route_health import PERIOD, EjectedTask, Query, Report, RouteReport
+from swarmpy.model.streams.route_health import PERIOD, PERIODS, EjectedTask, Query, Report, RouteReport
 from swarmpy.model.streams.traffic import Outcomes
 from swarmpy.plan.lookup.routes import cluster_routes
 from swarmpy.plan.lookup.task_names import replica_on_node
@@ -76,7 +76,9 @@ def _route_failure(
     reports = {key: one.routes[address] for key, one in survey.reports.items() if address in one.routes}
     periods = failures.add_up(reports.values())
     if known is not None:
-        return None if failures.has_recovered(periods) and not _lacks_findings(state, survey) else known
+        is_silent = not any(one.requests for one in periods)
+        is_unknown = _lacks_findings(state, survey) or (is_silent and _may_have_lost_requests(now, state))
+        return None if failures.has_recovered(periods) and not is_unknown else known
     run = failures.failing_periods(periods)
     if not run or _is_known_gap(now, state, state.services[stored.id], reports.values()):
         return None
@@ -98,6 +100,11 @@ def _is_known_gap(now: int, state: ClusterState, service: Service, reports: Coll
 
 def _lacks_findings(state: ClusterState, survey: Survey) -> bool:
     return any(node.description.has_route_findings for node in state.nodes if node.id in survey.missing)
+
+
+def _may_have_lost_requests(now: int, state: ClusterState) -> bool:
+    """Return whether a node went down or reconnected of late. Its count of requests ends with its daemon."""
+    return any(now - node.status.since < PERIODS * PERIOD * SECOND for node in state.nodes)
 
 
 def _culprit(state: ClusterState, service_id: str, reports: Mapping[str, RouteReport]) -> str:
