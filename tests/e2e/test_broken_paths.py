@@ -1,4 +1,4 @@
-"""A site with a replica on each of three nodes and a database on w1, while the paths of w2 break.
+"""A site with a database on three nodes, while paths between them break.
 
 With `pytest -s`, the test prints how long each step took.
 """
@@ -15,6 +15,8 @@ from swarmpy.adapters.linux.netns import run_in_netns
 from swarmpy.lab import lab as labs
 from swarmpy.lab import nodes
 from swarmpy.lab.layout import CLIENT
+from swarmpy.model.specs import SECOND
+from swarmpy.plan.orchestrator.stranded import BACKOFF
 from tests.e2e.cluster import Cluster, wait_until
 from tests.e2e.paths import BLOCK, UNBLOCK, floating_address, is_healthy, path_problems
 from tests.features.addresses.test_floating_lab import holders
@@ -41,16 +43,23 @@ def cluster(request: pytest.FixtureRequest) -> Iterator[Cluster]:
     name = f"paths-{os.getpid()}"
     made = Cluster(labs.up(name, print, managers=1, workers=2, owned=True, underlay=request.param))
     try:
-        made.swarmpy("network", "create", "--driver", "overlay", "app")
-        made.create("db", "--network=app", "--constraint=node.hostname==w1", "--mount=src=data,dst=/data")
-        command = ("sh", "-c", f'printf %s "$0" >/www{PAGE}; chmod +x /www{PAGE}; exec serve', SCRIPT)
-        made.create(
-            "web", "--network=app", "--mode=global", "--route=shop.test,port=80,tls=off", command=command
-        )
-        wait_until(lambda: not first_failure(made, ALL, 3), 120, "all nodes serve")
+        deploy(made, "w1", "--mode=global")
         yield made
     finally:
         labs.down(name, print)
+
+
+def deploy(cluster: Cluster, database_node: str, *flags: str) -> None:
+    cluster.swarmpy("network", "create", "--driver", "overlay", "app")
+    pinned = f"--constraint=node.hostname=={database_node}"
+    cluster.create("db", "--network=app", pinned, "--mount=src=data,dst=/data")
+    command = ("sh", "-c", f'printf %s "$0" >/www{PAGE}; chmod +x /www{PAGE}; exec serve', SCRIPT)
+    cluster.create("web", "--network=app", *flags, "--route=shop.test,port=80,tls=off", command=command)
+    wait_until(lambda: not first_failure(cluster, names(cluster), 3), 120, "all nodes serve")
+
+
+def names(cluster: Cluster) -> list[str]:
+    return [node.name for node in cluster.lab.members]
 
 
 def first_failure(cluster: Cluster, targets: list[str], requests: int) -> str:
@@ -63,7 +72,9 @@ def first_failure(cluster: Cluster, targets: list[str], requests: int) -> str:
 
 def healthy(cluster: Cluster) -> list[str]:
     client = f"/proc/{nodes.require_running(cluster.lab, cluster.lab.node(CLIENT)).pid}/ns/net"
-    return [name for name in ALL if run_in_netns(client, is_healthy, cluster.lab.node(name).address)]
+    return [
+        name for name in names(cluster) if run_in_netns(client, is_healthy, cluster.lab.node(name).address)
+    ]
 
 
 def assert_steered(cluster: Cluster, entries: list[str], problem: str) -> None:
@@ -75,14 +86,16 @@ def assert_steered(cluster: Cluster, entries: list[str], problem: str) -> None:
         is_reported = [problem in one for one in found] == [True] if problem else not found
         if not is_reported or healthy(cluster) != entries:
             return False
-        return len(holders(cluster, targets[0], ALL)) == 1 and not first_failure(cluster, targets, 6)
+        return len(holders(cluster, targets[0], names(cluster))) == 1 and not first_failure(
+            cluster, targets, 6
+        )
 
     print(f"{wait_until(is_steered, 60, problem or 'recovery'):.1f} s: {path_problems(cluster)}")
     assert not first_failure(cluster, targets, 30)
 
 
-def nft(cluster: Cluster, script: str) -> None:
-    assert labs.run_on_node(cluster.lab, "w2", ["nft", script]).returncode == 0
+def nft(cluster: Cluster, script: str, node: str = "w2") -> None:
+    assert labs.run_on_node(cluster.lab, node, ["nft", script]).returncode == 0
 
 
 def test_visitors_are_steered_around_broken_paths(cluster: Cluster) -> None:
@@ -104,3 +117,36 @@ def test_visitors_are_steered_around_broken_paths(cluster: Cluster) -> None:
             assert_steered(cluster, ["m1", "w1"], f"{loss} between w2 and m1, w1")
             nft(cluster, UNBLOCK)
             assert_steered(cluster, ALL, "")
+
+
+@pytest.fixture
+def managers() -> Iterator[Cluster]:
+    """m1 leads, m2 has the database, and the site's only replica runs elsewhere."""
+    name = f"paths-{os.getpid()}"
+    made = Cluster(labs.up(name, print, managers=3, workers=0, owned=True))
+    try:
+        deploy(made, "m2")
+        yield made
+    finally:
+        labs.down(name, print)
+
+
+def test_a_lone_replica_serves_whoever_is_cut_from_its_database(managers: Cluster) -> None:
+    everyone = names(managers)
+    database = managers.swarmpy("service", "ps", "-q", "db").stdout
+    with floating_address(managers, "m1"):
+        labs.partition(managers.lab, ["m1"], ["m2"], one_way=False)
+        assert_steered(managers, everyone, "overlay traffic is lost")
+        labs.heal(managers.lab)
+        assert_steered(managers, everyone, "")
+
+        time.sleep(BACKOFF / SECOND)  # the replica may have moved just now
+        nft(managers, BLOCK, "m2")
+        assert_steered(managers, ["m2"], "lost between m2 and m1, m3")
+        nft(managers, UNBLOCK, "m2")
+        assert_steered(managers, everyone, "")
+    assert managers.swarmpy("service", "ps", "-q", "db").stdout == database
+    timeline = managers.swarmpy("explain", "--since", "1h").stdout
+    print(timeline)
+    assert "moved, because a broken network path" in timeline
+    assert "allow UDP port 4789" in timeline

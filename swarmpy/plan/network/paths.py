@@ -7,15 +7,14 @@ loses traffic only if it reports a fault itself, and only to one that does bette
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Iterator, Mapping, Set
-from typing import NamedTuple
+from collections.abc import Mapping
 
 from msgspec.structs import replace
 
-from swarmpy.model.labels import dependencies
 from swarmpy.model.network.paths import BrokenPath, PathVerdict
 from swarmpy.model.objects import Node, Service
-from swarmpy.plan.network import tables
+from swarmpy.plan.network import sides
+from swarmpy.plan.network.reach import Lacks, Reach, Reports, by_network, probably_needs
 from swarmpy.plan.nodes import status
 from swarmpy.plan.types import EMPTY_PLAN, Plan
 from swarmpy.state.changes import Put
@@ -24,24 +23,8 @@ from swarmpy.state.cluster_state import ClusterState
 MAX_TIERS = 4
 """The longest chain of services through which the lack of one is followed."""
 
-Reports = Mapping[str, tuple[BrokenPath, ...]]
-"""By node ID."""
-Lacks = dict[str, dict[str, set[str]]]
-"""By service ID and node ID, the IDs of the services that its tasks there cannot use."""
 
-
-class _Network(NamedTuple):
-    is_ingress: bool
-    backends: Mapping[str, Set[str]]
-    """By service ID, the nodes with a serving task."""
-    cut: Mapping[str, Set[str]]
-    """By node ID, the nodes that it does not reach."""
-
-    def reached(self, node_id: str, service_id: str) -> Set[str]:
-        return self.backends[service_id] - self.cut.get(node_id, set())
-
-
-def plan(_now: int, state: ClusterState) -> Plan:
+def plan(now: int, state: ClusterState) -> Plan:
     """Store the verdicts that have changed."""
     nodes = [
         node
@@ -54,7 +37,11 @@ def plan(_now: int, state: ClusterState) -> Plan:
     changes = []
     for node in sorted(nodes, key=lambda one: one.id):
         verdict = verdicts.get(node.id)
-        if verdict != node.description.path_verdict:
+        stored = node.description.path_verdict
+        if verdict is not None and verdict.leaving:
+            stands = stored is not None and replace(stored, since=0) == verdict
+            verdict = stored if stands else replace(verdict, since=now)
+        if verdict != stored:
             description = replace(node.description, path_verdict=verdict)
             changes.append(Put(replace(node, description=description), "its overlay paths were judged"))
     return Plan(tuple(changes))
@@ -76,7 +63,7 @@ def _confirm(state: ClusterState, nodes: list[Node]) -> Reports:
 def _judge(state: ClusterState, reports: Reports) -> dict[str, PathVerdict]:
     if not reports:
         return {}
-    networks = list(_networks(state, reports))
+    networks = list(by_network(state, reports))
     pairs = {frozenset((key, one.peer)) for key, paths in reports.items() for one in paths}
     degree = Counter(key for pair in pairs for key in pair)
     avoided: Lacks = {}
@@ -88,9 +75,10 @@ def _judge(state: ClusterState, reports: Reports) -> dict[str, PathVerdict]:
                 avoided[key] = {node_id: lacks[node_id] for node_id in worse}
         if avoided == previous:
             break
-    ingress = next((one for one in networks if one.is_ingress), _Network(True, {}, {}))
+    ingress = next((one for one in networks if one.is_ingress), Reach(True, {}, {}))
     unavailable = _worse_entries(state, ingress, avoided)
     losers = unavailable.union(*(nodes for key, nodes in avoided.items() if key in ingress.backends))
+    findings = sides.find(state, networks, _lacks(networks, avoided), degree)
 
     def is_at_fault(node_id: str) -> bool:
         return any(one.peer not in losers and degree[node_id] >= degree[one.peer] for one in reports[node_id])
@@ -101,33 +89,15 @@ def _judge(state: ClusterState, reports: Reports) -> dict[str, PathVerdict]:
             avoided=tuple(sorted(key for key, nodes in avoided.items() if node_id in nodes)),
             unavailable=node_id in unavailable,
             last_resort=node_id in losers or is_at_fault(node_id),
+            stranded=tuple(sorted(findings[node_id].stranded)),
+            unsuited=tuple(sorted(findings[node_id].unsuited)),
+            leaving=tuple(sorted(findings[node_id].leaving)),
         )
         for node_id, paths in reports.items()
     }
 
 
-def _networks(state: ClusterState, reports: Reports) -> Iterator[_Network]:
-    for network in state.networks:
-        if network.view.node_local:
-            continue
-        tasks = list(filter(tables.has_container, (state.task_map_in(network.id) or {}).values()))
-        serving = tables.serving_tasks(state, tasks)
-        backends = defaultdict[str, set[str]](set)
-        for task in tasks:
-            service = state.services.get(task.service_id)
-            if task.id in serving and service and not service.view.is_job:
-                backends[service.id].add(task.node_id)
-        mtu = tables.mtu_of(state, network, tables.member_nodes(state, network, tasks))
-        cut = defaultdict[str, set[str]](set)
-        for key, paths in reports.items():
-            for path in paths:
-                if path.affects(encrypted=network.view.encrypted, mtu=mtu):
-                    cut[key].add(path.peer)
-                    cut[path.peer].add(key)
-        yield _Network(network.view.ingress, backends, cut)
-
-
-def _lacks(networks: list[_Network], avoided: Lacks) -> Lacks:
+def _lacks(networks: list[Reach], avoided: Lacks) -> Lacks:
     """Find what each service lacks on each of its nodes. Who reaches only avoided tasks shares their lack."""
     lacks: Lacks = {}
     for network in (one for one in networks if not one.is_ingress):
@@ -153,7 +123,7 @@ def _worse_replicas(
     Nobody knows which of its neighbours a service calls. The lack of one that it probably needs counts
     first, and any other never takes more than half of its nodes out.
     """
-    needed = {key for key in set().union(*lacks.values()) if _probably_needs(service, state.services[key])}
+    needed = {key for key in set().union(*lacks.values()) if probably_needs(service, state.services[key])}
     ranks = {key: (len(lacks[key] & needed), degree[key], len(lacks[key])) for key in sorted(lacks)}
     best = min(ranks, key=ranks.__getitem__)
     worse = {key for key in lacks if ranks[key] > ranks[best] and lacks[key] - lacks[best]}
@@ -162,20 +132,7 @@ def _worse_replicas(
     return {key for key in worse if (lacks[key] - lacks[best]) & needed}
 
 
-def _probably_needs(service: Service, other: Service) -> bool:
-    """Return whether `other` is a declared dependency, or looks like a database: a volume, but no route."""
-    if _depends_on(service, other):
-        return True
-    has_volume = any(mount.type == "volume" for mount in other.view.task_template.container.mounts)
-    return has_volume and not other.view.routes and not _depends_on(other, service)
-
-
-def _depends_on(service: Service, other: Service) -> bool:
-    labels = service.view.labels
-    return other.name.lower() in (*dependencies.from_labels(labels), *dependencies.predecessors(labels))
-
-
-def _worse_entries(state: ClusterState, ingress: _Network, avoided: Lacks) -> set[str]:
+def _worse_entries(state: ClusterState, ingress: Reach, avoided: Lacks) -> set[str]:
     """Return the nodes that serve fewer sites than another one or, without routes, fewer published ports."""
     offered = [key for key in ingress.backends if state.services[key].view.routes] or list(ingress.backends)
 

@@ -29,6 +29,7 @@ from swarmpy.plan.orchestrator import (
     resumption,
     sick_nodes,
     stop_first,
+    stranded,
     update,
     update_pull,
 )
@@ -287,6 +288,7 @@ STEPS = (
     _slot_step(enforcer.enforce_constraints, _is_constrained),
     Step(node=enforcer.enforce_resources),
     Step(cluster=sick_nodes.evict_unstarted),
+    Step(cluster=stranded.evict_stranded),
     Step(service=_advance_runs, applies_to=_is_scheduled),
     Step(service=_rebalance, applies_to=_is_rebalancing, volatile=_is_rebalancing),
     Step(service=_discard_obsolete, applies_to=lambda cached: _exists(cached) and not _is_rolling(cached)),

@@ -52,7 +52,7 @@ def path_problems(facts: Facts) -> Iterator[Problem]:
             severity="critical" if effects else "warning",
             label="Broken network path",
             detail="; ".join(parts),
-            fix=_fix(state, node, involved, paths),
+            fix=remedy(state, node, involved, paths),
             link=f"nodes/{node.id}",
             node_id=node.id,
         )
@@ -76,13 +76,18 @@ def loss(paths: Collection[BrokenPath]) -> str:
 
 def _effects(state: ClusterState, node_ids: Collection[str]) -> Iterator[str]:
     verdicts = {key: state.nodes[key].description.path_verdict for key in node_ids}
+    stranded = {pair for one in verdicts.values() if one for pair in one.stranded}
+    for key, needed in sorted(stranded)[:MAX_NAMES]:
+        if key in state.services and needed in state.services:
+            yield f"{state.services[key].name} cannot reach {state.services[needed].name}"
     if unavailable := [key for key, one in verdicts.items() if one and one.unavailable]:
         yield f"visitors are sent away from {names(state, unavailable)}"
     if avoided := [key for key, one in verdicts.items() if one and one.avoided]:
         yield f"replicas on {names(state, avoided)} cannot reach a service, so their siblings are preferred"
 
 
-def _fix(state: ClusterState, node: Node, involved: Collection[str], paths: Collection[BrokenPath]) -> str:
+def remedy(state: ClusterState, node: Node, involved: Collection[str], paths: Collection[BrokenPath]) -> str:
+    """Say what to change so that the node's paths to the `involved` nodes work."""
     if node.tunnel_address:
         return diagnostics.TUNNEL_HINT
     if any(diagnostics.is_behind_nat(state.nodes[key], state.nodes[key].host_usage) for key in involved):

@@ -261,10 +261,12 @@ class SchedulingPass:
         ranker = NodeRanker(
             self._node_set, task_group.fit_key, service_id, self._recent_failures(service_id, spec_version)
         )
-        last_resort = candidates & self._node_set.last_resort
-        for nodes in filter(None, (candidates ^ last_resort, last_resort)):
+        unsuited = candidates & self._node_set.unsuited_to(service_id)
+        last_resort = candidates & self._node_set.last_resort & ~unsuited
+        preferred = candidates & ~(last_resort | unsuited)
+        for nodes in filter(None, (preferred, last_resort, unsuited)):
             if task_group.requirements.spread:
-                taken = candidates if nodes == last_resort else 0  # `_placed` lacks this group's tasks so far
+                taken = 0 if nodes == preferred else candidates  # `_placed` lacks this group's tasks so far
                 yield from ranker.spread_nodes(nodes, self._service_nodes(service_id) | taken)
             else:
                 yield from ranker.best_nodes(nodes)

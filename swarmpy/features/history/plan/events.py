@@ -11,7 +11,7 @@ from typing import TypeVar
 from msgspec.structs import replace
 
 from swarmpy.features.history.plan import node_causes, records, subjects
-from swarmpy.features.history.plan.route_events import route_events
+from swarmpy.features.history.plan.route_events import path_moves, route_events
 from swarmpy.model import status_text
 from swarmpy.model.kinds import REGISTRY
 from swarmpy.model.lifecycle import TERMINAL, NodeState, TaskState
@@ -67,6 +67,7 @@ def between(old: ClusterState, new: ClusterState) -> list[Event]:
         _stranded,
         _failovers,
         route_events,
+        path_moves,
     )
     return [event for source in sources for event in source(old, new)]
 
@@ -243,7 +244,8 @@ def _node_faults(old: ClusterState, new: ClusterState) -> Iterator[Event]:
             event = _node_event(NODE_FAULT, node, node.updated_at, text[:MAX_TEXT])
             yield replace(event, variant=kind, failed=True)
         if text := node_causes.new_path_fault(new, before, node):
-            yield replace(_node_event(NODE_FAULT, node, node.updated_at, text[:MAX_TEXT]), failed=True)
+            event = _node_event(NODE_FAULT, node, node.updated_at, text[:MAX_TEXT])
+            yield replace(event, details=_details(node_causes.path_remedy(new, node)), failed=True)
         for text in node_causes.recoveries(before, node):
             yield _node_event(NODE_CHANGE, node, node.updated_at, text)
 

@@ -69,9 +69,18 @@ def new_path_fault(state: ClusterState, before: Node, node: Node) -> str:
     return "; ".join([f"{paths.loss(broken)} to or from {paths.names(state, peers)}", *sorted(effects)])
 
 
+def path_remedy(state: ClusterState, node: Node) -> str:
+    """Say what to change so that the node's broken paths work."""
+    broken = paths.confirmed_paths(node)
+    peers = {one.peer for one in broken if one.peer in state.nodes}
+    return paths.remedy(state, node, {node.id, *peers}, broken)
+
+
 def _path_effects(node: Node) -> set[str]:
     verdict = node.description.path_verdict
     effects = set()
+    if verdict and verdict.stranded:
+        effects.add("no replica of a service on this node reaches all the services that it needs")
     if verdict and verdict.avoided:
         effects.add("replicas on other nodes are preferred")
     if verdict and verdict.unavailable:

@@ -10,6 +10,7 @@ from swarmpy.features.history.plan import subjects
 from swarmpy.model.objects import RouteHealth
 from swarmpy.model.streams.records import Event
 from swarmpy.plan.lookup.task_names import replica_on_node
+from swarmpy.plan.orchestrator.enforcer import is_evicted
 from swarmpy.plan.volumes.mounts import node_name
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.state.table import changed_ids
@@ -26,6 +27,29 @@ def route_events(old: ClusterState, new: ClusterState) -> Iterator[Event]:
         for place, event in (before | after).items():
             if place not in before or place not in after:
                 yield replace(event, end=max(event.at, new.at))
+
+
+def path_moves(old: ClusterState, new: ClusterState) -> Iterator[Event]:
+    """Yield an event for each task that begins to move because of a broken overlay path."""
+    for key in sorted(changed_ids(old.tasks, new.tasks)):
+        before, task = old.tasks.get(key), new.tasks.get(key)
+        if before is None or task is None or is_evicted(before) or not is_evicted(task):
+            continue
+        node = old.nodes.get(task.node_id)
+        verdict = node.description.path_verdict if node else None
+        service = new.services.get(task.service_id)
+        if verdict and service and service.id in verdict.leaving:
+            yield Event(
+                kind=EJECTION,
+                subject=subjects.of_service(service),
+                variant=task.id,
+                at=task.updated_at,
+                end=task.updated_at,
+                text=f"task {replica_on_node(new, task)} was replaced",
+                details=(task.status.err,),
+                nodes=(node_name(new, task.node_id),),
+                failed=True,
+            )
 
 
 def _recorded(state: ClusterState, service_id: str) -> Iterator[Event]:
