@@ -82,6 +82,7 @@ from swarmpy.features.images.adapter.store import FileBlobStore
 from swarmpy.features.images.api.upload import BodyReader
 from swarmpy.features.images.cli import dockerignore
 from swarmpy.features.images.cli.upload import read_export
+from swarmpy.features.memory.adapter import KernelMemory
 from swarmpy.features.replication.adapter import status as drbd_states
 from swarmpy.features.routes.adapter.proxy import access_log as proxy_log
 from swarmpy.features.routes.adapter.proxy import config as proxy_files
@@ -109,6 +110,7 @@ from swarmpy.model import (
     platforms,
     project_mounts,
     restic,
+    status_text,
     user_tokens,
 )
 from swarmpy.model.audit import format_line
@@ -825,6 +827,25 @@ def rule_sets(text: str) -> None:
 
 def _joined(*pieces: str) -> st.SearchStrategy[str]:
     return st.lists(st.sampled_from(pieces) | st.text(max_size=2), max_size=20).map("".join)
+
+
+@target(_joined("\nanon ", "\nsize 4 ", "\nc_min 4 ", "\npgmajfault ", "\n0::/", "abc", "/", "12", "²", "; "))
+def memory_figures(text: str) -> None:
+    with tempfile.TemporaryDirectory() as directory:
+        files = (
+            "proc/vmstat",
+            "proc/spl/kstat/zfs/arcstats",
+            "proc/1/cgroup",
+            "sys/fs/cgroup/cgroup.controllers",
+        )
+        for name in (*files, "sys/fs/cgroup/docker/abc/memory.stat"):
+            Path(directory, name).parent.mkdir(parents=True, exist_ok=True)
+            Path(directory, name).write_text(text)
+        Path(directory, "proc/meminfo").write_text("MemTotal: 9 kB\nMemAvailable: 4 kB\nSwapFree: 0 kB\n")
+        kernel = KernelMemory(Path(directory))
+        assert kernel.read(0).available >= 4096
+        assert kernel.uses({"abc": 1}).get("abc", 0) >= 0
+    assert status_text.guard_kill(status_text.memory_kill_error("it grew", text)) == ("it grew", text)
 
 
 @target(_joined("10.0.0.1", "[", "]", "fd00::1", "%eth0", ":", "51820", "²"))
