@@ -79,6 +79,26 @@ def test_setup_removes_leftovers_of_killed_run(tmp_path: Path, whose: str, stays
     assert policy.exists() == stays
 
 
+VERBOSE = """
+as_root() { if [[ $* == *"apt-get install"* ]]; then seq 200 && return "$STATUS"; else cat >/dev/null; fi; }
+apt_install something
+"""
+
+
+@pytest.mark.parametrize("status", [0, 1])
+def test_setup_logs_the_installation_and_shows_its_end_on_failure(tmp_path: Path, status: int) -> None:
+    script = tmp_path / "tools/setup.sh"
+    script.parent.mkdir()
+    script.write_text((ROOT / "tools/setup.sh").read_text().partition("\ninstall_packages()")[0] + VERBOSE)
+    variables = ENVIRONMENT | {"STATUS": str(status)}
+    done = subprocess.run(
+        ["bash", script], env=variables, input="", capture_output=True, text=True, check=False
+    )
+    assert (done.returncode, done.stdout) == (status, "setup:   apt's output goes to build/setup.log\n")
+    assert len((tmp_path / "build/setup.log").read_text().splitlines()) == 200
+    assert done.stderr.endswith("setup:   200\n") == bool(status)
+
+
 def test_the_engine_starts_after_the_daemon_is_ready() -> None:
     """It needs the daemon's network driver to restart containers on overlay networks."""
     lines = (ROOT / "deploy" / "swarmpy.service").read_text().splitlines()

@@ -106,10 +106,31 @@ known_packages() {
     done
 }
 
+# Appends apt's output to the log. Shows the step that it has reached: on a terminal in one line, else every 10 seconds.
+log_with_progress() {
+    local line shown=$SECONDS
+    while IFS= read -r line; do
+        printf '%s\n' "$line" >&3
+        case "$line" in
+        Get:*) line="Downloading package ${line%% *}" && line=${line/Get:/} ;;
+        "Waiting for cache lock"*) line="Waiting for another package manager to finish" ;;
+        "Unpacking "* | "Setting up "*) line=${line%% (*} ;;
+        *) continue ;;
+        esac
+        if [ -t 1 ]; then
+            printf '\r\033[Ksetup:   %.60s' "$line"
+        elif ((SECONDS - shown >= 10)); then
+            say "  $line"
+            shown=$SECONDS
+        fi
+    done 3>>"$1"
+    if [ -t 1 ]; then printf '\r\033[K'; fi
+}
+
 # Debian starts and enables what it installs. The lab runs its own engines and registry, so nothing that is
 # installed here needs to run on this machine by itself.
 apt_install() {
-    local policy=/usr/sbin/policy-rc.d blocked="" package status=0
+    local policy=/usr/sbin/policy-rc.d log=build/setup.log blocked="" package status=0
     local no_database=/etc/postgresql-common/createcluster.d/swarmpy-setup.conf
     if grep -qs "$OURS" "$policy"; then as_root rm -f "$policy"; fi # a setup was killed in the middle
     if [ ! -e "$policy" ]; then
@@ -125,9 +146,15 @@ apt_install() {
         echo "create_main_cluster = false" | as_root install -D -m 644 /dev/stdin "$no_database"
     fi
     refresh_lists
+    mkdir -p "$(dirname "$log")"
+    say "  apt's output goes to $log"
     # shellcheck disable=SC2046 # package names are words
-    as_root env DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends \
-        -o DPkg::Lock::Timeout=600 $(known_packages "$@") </dev/null 2>&1 | sed 's/^/setup:   /' || status=1
+    as_root env LC_ALL=C DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends \
+        -o DPkg::Lock::Timeout=600 $(known_packages "$@") </dev/null 2>&1 | log_with_progress "$log" || status=1
+    if [ "$status" != 0 ]; then
+        warn "apt-get failed. The end of $log:"
+        tail -n 20 "$log" | sed 's/^/setup:   /' >&2
+    fi
     as_root rm -f "$no_database"
     if [ -n "$blocked" ]; then
         as_root rm -f "$policy" && trap - EXIT
