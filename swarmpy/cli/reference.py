@@ -25,7 +25,7 @@ or `--context`, then `SWARMPY_HOST`, then the current context, and defaults to `
 | 0 | Success |
 | 0 | A service update failed and was rolled back, or Ctrl-C ended the wait for a service |
 | 1 | Daemon error (`Error response from daemon: ...`), daemon not running, or invalid arguments |
-| 1 | A service did not converge, its update was paused, or `net doctor` found a problem |
+| 1 | A service did not converge, its update was paused, or `status` or `net doctor` found a problem |
 | 64 | Invalid `--format` template |
 | 125 | Invalid or unsupported flag or flag value |
 | 130 | Interrupted (Ctrl-C), except while waiting for a service |
@@ -41,6 +41,8 @@ An unknown field is an error; an empty field or a missing label is not.
 
 def _command_section(command: Command, path: str) -> list[str]:
     lines = [f"### {path}", "", f"{command.help}.", "", f"    {command.usage(path)}", ""]
+    if command.details:
+        lines += [command.details, ""]
     if command.aliases:
         lines += [f"Aliases: {', '.join(command.aliases)}.", ""]
     if command.examples:

@@ -11,6 +11,9 @@ from typing import Any
 
 from swarmpy.client.errors import CommandError as CommandError  # noqa: PLC0414  exported with the other errors
 
+SYNONYMS = {"plan": "dry-run", "dry-run": "plan"}
+"""A command that has one of these flags accepts the other name too."""
+
 
 class FlagError(Exception):
     """An unknown flag, or a missing or invalid flag value. Prints the usage and exits 125."""
@@ -74,7 +77,7 @@ class Command:
     `completes` is the object kind to complete arguments from, such as "service", or a tuple of words.
     `options_first` stops flag parsing at the first argument, as in `service create IMAGE COMMAND -x`. A `raw`
     command has its own parser and receives its arguments unparsed. `examples` maps a purpose to its shell
-    command.
+    command. `details` follows the one line of `help` in the command's own help.
     """
 
     __slots__ = (
@@ -82,6 +85,7 @@ class Command:
         "arg_count",
         "args",
         "completes",
+        "details",
         "examples",
         "flags",
         "handler",
@@ -94,7 +98,7 @@ class Command:
     def __init__(self, name: str, help: str, handler: str, *, args: str = "",  # noqa: A002, PLR0913  same as argparse
                  count: tuple[int, int] = (0, 0),
                  flags: tuple[Flag, ...] = (), aliases: tuple[str, ...] = (), options_first: bool = False,
-                 completes: str | tuple[str, ...] = "", raw: bool = False,
+                 completes: str | tuple[str, ...] = "", raw: bool = False, details: str = "",
                  examples: dict[str, str] | None = None) -> None:  # fmt: skip
         self.name = name
         self.help = help
@@ -106,6 +110,7 @@ class Command:
         self.options_first = options_first
         self.completes = completes
         self.raw = raw
+        self.details = details
         self.examples = examples or {}
 
     def usage(self, path: str) -> str:

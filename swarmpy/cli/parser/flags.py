@@ -10,7 +10,7 @@ argparse cannot express this syntax: it rejects values that start with a dash (`
 
 from __future__ import annotations
 
-from swarmpy.cli.parser.definitions import ArgumentCountError, Command, Flag, FlagError, ParsedArgs
+from swarmpy.cli.parser.definitions import SYNONYMS, ArgumentCountError, Command, Flag, FlagError, ParsedArgs
 from swarmpy.cli.parser.suggestions import suggest
 
 
@@ -25,7 +25,8 @@ def parse(command: Command, argv: list[str], parsed: ParsedArgs) -> ParsedArgs:
     if command.raw:
         parsed.args = argv
         return parsed
-    long = {flag.name: flag for flag in command.flags}
+    long = {SYNONYMS[flag.name]: flag for flag in command.flags if flag.name in SYNONYMS}
+    long |= {flag.name: flag for flag in command.flags}
     short = {flag.short: flag for flag in command.flags if flag.short}
     rest = list(reversed(argv))
     while rest:
@@ -99,7 +100,7 @@ def _parse_short(
 
 
 def _suggest_flag(name: str, long: dict[str, Flag]) -> str:
-    return suggest(name, ["--help", *(f"--{flag.name}" for flag in long.values() if not flag.unsupported)])
+    return suggest(name, ["--help", *(f"--{key}" for key, flag in long.items() if not flag.unsupported)])
 
 
 def _set_value(flag: Flag, text: str, parsed: ParsedArgs) -> None:

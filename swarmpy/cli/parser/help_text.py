@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import textwrap
 
-from swarmpy.cli.parser.definitions import Command, CommandGroup, Flag
+from swarmpy.cli.parser.definitions import SYNONYMS, Command, CommandGroup, Flag
 from swarmpy.cli.parser.registry import GLOBAL_FLAGS, SECTIONS, summary
 
 
@@ -30,6 +30,8 @@ def _flag_column(flag: Flag) -> str:
 def flag_help(flag: Flag) -> str:
     """Return a flag's help text with its default and a note if it is unsupported."""
     text = flag.help
+    if flag.name in SYNONYMS:
+        text += f" (same as --{SYNONYMS[flag.name]})"
     if flag.default:
         text += (
             f' (default "{flag.default}")' if flag.kind.metavar == "string" else f" (default {flag.default})"
@@ -60,6 +62,8 @@ def format_examples(command: Command, indent: str) -> str:
 def command_help(command: Command, path: str) -> str:
     """Return the help for a command."""
     lines = [f"Usage:  {command.usage(path)}", "", command.help]
+    if command.details:
+        lines += ["", *textwrap.wrap(command.details, max(terminal_width(), 24), break_on_hyphens=False)]
     if command.aliases:
         parent = path.rpartition(" ")[0]
         lines += [

@@ -34,10 +34,11 @@ GROUP = CommandGroup(
             args="FILE|-",
             count=(1, 1),
             flags=(PASSPHRASE_FILE, Flag("quiet", BOOL, "Print only errors", short="q")),
+            details="It holds services, networks, secrets, configs and the cluster's keys. It leaves out the "
+            "data in volumes and bind mounts, pushed and built images, and the history of logs and figures. "
+            "To save volumes and images too, use 'swarmpy snapshot'.",
             examples={
-                "Write the cluster state to a file; 'swarmpy snapshot' also covers volumes": (
-                    "swarmpy backup cluster.backup"
-                ),
+                "Write the cluster state to a file": ("swarmpy backup cluster.backup"),
             },
         ),
         Command(

@@ -16,11 +16,16 @@ from swarmpy.client.api import Client
 from swarmpy.gotemplate.values import go_json
 
 
+def wants_json(parsed: ParsedArgs) -> bool:
+    """Return whether either of the flags asks for JSON."""
+    return parsed.get_bool("json") or parsed.get_str("format") == "json"
+
+
 def explain(parsed: ParsedArgs) -> int:
     """Print the daemon's explanation."""
     client = Client(parsed.host)
     response = client.get("/swarmpy/v1/explain", ref=parsed.args[0])
-    if parsed.get_bool("json"):
+    if wants_json(parsed):
         echo_verbatim(go_json(response))
         return 0
     echo_lines(format_explanation(response))

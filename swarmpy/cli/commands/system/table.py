@@ -49,7 +49,8 @@ GROUP = CommandGroup(
             count=(0, 1),
             completes="service",
             flags=(
-                Flag("json", BOOL, "Print the full response as JSON"),
+                Flag("format", choice("text", "json"), 'Format output ("text", "json")', short="f"),
+                Flag("json", BOOL, "Same as --format json"),
                 Flag("since", STRING, "List what has happened since a time (12h, 7d, 02:00 or a timestamp)"),
                 _UNTIL,
             ),

@@ -77,6 +77,9 @@ GROUP = CommandGroup(
             count=(1, 1),
             completes="volume",
             flags=(Flag("node", STRING, "Node that has the copy (required)"),),
+            details="The tasks restart on that copy, and lose whatever was written only to another one: "
+            "nothing is merged. A copy that differs stays on its node as 'left behind' until you remove it. "
+            "Switching between two current copies of a replicated volume loses nothing.",
         ),
         Command(
             "export",

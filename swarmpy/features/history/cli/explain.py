@@ -26,7 +26,7 @@ def explain(parsed: ParsedArgs) -> int:
             )
         return present.explain(parsed)
     reply = read(parsed, "timeline")
-    if parsed.get_bool("json"):
+    if present.wants_json(parsed):
         echo_verbatim(go_json(reply))
     else:
         echo_lines(format_timeline(reply))
