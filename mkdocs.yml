@@ -106,6 +106,7 @@ nav:
           - docs/reference/wireguard.md
           - docs/reference/network-security.md
           - docs/reference/permissions.md
+          - docs/reference/status.md
           - docs/reference/problems.md
           - docs/reference/metrics.md
           - docs/reference/audit-log.md

@@ -96,6 +96,7 @@ from swarmpy.features.routes.feature import Routes
 from swarmpy.features.snapshots.adapter.host import SnapshotHost
 from swarmpy.features.snapshots.feature import Snapshots
 from swarmpy.features.stacks.feature import Stacks
+from swarmpy.features.status.feature import Overview
 from swarmpy.features.users.feature import Users
 from swarmpy.features.wireguard.feature import WireGuard
 from swarmpy.model.labels.devices import MAX_ENTRIES, parse_pattern
@@ -216,6 +217,7 @@ class SystemDependencies:
         space = Disks(disks, blobs)
         drbd = DrbdHost(self.engine.client, self._state_dir)
         self.volumes.replacers.append(drbd.replace)
+        records = SqliteRecords(self._state_dir / "history" / "records")
         return [
             Images(images),
             space,
@@ -227,7 +229,8 @@ class SystemDependencies:
             OneOffs(EngineConsoles(self.task_access, self.engine.client)),
             Stacks(),
             History(lambda: self._open_logs(proxies)),
-            Charts(SqliteRecords(self._state_dir / "history" / "records")),
+            Charts(records),
+            Overview(records),
             Snapshots(self.snapshots.restic, self.snapshots.live_volumes, blobs),
             Replication(drbd),
             Checkpoints(lambda: make_checkpoint_ports(self.engine.client, self.volumes.replacers)),

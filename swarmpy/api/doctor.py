@@ -50,11 +50,11 @@ async def report(control: ControlPlane, clock: Clock, rules: Rules, without: Seq
     nodes = list({node.id: node for node in (lookup.node(state, name) for name in without)}.values())
     use, unmeasured = await _measure_memory(control, state, nodes or list(state.nodes))
     if nodes:
-        problems = await _in_slices(survival.without(facts, nodes, use))
+        problems = await in_slices(survival.without(facts, nodes, use))
     else:
         answers, problems, dns_risks = await asyncio.gather(
             _ask_nodes(control, clock, state),
-            _in_slices(examine(facts, cache, rules, use)),
+            in_slices(examine(facts, cache, rules, use)),
             _check_dns(state, rules),
         )
         problems += host_problems(state, answers)
@@ -79,7 +79,8 @@ def examine(facts: Facts, cache: StatusCache, rules: Rules, use: MemoryUse) -> s
     return problems + (yield from survival.each_node(facts, use))
 
 
-async def _in_slices(steps: Generator[None, None, T]) -> T:
+async def in_slices(steps: Generator[None, None, T]) -> T:
+    """Run a computation to its result, and give other work a turn between its steps."""
     since = time.monotonic()
     work = IncrementalWork(steps)
     for _ in work:

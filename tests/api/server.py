@@ -18,6 +18,7 @@ from swarmpy.features.replication.feature import Replication
 from swarmpy.features.routes.feature import Routes
 from swarmpy.features.snapshots.feature import Snapshots
 from swarmpy.features.stacks.feature import Stacks
+from swarmpy.features.status.feature import Overview
 from swarmpy.features.users.api.settings import ListenerSettings
 from swarmpy.features.users.feature import Users
 from swarmpy.features.wireguard.feature import WireGuard
@@ -35,6 +36,7 @@ def restic():
 
 
 def api_server(local, engine_url, clock=None, listener=LOOPBACK, images=None):
+    records = SimRecords()
     features = [
         Images(images),
         Disks(ports=None, blobs=None),
@@ -45,7 +47,8 @@ def api_server(local, engine_url, clock=None, listener=LOOPBACK, images=None):
         OneOffs(consoles=None),
         Stacks(),
         History(),
-        Charts(SimRecords()),
+        Charts(records),
+        Overview(records),
         Snapshots(lambda: restic(), live_volumes=None, blobs=None),  # noqa: PLW0108  tests replace it
         Replication(None),
         Checkpoints(ports=None),

@@ -19,7 +19,7 @@ def test_each_command_is_in_one_section(swarmpy: Run) -> None:
     blocks = [block.splitlines() for block in swarmpy("--help").out.split("\n\n")[2:-2]]
     listed = [line.split()[0] for _heading, *lines in blocks for line in lines]
     assert sorted(listed) == sorted([*registry.TOP_LEVEL, *registry.GROUPS])
-    assert listed[:2] == ["stack", "service"]
+    assert listed[:3] == ["status", "stack", "service"]
     assert all(len(lines) <= 10 and max(map(len, lines)) <= 80 for lines in blocks)
 
 

@@ -15,6 +15,7 @@ from swarmpy.features.replication.feature import Replication
 from swarmpy.features.routes.feature import Routes
 from swarmpy.features.snapshots.feature import Snapshots
 from swarmpy.features.stacks.feature import Stacks
+from swarmpy.features.status.feature import Overview
 from swarmpy.features.users.feature import Users
 from swarmpy.features.wireguard.feature import WireGuard
 from swarmpy.node.feature import rules_of
@@ -32,6 +33,7 @@ FEATURES = [
     Stacks,
     History,
     Charts,
+    Overview,
     Snapshots,
     Replication,
     Checkpoints,

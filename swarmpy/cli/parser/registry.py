@@ -46,6 +46,7 @@ ADDED_COMMANDS: dict[str, tuple[str, ...]] = {
 }
 """By group, the modules of features whose `COMMANDS` join it."""
 TOP_LEVEL = {
+    "status": ("Show whether all is well, and what to run next if not", "swarmpy.features.status.cli.table"),
     "init": ("Create a cluster with this node as its first manager", "swarmpy.cli.commands.swarm.table"),
     "join": ("Join this node to a cluster", "swarmpy.cli.commands.swarm.table"),
     "join-token": ("Display or rotate join tokens", "swarmpy.cli.commands.swarm.table"),
@@ -89,6 +90,7 @@ TOP_LEVEL = {
 }
 
 SECTIONS = {
+    "Start here": ("status",),
     "Deploy": ("stack", "service", "route", "secret", "config", "volume", "network", "image", "run"),
     "Observe and debug": (
         "dashboard",

@@ -1,4 +1,4 @@
-"""Risks: what works now but may not last. Only `doctor --cluster` reports them, so they may be costly."""
+"""Risks: what works now but may not last. They are derived only on request, so they may be costly."""
 
 from __future__ import annotations
 

@@ -26,6 +26,7 @@ from swarmpy.features.replication.feature import Replication
 from swarmpy.features.routes.feature import Routes
 from swarmpy.features.snapshots.feature import Snapshots
 from swarmpy.features.stacks.feature import Stacks
+from swarmpy.features.status.feature import Overview
 from swarmpy.features.users.feature import Users
 from swarmpy.features.wireguard.feature import WireGuard
 from swarmpy.node.dependencies import Interface
@@ -192,6 +193,7 @@ class SimDependencies:
     def _make_features(self) -> Sequence[Feature]:
         """Return the features with their fakes, in the daemon's order."""
         machine = self._machine
+        records = SimRecords()
         return [
             Images(ports=None),
             Disks(ports=None, blobs=None),
@@ -203,7 +205,8 @@ class SimDependencies:
             OneOffs(SimConsoles(machine.dockerd)),
             Stacks(),
             History(),
-            Charts(SimRecords()),
+            Charts(records),
+            Overview(records),
             Snapshots(lambda: self.restic, lambda: self.live_volumes, blobs=None),
             Replication(machine.replicas),
             Checkpoints(lambda: checkpoint_ports(machine.volumes, machine.dockerd)),

@@ -42,6 +42,7 @@ ROUTES = {
         "GET /swarmpy/v1/history/figures",
         "GET /swarmpy/v1/status",
         "GET /swarmpy/v1/summary",
+        "GET /swarmpy/v1/overview",
         "GET /swarmpy/v1/system/usage",
         "GET /swarmpy/v1/traffic",
         "GET /swarmpy/v1/volumes",

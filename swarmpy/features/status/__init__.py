@@ -1,0 +1,1 @@
+"""`swarmpy status`: whether all is well, on one screen."""

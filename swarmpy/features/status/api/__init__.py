@@ -1,0 +1,1 @@
+"""The API route of the overview."""

@@ -1,0 +1,1 @@
+"""The `swarmpy status` command."""

@@ -1,0 +1,213 @@
+"""The text of `swarmpy status`: the verdict, the cluster, its sites and its problems."""
+
+from __future__ import annotations
+
+import re
+import textwrap
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from typing import Any
+
+from swarmpy.cli.format.human import escape_control, human_duration, parse_timestamp
+from swarmpy.cli.format.output import align_columns
+
+Json = dict[str, Any]
+
+MARGIN = 10
+MAX_NAMES = 3
+MAX_SITES = 10
+MAX_DETAILED = 4
+MAX_PROBLEMS = 8
+"""So that it stays one screen, later problems lose their details, and the rest are only counted."""
+_COUNTED = ("open", "unknown")
+_ONLY_A_POINTER = re.compile(r"see '[^']*'|run 'swarmpy doctor' on \S+|run '[^']*' to see why")
+"""A fix that only says where to look, as the next command does."""
+
+
+def format_report(report: Json, stack: str, width: int) -> list[str]:
+    """Return the lines. Prose is wrapped at `width`, but the next command stays whole, to be copied."""
+    cluster = report["cluster"]
+    blocks = [[_headline(report, stack)]]
+    if cluster:
+        blocks.append([line for title, text in _facts(cluster) for line in _wrap(title, text, width)])
+        blocks.append(_sites(cluster, report["problems"], stack))
+    for number, problem in enumerate(report["problems"][:MAX_PROBLEMS]):
+        is_detailed = number < MAX_DETAILED and problem["category"] in _COUNTED
+        blocks.append(list(_problem(problem, cluster, width, detailed=is_detailed)))
+    if rest := report["problems"][MAX_PROBLEMS:]:
+        blocks.append([f"{len(rest)} more: name a stack, or list all with --format json."])
+    return [line.rstrip() for block in blocks if block for line in ("", *block)][1:]
+
+
+def _headline(report: Json, stack: str) -> str:
+    if report["verdict"] == "ok":
+        subject = f" with {stack}" if stack else ""
+        if any(service["tone"] == "busy" for service in report["cluster"]["services"]):
+            return f"No problems{subject} so far; work is under way."
+        return f"No open problems{subject}." if report["problems"] else f"All is well{subject}."
+    severities = [one["severity"] for one in report["problems"] if one["category"] == "open"]
+    if not severities:
+        return "Cannot tell whether all is well."
+    critical = severities.count("critical")
+    noun = "problem" if len(severities) == 1 else "problems"
+    if critical == len(severities):
+        return f"{critical} critical {noun}."
+    return f"{len(severities)} {noun}, {critical} critical." if critical else f"{len(severities)} {noun}."
+
+
+def _wrap(title: str, text: str, width: int) -> list[str]:
+    return textwrap.wrap(
+        escape_control(text),
+        max(width, 4 * MARGIN),
+        initial_indent=title.ljust(MARGIN),
+        subsequent_indent=" " * MARGIN,
+        break_long_words=False,
+        break_on_hyphens=False,
+    )
+
+
+def _some(names: Sequence[str], limit: int = MAX_NAMES) -> str:
+    more = f" and {len(names) - limit} more" if len(names) > limit else ""
+    return ", ".join(names[:limit]) + more
+
+
+def _age(cluster: Json, time: str) -> str:
+    return f"{human_duration(parse_timestamp(cluster['time']) - parse_timestamp(time)).lower()} ago"
+
+
+# ---- the cluster
+
+
+def _facts(cluster: Json) -> Iterator[tuple[str, str]]:
+    if cluster["current"]:
+        yield "Nodes", _nodes(cluster["nodes"])
+    yield "Quorum", _quorum(cluster["quorum"])
+    if cluster["services"]:
+        yield "Services", _services(cluster["services"])
+    if snapshot := cluster["snapshot"]:
+        if snapshot["last_complete_at"]:
+            yield "Snapshot", _age(cluster, snapshot["last_complete_at"])
+        elif cluster["current"]:
+            command = "create" if snapshot["configured"] else "configure --help"
+            yield "Snapshot", f"none: swarmpy snapshot {command}"
+    if cluster["current"] and cluster["admin"]:
+        yield "Risks", f"{_risks(cluster['risks'])}: swarmpy doctor --cluster"
+
+
+def _nodes(nodes: list[Json]) -> str:
+    names: dict[str, list[str]] = {}
+    for node in nodes:
+        names.setdefault("drained" if node["status"] == "drain" else node["status"], []).append(node["name"])
+    ready = f"{len(names.pop('ready', []))} of {len(nodes)} ready"
+    return "; ".join((ready, *(f"{_some(names[status])} {status}" for status in names)))
+
+
+def _quorum(quorum: Json) -> str:
+    if quorum["managers"] == 1 and quorum["leader"]:
+        return f"{quorum['leader']} is the only manager"
+    leader = f"{quorum['leader']} leads" if quorum["leader"] else "no leader"
+    if not quorum["managers"]:
+        return leader
+    reachable = f"{quorum['reachable']} of {quorum['managers']} managers reachable"
+    return f"{reachable}, {quorum['needed']} needed; {leader}"
+
+
+def _services(services: list[Json]) -> str:
+    tones = Counter(service["tone"] for service in services)
+    counts = f"{tones['ok']} of {len(services)} healthy"
+    if tones["idle"]:
+        counts += f", {tones['idle']} idle"
+    others = [
+        f"{one['name']} {one['label'].lower()}" for one in services if one["tone"] not in ("ok", "idle")
+    ]
+    return f"{counts}; {_some(others)}" if others else counts
+
+
+def _risks(risks: list[Json] | None) -> str:
+    if not risks:
+        return "check that it survives the loss of a node"
+    labels = list(dict.fromkeys(risk["label"][:1].lower() + risk["label"][1:] for risk in risks))
+    return _some(labels, 1)
+
+
+# ---- sites
+
+
+def _sites(cluster: Json, problems: list[Json], selected: str) -> list[str]:
+    """Return a row for each route, and for each stack without one. Those with problems come first."""
+    stacks = {stack["name"]: stack for stack in cluster["stacks"]}
+    troubled = {problem["stack"] for problem in problems if problem["category"] == "open"}
+    previews = {name for name, stack in stacks.items() if stack["preview_of"]}
+    rows = [_site_row(cluster, site, stacks.get(site["stack"])) for site in cluster["sites"]]
+    unrouted = stacks.keys() - {site["stack"] for site in cluster["sites"]}
+    rows += [[name, "-", _release(cluster, stacks[name]), "-", "-"] for name in unrouted]
+    rows.sort(key=lambda row: (row[0] not in troubled, row[0] in previews, row[1] == "-", row[0]))
+    shown = rows if selected else rows[:MAX_SITES]
+    lines = []
+    if rows and not cluster["current"]:
+        lines.append("As this manager last knew them:")
+    if rows:
+        header = ["STACK", "URL", "RELEASE", "CERTIFICATE", "FAILED IN 1H"]
+        lines += align_columns([header, *shown], padding=2)
+    if len(shown) < len(rows):
+        lines.append(f"{len(rows) - len(shown)} more: name a stack, or see 'swarmpy route ls'.")
+    if cluster["current"] and not stacks:
+        lines.append("No stack is deployed yet. In a folder with a Compose file, run:")
+        lines.append("  swarmpy stack deploy --build NAME")
+    return lines
+
+
+def _site_row(cluster: Json, site: Json, stack: Json | None) -> list[str]:
+    url = site["url"]
+    if site["unserved"]:
+        url += " (down)" if site["tasks"]["desired"] else " (stopped)"
+    counts = site["last_hour"]
+    return [
+        site["stack"] or "-",
+        url,
+        _release(cluster, stack),
+        _certificate(cluster, site["certificate"]),
+        f"{counts['failed']:,} of {counts['requests']:,}" if counts else "unknown",
+    ]
+
+
+def _release(cluster: Json, stack: Json | None) -> str:
+    release = stack and stack["release"]
+    if not release:
+        return "-"
+    text = str(release["number"])
+    if release["restores"]:
+        text += f" (back to {release['restores']})"
+    elif release["commit"]:
+        text += f" ({release['commit'][:7]}{'-dirty' if release['dirty'] else ''})"
+    if release["state"] == "succeeded":
+        return f"{text}, {_age(cluster, release['created_at'])}"
+    return f"{text} {'under way' if release['state'] == 'running' else release['state']}"
+
+
+def _certificate(cluster: Json, certificate: Json) -> str:
+    state: str = certificate["state"]
+    if state != "valid":
+        return state.replace("-", " ")
+    left = parse_timestamp(certificate["not_after"]) - parse_timestamp(cluster["time"])
+    days = int(left // 86400)
+    return f"{days} days left" if days > 1 else f"{human_duration(left).lower()} left"
+
+
+# ---- problems
+
+
+def _problem(problem: Json, cluster: Json | None, width: int, *, detailed: bool) -> Iterator[str]:
+    title = problem["severity"] if problem["category"] == "open" else problem["category"]
+    heading = "; ".join(filter(None, (f"{problem['name']}: {problem['label']}", problem["outage"])))
+    if cluster and problem["occurred_at"]:
+        heading += f" ({_age(cluster, problem['occurred_at'])})"
+    yield from _wrap(title.upper(), heading, width)
+    if detailed:
+        yield from _wrap("", problem["detail"], width)
+        if problem["fix"] and not _ONLY_A_POINTER.fullmatch(problem["fix"]):
+            yield from _wrap("", f"Fix: {problem['fix']}", width)
+    step = problem["next"]
+    who = ", for an admin" if cluster and step["admin"] and not cluster["admin"] else ""
+    where = f", on {step['node']}" if step["node"] else ""
+    yield f"{'':{MARGIN}}Next{who}{where}: {step['command']}"

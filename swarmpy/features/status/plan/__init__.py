@@ -1,0 +1,1 @@
+"""What the overview reports, and what it advises."""
