@@ -71,6 +71,12 @@ class AssignedTask(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """Whether another service starts once this task runs, and will then connect to it."""
     expected_answers: tuple[tuple[str, str], ...] = ()
     """By route, what its readiness probe demands (see `route_probes`)."""
+    counts_listeners: bool = False
+    """Whether it is behind a route and being replaced, so that the leader needs `TaskStatus.listeners`."""
+    expected_listeners: int | None = 0
+    """That count of the task that it replaces, or None while it has not been reported."""
+    must_listen: bool = False
+    """Whether it fails if it never listens, because the task that it replaces still serves."""
 
     @property
     def name(self) -> str:
@@ -138,7 +144,9 @@ class Applied(msgspec.Struct, frozen=True, kw_only=True, tag="applied"):
 
     seq: int
     busy: tuple[str, ...] = ()
-    """IDs of the tasks that get no new requests from the node's proxy, but have some in progress."""
+    """IDs of the tasks that get no new requests from the node's proxy, but have some in progress. The
+    task of a `RouteGap` is among them while the routes in front of it do.
+    """
 
 
 class StatusBatch(msgspec.Struct, frozen=True, kw_only=True, tag="statuses"):
@@ -265,6 +273,16 @@ class LogSettings(msgspec.Struct, frozen=True, kw_only=True, tag="log-settings")
     routed: tuple[RoutedService, ...] = ()
 
 
+class RouteGap(msgspec.Struct, frozen=True, kw_only=True):
+    """The replacement of a service's last task, during which the routes in front of it hold new requests."""
+
+    task_id: str
+    routed: tuple[str, ...]
+    """The names of the services with those routes."""
+    age: float
+    """Seconds since it began."""
+
+
 class NetworkUpdates(msgspec.Struct, frozen=True, kw_only=True, tag="networks"):
     """Changes to the node's network tables. With `full`, they replace all earlier tables.
 
@@ -277,6 +295,8 @@ class NetworkUpdates(msgspec.Struct, frozen=True, kw_only=True, tag="networks"):
     removed: tuple[str, ...] = ()
     awaited: tuple[str, ...] = ()
     """IDs of the nodes whose endpoints the leader knows only from a restored backup."""
+    gaps: tuple[RouteGap, ...] = ()
+    """All present gaps. They are not part of a table, because they must not outlast a restart on disk."""
 
 
 class StatusAck(msgspec.Struct, frozen=True, kw_only=True, tag="acknowledged"):

@@ -118,6 +118,7 @@ PROJECT_MOUNTS = FeatureGate("volumes and folders for a project's relative paths
 FILE_SYSTEM_REPORTS = FeatureGate("reports of the file system for replicated volumes", 4)
 BUILD_INPUTS = FeatureGate("records of what an image was built from", 4)
 STORED_ROUTES = FeatureGate("routes that are stored with a followed stack", 5)
+ROUTE_GAPS = FeatureGate("counts of the listeners of tasks behind a route", 5)
 MEMORY_GUARD = FeatureGate("kills by the memory guard", 5)
 EJECTION = FeatureGate("the settings and records of ejected tasks", 5)
 

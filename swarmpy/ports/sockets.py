@@ -38,6 +38,11 @@ class Sockets(Protocol):
         out, it is included with no ports, so that it is not mistaken for exited.
         """
 
+    async def count_listeners(self, pid: int) -> int | None:
+        """Return the number of TCP ports with a non-loopback listener in the process's namespace, plus 1 if
+        any Unix socket listens on a path. Return None if the namespace cannot be read.
+        """
+
     async def probe(self, pid: int, probe: Probe) -> Answer:
         """Send an HTTP request from the process's namespace, and wait for its status without a timeout."""
 

@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 import errno
 import os
+import re
 import struct
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import replace
@@ -23,6 +24,8 @@ from swarmpy.ports import HostSocket, NetworkError
 
 TABLES = ("tcp", "tcp6")
 _LISTEN = b"0A"
+_UNIX_LISTENER = re.compile(rb"\w+: \w+ \w+ 00010000 \w+ \w+ +\d+ [^@]")
+"""A line of /proc/PID/net/unix with the flag __SO_ACCEPTCON. No other container reaches an abstract name."""
 _RESOURCE_ERRNOS = (errno.EMFILE, errno.ENFILE, errno.ENOMEM)
 """Local resource shortages, which reveal nothing about the inspected process."""
 
@@ -42,6 +45,13 @@ class ProcSockets:
     ) -> Mapping[int, frozenset[int]]:
         """Return the requested ports that have a listener, by PID."""
         return await asyncio.to_thread(_scan, dict(ports_by_pid))
+
+    async def count_listeners(self, pid: int) -> int | None:
+        """See `Sockets.count_listeners`."""
+        try:
+            return await asyncio.to_thread(_count_listeners, pid)
+        except OSError:
+            return None
 
     async def probe(self, pid: int, probe: Probe) -> Answer:
         """Send an HTTP request from the process's namespace, to the listener that a proxy's would reach."""
@@ -95,6 +105,12 @@ def _listening_ports(pid: int, ports: frozenset[int]) -> frozenset[int]:
         if missing:
             missing.difference_update(port for _, port in _listeners(pid, table))
     return ports - missing
+
+
+def _count_listeners(pid: int) -> int:
+    ports = {port for table in TABLES for _, port in _listeners(pid, table)}
+    with open(f"/proc/{pid}/net/unix", "rb") as lines:
+        return len(ports) + int(any(map(_UNIX_LISTENER.match, lines)))
 
 
 def _bound_addresses(pid: int, port: int) -> list[IPv4Address | IPv6Address]:

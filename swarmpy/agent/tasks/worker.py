@@ -26,6 +26,7 @@ from swarmpy.agent.tasks.answers import AnswerMonitor
 from swarmpy.agent.tasks.executor import AlreadyCreatedError, MissingVolumesError, TaskExecutor
 from swarmpy.agent.tasks.exit_tracker import ExitTracker
 from swarmpy.agent.tasks.hooks import TaskHooks
+from swarmpy.agent.tasks.listeners import ListenerMonitor
 from swarmpy.agent.tasks.readiness import ReadinessMonitor
 from swarmpy.model.lifecycle import TERMINAL, TaskState
 from swarmpy.model.messages import Assignments, ManagerPeer, Payload, Payloads
@@ -34,6 +35,7 @@ from swarmpy.plan.agent.network.endpoints import LocalNetwork
 from swarmpy.plan.agent.tasks import reconcile as p
 from swarmpy.plan.agent.tasks.answers import AwaitAnswer
 from swarmpy.plan.agent.tasks.container import CLUSTER_LABEL, TASK_LABEL
+from swarmpy.plan.agent.tasks.listeners import AwaitListeners
 from swarmpy.plan.agent.tasks.model import (
     Action,
     Cancel,
@@ -188,6 +190,7 @@ class Worker:
         self.readiness = ReadinessMonitor(sockets, trigger.wake, trigger.refresh)
         """Polls the sockets of starting tasks. Its `run` must be running alongside the worker's."""
         self._answers = AnswerMonitor(sockets, trigger.wake)
+        self._listeners = ListenerMonitor(sockets, trigger.wake)
 
     def _make_executor(self, sockets: Sockets, volumes: Volumes | None) -> TaskExecutor:
         return TaskExecutor(
@@ -318,6 +321,7 @@ class Worker:
                 await self._wait_for_work(loop.time())
         finally:
             self._answers.set_awaited(())
+            self._listeners.set_awaited(())
             tasks = [event_watcher, *(task for task, _ in self._in_flight.values())]
             for task in tasks:
                 task.cancel()
@@ -402,7 +406,7 @@ class Worker:
 
     def _annotate(self, one: Container) -> Container:
         """Return the container with its current network and socket state."""
-        one = self._answers.annotate(self.readiness.annotate(one))
+        one = self._listeners.annotate(self._answers.annotate(self.readiness.annotate(one)))
         if not self._has_networks(one.task_id):
             return one
         return replace(
@@ -463,6 +467,7 @@ class Worker:
             if not any(isinstance(action, Report | Forget) for action in actions):
                 self.readiness.set_awaited(action for action in actions if isinstance(action, AwaitPorts))
                 self._answers.set_awaited(action for action in actions if isinstance(action, AwaitAnswer))
+                self._listeners.set_awaited(one for one in actions if isinstance(one, AwaitListeners))
                 return
 
     def _dispatch(self, action: Action) -> None:
@@ -486,7 +491,7 @@ class Worker:
                 self._unsaved = True
             case Cancel():
                 self._in_flight[action.key][0].cancel()
-            case AwaitPorts() | AwaitAnswer():
+            case AwaitPorts() | AwaitAnswer() | AwaitListeners():
                 pass  # handled together at the end of the pass
             case Stop() | Remove() if self._backoff.is_backing_off(action.container_id):
                 pass  # a poll is scheduled for the end of the backoff

@@ -18,6 +18,7 @@ from swarmpy.manager.dispatcher.adoption import adopt_tasks
 from swarmpy.manager.dispatcher.claims import ClaimArbiter
 from swarmpy.manager.dispatcher.draining import DrainTracker
 from swarmpy.manager.dispatcher.feed import SessionFeed
+from swarmpy.manager.dispatcher.gaps import GapTracker
 from swarmpy.manager.dispatcher.heartbeats import HEARTBEATS_PER_PERIOD, HeartbeatMonitor, Submit
 from swarmpy.manager.dispatcher.limiter import TickLimiter
 from swarmpy.manager.dispatcher.session import Session, needs_resend
@@ -74,7 +75,8 @@ class Dispatcher:
         self.feeds: list[SessionFeed] = []
         self._heartbeats = HeartbeatMonitor(self._sessions, submit, state, clock, log, prober)
         self.claims = ClaimArbiter(self._sessions, state, clock, self._heartbeats, prober, own_instance)
-        self._tables = TableCache(state)
+        self._gaps = GapTracker(clock, self._responsive_nodes, self._wake_all)
+        self._tables = TableCache(state, self._gaps.current)
         self._drains = DrainTracker(clock, self._responsive_nodes, self._unresponsive_nodes)
         self._limiter = TickLimiter(MAX_SENDS_PER_TICK)
         self._managers_cache: tuple[object, tuple[m.ManagerPeer, ...]] | None = None
@@ -107,12 +109,16 @@ class Dispatcher:
         else:
             wake_all = False
         if wake_all or any(feed.affects_all(before, after) for feed in self.feeds):
-            for session in self._sessions.values():
-                session.dirty.set()
+            self._wake_all()
         else:
             self._wake_affected(before, after)
         self._tables.prune()
         self._drains.on_state_change(before, after)
+        self._gaps.update(self._state())
+
+    def _wake_all(self) -> None:
+        for session in self._sessions.values():
+            session.dirty.set()
 
     def _wake_affected(self, before: ClusterState, after: ClusterState) -> None:
         """Wake sessions whose node, tasks, standalone containers or network tables may have changed.
@@ -220,9 +226,9 @@ class Dispatcher:
             case m.Applied():
                 session.networks.acknowledge(message.seq)
                 session.networks.busy_tasks = frozenset(message.busy)
+                self._gaps.update(self._state())
                 if self._drains:
-                    for item in self._sessions.values():
-                        item.dirty.set()
+                    self._wake_all()
             case m.RunningTask() if session.running_tasks is not None and not session.running_tasks.full():
                 session.running_tasks.put_nowait(message)
             case m.StatusBatch() | m.DescriptionUpdate():
@@ -370,12 +376,12 @@ class Dispatcher:
     async def _send_tasks(self, session: Session, *, full: bool) -> float | None:
         """Send changed assignments, holding back the stop of tasks that are still draining.
 
-        Return the seconds until the next check, or None if no task is draining.
+        Return the seconds until the next check, or None if no task is draining and no gap is about to end.
         """
         state = self._state()
         desired = session.desired_assignments(state)
         sent = session.sent_tasks
-        delays: list[float] = []
+        delays = self._gaps.release_delays()
         stopping = [
             key
             for key in desired
@@ -385,9 +391,12 @@ class Dispatcher:
             task = session.assignment_cache[key][0]
             # What a previous leader sent is unknown, so assume that a running task still receives traffic.
             previous = sent.get(key) or (replace(desired[key], desired=TaskState.RUNNING) if full else None)
-            seconds = self._drains.stop_delay(state, task, previous.desired if previous else None)
+            gap_version = self._gaps.opened_in(state, key)
+            seconds = self._drains.stop_delay(
+                state, task, previous.desired if previous else None, gap_version
+            )
             if seconds > 0 and previous is not None:
-                desired[key] = previous
+                desired[key] = replace(previous, counts_listeners=desired[key].counts_listeners)
                 delays.append(seconds)
         changed = sorted(key for key, one in desired.items() if needs_resend(one, sent.get(key)))
         removed = tuple(sorted(sent.keys() - desired.keys()))

@@ -14,6 +14,7 @@ from math import inf
 from swarmpy.manager.dispatcher.table_cache import NetworkSync
 from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import Task
+from swarmpy.plan.http_routes.gaps import awaits_count
 from swarmpy.plan.network import draining
 from swarmpy.plan.orchestrator.drain_delay import ACK_TIMEOUT, drain_delay
 from swarmpy.ports import Clock
@@ -38,8 +39,13 @@ class DrainTracker:
         self._down_since: dict[str, float] = {}
         """Monotonic time at which each node went down, for nodes that were up in this term."""
 
-    def stop_delay(self, state: ClusterState, task: Task, sent_state: TaskState | None) -> float:
-        """Return the seconds until the task may be stopped, or 0 if it may be stopped now."""
+    def stop_delay(
+        self, state: ClusterState, task: Task, sent_state: TaskState | None, gap_version: int = 0
+    ) -> float:
+        """Return the seconds until the task may be stopped, or 0 if it may be stopped now.
+
+        `gap_version` is the result of `GapTracker.opened_in`.
+        """
         if not draining.needs_drain(task, sent_state):
             self._draining_tasks.pop(task.id, None)
             return 0.0
@@ -48,7 +54,12 @@ class DrainTracker:
         if entry is None:
             service = state.services.get(task.service_id)
             drain = drain_delay(service.view.labels if service else {})
-            entry = draining.DrainingTask(task.id, task.version, now, drain)
+            entry = self._draining_tasks[task.id] = draining.DrainingTask(task.id, task.version, now, drain)
+        count_wait = entry.since + draining.COUNT_TIMEOUT - now
+        if count_wait > draining.CLOCK_TOLERANCE and awaits_count(state, task):
+            return count_wait
+        if gap_version and not entry.has_gap:
+            entry = replace(entry, version=gap_version, since=now, acked_at=None, has_gap=True)
         unconfirmed = () if entry.acked_at is not None else self._unconfirmed_nodes(now, state, entry, task)
         if entry.acked_at is None and (not unconfirmed or now >= entry.since + ACK_TIMEOUT):
             if unconfirmed:
@@ -75,12 +86,14 @@ class DrainTracker:
         A node whose daemon is down keeps load balancing with its last tables.
         """
         network_ids = {attachment.network_id for attachment in task.networks}
+        ingress = state.ingress_network()
+        if entry.has_gap and ingress is not None:
+            network_ids.add(ingress.id)
         unconfirmed = {
             key for key, sync in self._others() if sync.may_be_stale(now, network_ids, entry.version)
         }
         lost = {item for item in self._lost() if self._may_route_traffic(now, state, item)} - {task.node_id}
         if lost:
-            ingress = state.ingress_network()
             on_ingress = ingress is not None and ingress.id in network_ids
             attached_nodes = {
                 item.node_id for key in network_ids for item in (state.task_map_in(key) or {}).values()

@@ -6,6 +6,8 @@ import asyncio
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 
+from msgspec.structs import replace
+
 from swarmpy.manager.dispatcher.table_cache import NetworkSync
 from swarmpy.model import codec
 from swarmpy.model import messages as m
@@ -17,6 +19,7 @@ from swarmpy.model.specs import ServiceSpec, endpoint_view, template_view
 from swarmpy.plan import levels
 from swarmpy.plan.cluster import disk_settings as disks
 from swarmpy.plan.dependencies.holds import is_awaited
+from swarmpy.plan.http_routes.gaps import NO_DUTIES, ListenerDuties, listener_duties
 from swarmpy.plan.volumes import checkpoints, replicas
 from swarmpy.plan.volumes.missing import expected_volumes
 from swarmpy.plan.volumes.shared import guarded_volumes
@@ -158,6 +161,7 @@ class Session:
     def desired_assignments(self, state: ClusterState) -> dict[str, m.AssignedTask]:
         """Return the node's desired assignments by task ID."""
         cache = {}
+        duties: dict[str, dict[str, ListenerDuties]] = {}
         for key, task in (state.task_map_on(self.node_id) or {}).items():
             if task.status.state >= TaskState.ASSIGNED:
                 service = state.services.get(task.source_id)
@@ -166,6 +170,11 @@ class Session:
                     entry = None
                 if entry is None or entry[0] is not task or entry[1] is not service:
                     entry = (task, service, build_assignment(task, service, state))
+                if task.source_id not in duties:  # they depend on the slot's other tasks
+                    duties[task.source_id] = listener_duties(state, service)
+                own = duties[task.source_id].get(key, NO_DUTIES)
+                if own != _duties_of(entry[2]):
+                    entry = (task, service, replace(entry[2], **own._asdict()))
                 cache[key] = entry
         self.assignment_cache = cache
         return {key: cached[2] for key, cached in cache.items()}
@@ -231,7 +240,11 @@ def needs_resend(new: m.AssignedTask, old: m.AssignedTask | None) -> bool:
     """Return whether the assignment must be sent. Observed state is ignored, as the agent is its source."""
     if old is None or new is old:
         return old is None
-    return _significant_fields(new) != _significant_fields(old)
+    return _significant_fields(new) != _significant_fields(old) or _duties_of(new) != _duties_of(old)
+
+
+def _duties_of(task: m.AssignedTask) -> tuple[bool, int | None, bool]:
+    return task.counts_listeners, task.expected_listeners, task.must_listen
 
 
 def _significant_fields(task: m.AssignedTask) -> tuple[object, ...]:

@@ -6,7 +6,7 @@ from collections.abc import Callable, Generator, Set
 from dataclasses import dataclass, field
 from math import inf
 
-from swarmpy.model.messages import NetworkUpdates
+from swarmpy.model.messages import NetworkUpdates, RouteGap
 from swarmpy.model.network.tables import NetworkTable, TableDelta, compute_delta
 from swarmpy.plan.network import tables
 from swarmpy.plan.nodes.status import awaited_nodes
@@ -23,7 +23,12 @@ class TableCache:
     A table is reused while its inputs are the same objects and no relevant service or node has changed.
     """
 
-    def __init__(self, state: Callable[[], ClusterState]) -> None:
+    def __init__(
+        self,
+        state: Callable[[], ClusterState],
+        gaps: Callable[[ClusterState], tuple[RouteGap, ...]] = lambda _state: (),
+    ) -> None:
+        self.gaps = gaps
         self._get_state = state
         self._state = ClusterState()
         """The most recently seen cluster state."""
@@ -110,6 +115,7 @@ class NetworkSync:
     busy_tasks: frozenset[str] = frozenset()
     """The draining tasks that still have requests from the node's proxy."""
     _awaited: tuple[str, ...] = ()
+    _gap_tasks: tuple[str, ...] = ()
     _in_progress: frozenset[str] = frozenset()
     """Networks in the update that is being built."""
     _unacked: list[tuple[int, int, frozenset[str]]] = field(default_factory=list)
@@ -126,8 +132,10 @@ class NetworkSync:
         state_version = cache.state().version
         network_ids = cache.networks_of(node_id)
         self._in_progress = frozenset(network_ids)
-        awaited_before = self._awaited
+        sent_before = (self._awaited, self._gap_tasks)
         self._awaited = cache.awaited()
+        gaps = cache.gaps(cache.state())
+        self._gap_tasks = tuple(gap.task_id for gap in gaps)
         desired: dict[str, NetworkTable] = {}
         deltas: list[TableDelta] = []
         for key in network_ids:
@@ -144,7 +152,7 @@ class NetworkSync:
         removed = tuple(sorted(key for key in self.tables if key not in desired))
         self.tables = desired
         self._in_progress = frozenset()
-        if not (full or deltas or removed or awaited_before != self._awaited):
+        if not (full or deltas or removed or sent_before != (self._awaited, self._gap_tasks)):
             self._mark_unchanged(state_version)
             return None
         self._unacked.append((seq, state_version, frozenset(removed)))
@@ -152,7 +160,7 @@ class NetworkSync:
             (_, _, one), (last, version, other) = self._unacked[:2]
             self._unacked[:2] = [(last, version, one | other)]
         return NetworkUpdates(
-            seq=seq, full=full, deltas=tuple(deltas), removed=removed, awaited=self._awaited
+            seq=seq, full=full, deltas=tuple(deltas), removed=removed, awaited=self._awaited, gaps=gaps
         )
 
     def _mark_unchanged(self, version: int) -> None:

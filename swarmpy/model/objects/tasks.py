@@ -61,6 +61,8 @@ class TaskStatus(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, 
     """Paths at which the container's image declares a volume, and the task mounts one."""
     missing_volumes: tuple[str, ...] = ()
     """The volumes for lack of which no container was created."""
+    listeners: int | None = None
+    """How many listeners it had when it was to be replaced. Counted only for a task behind a route."""
 
 
 class OneOff(StrictStruct, frozen=True, kw_only=True, gc=False):

@@ -25,6 +25,8 @@ REQUEST_TIMEOUT = 30.0
 """Seconds after the last acknowledgement for which requests through a route may delay the stop signal."""
 GAP_REQUEST_TIMEOUT = 15.0
 """The same while the service has no other task. New requests are being held, by default for twice as long."""
+COUNT_TIMEOUT = 5.0
+"""Seconds to wait for the listener count of a task behind a route, which decides whether routes hold."""
 CLOCK_TOLERANCE = 0.001
 """Remaining waits below this many seconds count as elapsed, because timers and clocks differ slightly."""
 
@@ -41,6 +43,8 @@ class DrainingTask:
     since: float
     delay: float
     acked_at: float | None = None
+    has_gap: bool = False
+    """Whether routes hold their requests for it, from `version` on. All proxies must acknowledge that."""
 
 
 def needs_drain(task: Task, sent_desired: TaskState | None) -> bool:

@@ -25,6 +25,7 @@ from swarmpy.model.network.tables import (
 from swarmpy.model.network.tunnels import DEFAULT_MTU as DEFAULT_TUNNEL_MTU
 from swarmpy.model.objects import ADOPTED_LABEL, Network, Node, Service, Task
 from swarmpy.plan.allocator import pools
+from swarmpy.plan.http_routes.gaps import finishing_tasks
 from swarmpy.plan.network import target_ports
 from swarmpy.plan.network.isolation import is_ingress_isolated
 from swarmpy.plan.nodes.status import is_unavailable
@@ -189,6 +190,8 @@ def _build_endpoints(
     state: ClusterState, network: Network, tasks: list[Task], *, ipv6: bool
 ) -> tuple[Endpoint, ...]:
     serving, canaries = _split_tasks(state, tasks)
+    if not network.view.ingress:
+        serving |= finishing_tasks(state, tasks)
     target_overrides: dict[tuple[str, str], tuple[tuple[str, int, int], ...]] = {}
     endpoints: list[Endpoint] = []
     for task in tasks:

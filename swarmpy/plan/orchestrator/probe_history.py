@@ -6,7 +6,7 @@ the task that passed before it.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task
@@ -17,6 +17,11 @@ from swarmpy.plan.orchestrator.restart_policy import exited_on_its_own
 def has_run(task: Task) -> bool:
     """Return whether the task runs or has run."""
     return bool(task.ran_for) or task.status.state is TaskState.RUNNING
+
+
+def last_to_run(tasks: Iterable[Task]) -> Task | None:
+    """Return the task that runs or else has run most recently, if any has."""
+    return max(filter(has_run, tasks), key=_recency, default=None)
 
 
 def last_to_pass(route: str, tasks: Sequence[Task]) -> Task | None:

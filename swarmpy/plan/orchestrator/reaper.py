@@ -5,7 +5,7 @@ from __future__ import annotations
 from swarmpy.model.lifecycle import TERMINAL, TaskState
 from swarmpy.model.objects import RUN_ENDED, Service, Task
 from swarmpy.plan.orchestrator.modes.registry import mode_of
-from swarmpy.plan.orchestrator.probe_history import reference_tasks
+from swarmpy.plan.orchestrator.probe_history import last_to_run, reference_tasks
 from swarmpy.plan.orchestrator.restart_policy import exited_on_its_own, last_task, max_attempts
 from swarmpy.plan.orchestrator.slots import Slot, retire
 from swarmpy.plan.orchestrator.update_failures import is_updating
@@ -63,6 +63,9 @@ def _deletable(service: Service, slot: Slot, surplus: list[Task]) -> list[Task]:
         return surplus
     run = slot.version_run(slot.newest)
     needed = reference_tasks(service, slot.tasks)
+    last = last_to_run(slot.tasks)
+    if last is not None and last.status.listeners:  # its replacement must listen too
+        needed.add(last.id)
     start = slot.tasks.index(run[0])
     if any(item.spec_version == run[0].spec_version and item not in surplus for item in slot.tasks[:start]):
         # A rollback reused an old version: keep a task that separates its older tasks from this run.

@@ -44,6 +44,15 @@ class SimSockets:
             if container.state == "running" and container.pid in ports_by_pid
         }
 
+    async def count_listeners(self, pid: int) -> int | None:
+        """Count each port that has a delay of its own, and all others as one."""
+        await asyncio.sleep(POLL_LATENCY[0])
+        for container in self.daemon.all_containers:
+            if container.state == "running" and container.pid == pid:
+                times = (container.listens_at, *container.port_listens_at.values())
+                return sum(self.daemon.loop.now >= at for at in times)
+        return None
+
     async def probe(self, pid: int, probe: Probe) -> Answer:
         """Return the container's status once it answers. Until then, the request waits in its queue."""
         if probe.passive:

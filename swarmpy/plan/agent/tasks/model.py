@@ -15,6 +15,7 @@ from swarmpy.plan.agent.network.endpoints import Connection, LocalNetwork
 from swarmpy.plan.agent.tasks import readiness
 from swarmpy.plan.agent.tasks.answers import AwaitAnswer, Observation
 from swarmpy.plan.agent.tasks.container import TASK_LABEL
+from swarmpy.plan.agent.tasks.listeners import AwaitListeners, Listeners
 from swarmpy.plan.agent.tasks.mounts import Mounts
 from swarmpy.plan.template import NodeContext
 
@@ -75,6 +76,8 @@ class Container(msgspec.Struct, frozen=True):
     anonymous_volumes: tuple[tuple[str, str], ...] = ()
     covered_volumes: tuple[str, ...] = ()
     image_id: str = ""
+    listeners: Listeners | None = None
+    """None unless they are being counted."""
     exposed_ports: tuple[int, ...] = ()
     written_volumes: tuple[str, ...] = ()
     unlimited_logs: bool = False
@@ -222,4 +225,4 @@ class Forget:
 
 
 EngineAction = Pull | Create | Start | Stop | Remove | InspectImage
-Action = Report | EngineAction | readiness.AwaitPorts | AwaitAnswer | Cancel | Forget
+Action = Report | EngineAction | readiness.AwaitPorts | AwaitAnswer | AwaitListeners | Cancel | Forget

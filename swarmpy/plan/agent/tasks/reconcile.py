@@ -21,7 +21,7 @@ from swarmpy.model.messages import AssignedTask
 from swarmpy.model.objects import PortStatus, TaskStatus
 from swarmpy.model.specs import network_view, template_view
 from swarmpy.plan.agent.network import private_networks
-from swarmpy.plan.agent.tasks import answers, image_volumes, readiness
+from swarmpy.plan.agent.tasks import answers, image_volumes, listeners, readiness
 from swarmpy.plan.agent.tasks.container import create_body, grace_period, image_copy_key, template_context
 from swarmpy.plan.agent.tasks.model import (
     Action,
@@ -243,6 +243,9 @@ def _next_status(
     err = _shorten(err, MAX_ERROR_LENGTH)
     if container is None:
         return msgspec.structs.replace(old, state=state, at=now, message=message, err=err, pid=0, ports=())
+    counted = old.listeners
+    if state is TaskState.RUNNING:
+        counted = listeners.to_report(local.assigned, counted, container.listeners)
     ended = not container.alive and container.state != "created"
     return TaskStatus(
         state=state,
@@ -261,6 +264,7 @@ def _next_status(
         if container.alive
         else (),
         answers=answers.merge(old.answers, container.answers),
+        listeners=counted,
     )
 
 
@@ -429,6 +433,8 @@ def _plan_alive(now: int, local: LocalTask, container: Container, violation: str
     if local.status.state < TaskState.RUNNING:
         return _plan_starting(now, local, container)
     reports = _report_details(now, local, container, local.status.message)
+    if not reports and local.assigned.counts_listeners and local.status.listeners is None and container.pid:
+        return (listeners.AwaitListeners(local.id, container.id, container.pid),)
     return reports or tuple(answers.follow_up(local.assigned, container, local.status.answers))
 
 
@@ -444,6 +450,16 @@ def _plan_failure(now: int, local: LocalTask, container: Container, reason: str)
 
 
 def _plan_starting(now: int, local: LocalTask, container: Container) -> tuple[Action, ...]:
+    """Keep the task in STARTING until it listens like its predecessor, if that is expected of it."""
+    verdict = listeners.judge(local.assigned, container, container.listeners)
+    if verdict.error:
+        return _plan_failure(now, local, container, verdict.error)
+    if verdict.is_waiting:
+        return (*verdict.polls, *_report_starting(now, local, container, verdict.note))
+    return (*verdict.polls, *_plan_readiness(now, local, container, verdict.note))
+
+
+def _plan_readiness(now: int, local: LocalTask, container: Container, warning: str) -> tuple[Action, ...]:
     """Report the task as running once it is healthy or listens, and answers for its routes."""
     ports = readiness.check_ready(local.assigned, container)
     if isinstance(ports, readiness.AwaitPorts):
@@ -458,7 +474,7 @@ def _plan_starting(now: int, local: LocalTask, container: Container) -> tuple[Ac
         return _plan_failure(now, local, container, verdict.error)
     if verdict.waits:
         return (*verdict.waits, *_report_starting(now, local, container, verdict.note))
-    warning = ports or verdict.note
+    warning = ports or verdict.note or warning
     status = _next_status(now, local, TaskState.RUNNING, _noted(TaskState.RUNNING, warning), container)
     return (Report(local.id, status, warning=warning),)
 

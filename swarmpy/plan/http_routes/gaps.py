@@ -1,0 +1,116 @@
+"""Gaps behind a route: the time in which a service that a routed one requires has no task, by our own doing.
+
+A gap is derived from the tasks, so it is the same whichever planner replaces them. Only a task that is still
+running when its replacement is created is asked for its listeners. A crash or a lost node is thus no gap.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from swarmpy.model.lifecycle import TaskState
+from swarmpy.model.objects import Service, Task
+from swarmpy.plan import levels
+from swarmpy.plan.lookup.behind import routed_in_front
+from swarmpy.plan.orchestrator.probe_history import last_to_run
+from swarmpy.plan.orchestrator.slots import is_stopped, service_slots
+from swarmpy.state.cluster_state import ClusterState
+
+
+class Succession(NamedTuple):
+    """A slot's newest live task, and the last one that ran before it."""
+
+    old: Task
+    new: Task
+
+
+class ListenerDuties(NamedTuple):
+    """The fields of `AssignedTask` with these names."""
+
+    counts_listeners: bool = False
+    expected_listeners: int | None = 0
+    must_listen: bool = False
+
+
+NO_DUTIES = ListenerDuties()
+
+
+def successions(state: ClusterState, service: Service | None) -> list[Succession]:
+    """Return those of a service that is behind a route. Jobs and other services have none."""
+    if service is None or not state.services_requiring(service.name) or service.view.is_job:
+        return []
+    if not routed_in_front(state, service) or not levels.is_available(state, levels.ROUTE_GAPS):
+        return []
+    found = []
+    for slot in service_slots(state, service):
+        if live := slot.live:
+            old = last_to_run(task for task in slot.tasks if task.created_at < live[-1].created_at)
+            if old is not None:
+                found.append(Succession(old, live[-1]))
+    return found
+
+
+def _can_count(state: ClusterState, task: Task) -> bool:
+    """Return whether the task runs in a network namespace of its own, on a node that can report on it."""
+    if task.status.state is not TaskState.RUNNING or is_stopped(state, task) or task.is_resumable:
+        return False
+    level = levels.node_level(state.nodes[task.node_id].description)
+    return level >= levels.ROUTE_GAPS.level and any(network.addresses for network in task.networks)
+
+
+def listener_duties(state: ClusterState, service: Service | None) -> dict[str, ListenerDuties]:
+    """Return, by task ID, what the nodes must find out about the listeners of the service's tasks."""
+    duties = {}
+    for old, new in successions(state, service):
+        expected: int | None = old.status.listeners or 0
+        is_serving = False
+        if _can_count(state, old):
+            duties[old.id] = ListenerDuties(counts_listeners=True)
+            expected = old.status.listeners
+            is_serving = old.desired is TaskState.RUNNING
+        if new.status.state < TaskState.RUNNING and expected != 0:
+            duties[new.id] = ListenerDuties(expected_listeners=expected, must_listen=is_serving)
+    return duties
+
+
+def awaits_count(state: ClusterState, task: Task) -> bool:
+    """Return whether the task's node has been asked for its listeners, and has not answered."""
+    if task.status.listeners is not None:
+        return False
+    duties = listener_duties(state, state.services.get(task.service_id))
+    return duties.get(task.id, NO_DUTIES).counts_listeners
+
+
+def _last_tasks(state: ClusterState, service_id: str) -> list[Task]:
+    """Return the tasks that are being replaced, if the service has no other that runs."""
+    pairs = successions(state, state.services.get(service_id))
+    if not pairs:
+        return []
+    tasks = state.tasks_of(service_id)
+    if any(task.kept or task.desired is task.status.state is TaskState.RUNNING for task in tasks):
+        return []
+    return [old for old, _ in pairs]
+
+
+def gap_tasks(state: ClusterState, service_id: str) -> list[Task]:
+    """Return the tasks for whose replacement the routes in front of the service hold their requests."""
+    return [
+        task
+        for task in _last_tasks(state, service_id)
+        if task.status.listeners and task.status.state not in (TaskState.COMPLETE, TaskState.FAILED)
+    ]
+
+
+def finishing_tasks(state: ClusterState, tasks: Iterable[Task]) -> frozenset[str]:
+    """Return the IDs of the retired tasks that stay in their stack's load balancers until they stop.
+
+    A request that began before the hold may still have to connect to them.
+    """
+    retired = {
+        task.service_id
+        for task in tasks
+        if task.desired is TaskState.SHUTDOWN and task.status.state is TaskState.RUNNING
+    }
+    last = (task for service_id in retired for task in _last_tasks(state, service_id))
+    return frozenset(task.id for task in last if _can_count(state, task) and task.status.listeners != 0)
