@@ -168,9 +168,12 @@ class Session:
         silence = asyncio.get_running_loop().time() - self._last_received
         return self.connected and silence <= self._heartbeat_period + LATE_REPLY
 
-    def report_applied(self, seq: int, busy: tuple[str, ...] = ()) -> None:
+    def report_applied(
+        self, seq: int, busy: tuple[str, ...] = (), *, transferring: tuple[str, ...] = ()
+    ) -> None:
         """Report that this session's network tables up to `seq` are in effect; see `m.Applied`."""
-        applied = m.Applied(seq=max(seq, self._applied.seq), busy=busy)  # sequence numbers are per session
+        seq = max(seq, self._applied.seq)  # sequence numbers are per session
+        applied = m.Applied(seq=seq, busy=busy, transferring=transferring)
         if self.connected and applied != self._applied:
             self._applied = applied
             self._report_due.set()

@@ -147,6 +147,8 @@ class Applied(msgspec.Struct, frozen=True, kw_only=True, tag="applied"):
     """IDs of the tasks that get no new requests from the node's proxy, but have some in progress. The
     task of a `RouteGap` is among them while the routes in front of it do.
     """
+    transferring: tuple[str, ...] = ()
+    """Those of them with an upload or a download of known length that makes progress."""
 
 
 class StatusBatch(msgspec.Struct, frozen=True, kw_only=True, tag="statuses"):

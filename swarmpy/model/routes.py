@@ -11,6 +11,8 @@ CANARY_SUFFIX = ".canary"
 """Ends the name of the backend for a route's canary tasks."""
 NO_REQUESTS, ALL_REQUESTS = -1, 101
 """Shares that, unlike 0 and 100, also apply to previews and to sticky clients."""
+TRANSFER_STALL = 30.0
+"""Seconds without progress after which an upload or a download no longer keeps its task running."""
 STREAM_GRACE = 2.0
 """Seconds for which a response without a length may go on once its route has no task. It may be a page that
 is being generated, or a stream that never ends.
@@ -50,6 +52,8 @@ class Backend:
     """The versions whose pages get their own assets, if there are several. One may have no server yet."""
     standby: tuple[Server, ...] = ()
     """Replaced tasks, which get only the requests for their version's assets."""
+    held_until: float = 0.0
+    """Until when, on the event loop's clock, new requests wait for a service behind the route; or 0."""
 
     @property
     def pools(self) -> dict[str, tuple[Server, ...]]:

@@ -131,6 +131,13 @@ class Site:
                 ("Set-Cookie", f"c{n}={'x' * 3900}") for n in range(int(request.query.get("cookies", 0)))
             ]
             return web.Response(text=PAGE, content_type="text/html", headers=cookies)
+        if request.path == "/download":
+            await (stream := web.StreamResponse(headers={"Content-Length": "100000"})).prepare(request)
+            self.entered.set()
+            while not self.release.is_set():
+                await stream.write(b"" if "stalls" in request.query else b"x")
+                await asyncio.sleep(0.05)
+            return stream
         if request.path == "/events":
             headers = {"Content-Type": request.query.get("type", "text/event-stream")}
             await (stream := web.StreamResponse(headers=headers)).prepare(request)

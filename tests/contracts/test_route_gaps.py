@@ -6,15 +6,15 @@ import contextlib
 import socket
 import ssl
 import time
+from dataclasses import replace
 
 import aiohttp
 import pytest
 
 from swarmpy.features.routes.adapter.proxy import runtime
-from swarmpy.features.routes.adapter.proxy.config import WORKER_SOCKET
 from swarmpy.model.routes import Certificates
 from swarmpy.model.streams.access_log import HELD_TOO_LONG, NO_TASK
-from tests.contracts.proxy_site import DEAD, REMOTE, REMOTE_ADDRESS, self_signed
+from tests.contracts.proxy_site import DEAD, REMOTE, REMOTE_ADDRESS, Reply, config, self_signed
 from tests.contracts.test_routes import AT_ONCE, A, both, outcomes, root, site
 
 __all__ = ["site"]
@@ -148,18 +148,50 @@ async def test_what_the_proxy_answers_itself_does_not_wait(site):
 
 @root
 @versions
-async def test_a_request_whose_client_has_left_is_not_passed_on(site, version):
+@pytest.mark.parametrize(
+    ("size", "others"), [(1, {}), (100_000, {}), (100_000, OTHER)], ids=["small", "large", "reload"]
+)
+async def test_a_request_whose_client_has_left_is_not_passed_on(site, version, size, others):
     await site.apply({"a.test": ""}, certificates())
-    client = asyncio.create_task(site.curl("https://a.test/die", version, "-d", "x", "-m", "2"))
+    options = (version, "-H", "Expect:", "-d", "x" * size)
+    leaving = await site.start_curl("https://a.test/die", *options)
+    staying = asyncio.create_task(site.curl("https://a.test/", *options))
+    await until_open(site, 2)
+    await site.apply({"a.test": "", **others})
+    await until_open(site, 2)
+    await asyncio.sleep(0.3)  # for the rest of the body
+    leaving.terminate()
+    await leaving.communicate()
+    await site.apply({"a.test": "t1", **others})
+    assert (await staying).seen["size"] == size
+    entries = await until_logged(site, 2)
+    assert site.fatal == []
+    assert [(task, reason) for path, _, task, reason in entries if path == "/die"] == [
+        ("", "the client left")
+    ]
+
+
+@root
+@pytest.mark.parametrize("balanced", [False, True])
+async def test_a_waiting_client_is_recognized_over_ipv6_and_behind_a_load_balancer(site, balanced):
+    await site.apply({A: ""}, proxy_protocol=("127.0.0.1",))
+    if balanced:  # the header names a client that the kernel does not know
+        held = asyncio.create_task(post_through_balancer(site))
+    else:
+        held = asyncio.create_task(site.curl("http://a.test", "-d", "x", to="[::1]"))
     await until_open(site, 1)
-    assert (await client).status == 0
-    notices = "Version: 2." in " ".join(await runtime.ask(site.directory / WORKER_SOCKET, "show info"))
-    if notices:  # newer versions often find out only while they pass it on
-        assert (await until_logged(site, 1))[0][3] == "the client left"
-    await site.apply({"a.test": "t1"})
-    await until_logged(site, 1)
-    assert (await site.curl("https://a.test")).task == "t1"
-    assert len(site.fatal) <= (0 if notices else 1)
+    await asyncio.sleep(0.2)
+    await site.apply({A: "t1"}, proxy_protocol=("127.0.0.1",))
+    assert (await held).status == 200
+
+
+async def post_through_balancer(site):
+    (client := site.socket()).connect(("127.0.0.1", 80))
+    reader, writer = await asyncio.open_connection(sock=client)
+    with contextlib.closing(writer):
+        writer.write(b"PROXY TCP4 192.0.2.7 192.0.2.8 1234 80\r\n")
+        writer.write(b"POST / HTTP/1.1\r\nHost: a.test\r\nContent-Length: 1\r\n\r\nx")
+        return Reply(int((await reader.readline()).split()[1]))
 
 
 @root
@@ -218,6 +250,107 @@ async def test_after_a_burst_the_proxy_closes_idle_connections_before_the_task_d
                 client.sendall(b"GET / HTTP/1.1\r\nHost: a.test\r\n\r\n")
             async with asyncio.timeout(TIMEOUT):
                 assert {await closed_by.get() for _ in range(burst.parties)} == {"proxy"}
+
+
+# ---------------------------------------------------------------- gaps behind a route
+
+
+async def hold(site, routes, seconds=60):
+    """Apply `routes` with a hold on the first."""
+    plain = config(routes)
+    first = replace(plain.backends[0], held_until=asyncio.get_running_loop().time() + seconds)
+    held = replace(plain, backends=(first, *plain.backends[1:]))
+    await site.proxy.apply(getattr(site, "namespace", ""), held)
+    return first.name
+
+
+@both
+@pytest.mark.parametrize("others", [{}, OTHER], ids=["map", "reload"])
+@pytest.mark.parametrize("route", [A, f"{A},sticky=true"])
+async def test_a_held_route_keeps_its_streams_and_counts_no_failure(site, route, others):
+    routes = {route: "t1", "c.test,tls=off": "t2"}
+    await site.apply(routes)
+    websocket = await site.websocket()
+    name = await hold(site, routes)
+    held = asyncio.create_task(site.get("a.test"))
+    assert (await site.get("c.test")).task == "t2"
+    await asyncio.sleep(0.2)
+    await hold(site, routes | others)
+    await asyncio.sleep(0.3)
+    assert (held.done(), websocket.done(), await site.proxy.busy_pools()) == (False, False, set())
+    pool = (await site.proxy.pool_counters())[name]
+    assert not pool.is_vacant
+    assert not any(one.waiting or one.total.failures for one in pool.tasks.values())
+    await site.apply(routes | others)
+    assert ((await held).task, websocket.done()) == ("t1", False)
+    await until_ended(site, websocket, {route: ""})
+
+
+@both
+@pytest.mark.parametrize("others", [{}, OTHER], ids=["map", "reload"])
+async def test_a_held_route_is_busy_until_its_running_requests_end(site, others):
+    await site.apply({A: "t1"})
+    slow = asyncio.create_task(site.get("a.test", "/slow"))
+    await site.entered.wait()
+    name = await hold(site, {A: "t1", **others})
+    assert await site.proxy.busy_pools() == {name}
+    site.release.set()
+    assert ((await slow).task, await site.proxy.busy_pools()) == ("t1", set())
+
+
+@both
+@pytest.mark.parametrize(("timeout", "seconds"), [("5m", 1), ("1s", 300)], ids=["gap", "request"])
+async def test_requests_are_passed_on_after_the_timeout_without_the_daemon(site, timeout, seconds):
+    await hold(site, {f"{A},hold-timeout={timeout}": "t1"}, seconds)
+    assert (await site.get("a.test")).task == "t1"
+
+
+@root
+async def test_a_request_is_passed_on_if_the_queue_of_a_held_route_is_full(site, monkeypatch):
+    monkeypatch.setattr("swarmpy.features.routes.adapter.proxy.config.MAX_HELD_PER_ROUTE", 1)
+    await hold(site, {A: "t1"})
+    first = asyncio.create_task(site.get("a.test"))
+    await until_open(site, 1)
+    assert ((await site.get("a.test")).task, first.done()) == ("t1", False)
+    await site.apply({A: "t1"})
+    assert (await first).task == "t1"
+
+
+# ---------------------------------------------------------------- long transfers
+
+
+@root
+@versions
+@pytest.mark.parametrize(
+    ("kind", "counts"),
+    [
+        ("upload", True),
+        ("download", True),
+        ("download?stalls", False),
+        ("slow", False),
+        ("events?type=text/plain", False),
+    ],
+)
+async def test_only_a_moving_body_of_known_length_is_a_transfer(
+    site, tmp_path, monkeypatch, version, kind, counts
+):
+    monkeypatch.setattr("swarmpy.features.routes.adapter.proxy.sessions.TRANSFER_INTERVAL", 0)
+    monkeypatch.setattr("swarmpy.features.routes.adapter.proxy.sessions.TRANSFER_STALL", 0.01)
+    (upload := tmp_path / "upload").write_bytes(b"x" * 9_000_000)
+    options = ("-H", "Expect:", "--limit-rate", "300k", "-T", str(upload)) if kind == "upload" else ()
+    await site.apply({"a.test": "t1"}, certificates())
+    client = await site.start_curl(f"https://a.test/{kind}", version, *options)
+    await until_open(site, 1)
+    await site.apply({"a.test": "t2"})
+    moved = 0
+    for _ in range(200 if counts else 8):
+        await asyncio.sleep(0.05)
+        moved += await site.proxy.transferring_tasks() == {"t1"}
+        if moved > 2:  # the first reading of a transfer counts as progress
+            break
+    assert (moved > 2, await site.proxy.busy_tasks()) == (counts, {"t1"})
+    client.terminate()
+    await client.communicate()
 
 
 # ---------------------------------------------------------------- streams

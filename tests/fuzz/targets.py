@@ -1563,7 +1563,7 @@ def proxy_replies(line: str) -> None:
         proxy_runtime.parse_servers,
         proxy_sessions.parse_sessions,
         proxy_sessions.parse_routed,
-        proxy_sessions.parse_marks,
+        proxy_sessions.parse_details,
     ):
         assert len(parse([line])) <= 1
     assert len(proxy_runtime.parse_weights([line])) <= 1

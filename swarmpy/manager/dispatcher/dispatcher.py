@@ -226,6 +226,7 @@ class Dispatcher:
             case m.Applied():
                 session.networks.acknowledge(message.seq)
                 session.networks.busy_tasks = frozenset(message.busy)
+                session.networks.transferring_tasks = frozenset(message.transferring)
                 self._gaps.update(self._state())
                 if self._drains:
                     self._wake_all()

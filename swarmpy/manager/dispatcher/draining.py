@@ -15,7 +15,7 @@ from swarmpy.manager.dispatcher.table_cache import NetworkSync
 from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import Task
 from swarmpy.plan.http_routes.gaps import awaits_count
-from swarmpy.plan.network import draining
+from swarmpy.plan.network import draining, transfers
 from swarmpy.plan.orchestrator.drain_delay import ACK_TIMEOUT, drain_delay
 from swarmpy.ports import Clock
 from swarmpy.state.cluster_state import ClusterState
@@ -75,8 +75,20 @@ class DrainTracker:
             timeout = draining.request_timeout(state, task)
             seconds = max(seconds, draining.remaining_request_wait(now, entry, timeout))
         if seconds <= 0:
+            seconds = self._transfer_wait(now, state, entry, task)
+        if seconds <= 0:
             del self._draining_tasks[task.id]
         return seconds
+
+    def _transfer_wait(
+        self, now: float, state: ClusterState, entry: draining.DrainingTask, task: Task
+    ) -> float:
+        """Return the seconds until the next check if the task goes on for its long transfers, or else 0."""
+        is_transferring = any(task.id in sync.transferring_tasks for _, sync in self._others())
+        if not is_transferring or not transfers.may_finish_transfers(state, task):
+            return 0.0
+        remaining = draining.remaining_request_wait(now, entry, draining.TRANSFER_TIMEOUT)
+        return min(remaining, draining.TRANSFER_CHECK_INTERVAL)
 
     def _unconfirmed_nodes(
         self, now: float, state: ClusterState, entry: draining.DrainingTask, task: Task

@@ -114,6 +114,8 @@ class NetworkSync:
     """The cluster state version that the node's kernel is known to reflect."""
     busy_tasks: frozenset[str] = frozenset()
     """The draining tasks that still have requests from the node's proxy."""
+    transferring_tasks: frozenset[str] = frozenset()
+    """See `Applied.transferring`."""
     _awaited: tuple[str, ...] = ()
     _gap_tasks: tuple[str, ...] = ()
     _in_progress: frozenset[str] = frozenset()

@@ -25,6 +25,10 @@ REQUEST_TIMEOUT = 30.0
 """Seconds after the last acknowledgement for which requests through a route may delay the stop signal."""
 GAP_REQUEST_TIMEOUT = 15.0
 """The same while the service has no other task. New requests are being held, by default for twice as long."""
+TRANSFER_TIMEOUT = 600.0
+"""The same for uploads and downloads that make progress (see `transfers`)."""
+TRANSFER_CHECK_INTERVAL = 1.0
+"""Seconds between checks that nothing has begun to wait for a task that runs only for those."""
 COUNT_TIMEOUT = 5.0
 """Seconds to wait for the listener count of a task behind a route, which decides whether routes hold."""
 CLOCK_TOLERANCE = 0.001

@@ -46,7 +46,9 @@ class Node:
             network=self.source,
             state=LocalState(),
             peers=SimpleNamespace(responsive=frozenset()),
-            session=SimpleNamespace(is_responsive=True, report_applied=lambda *ack: self.acks.append(ack)),
+            session=SimpleNamespace(
+                is_responsive=True, report_applied=lambda *ack, **_: self.acks.append(ack)
+            ),
         )
         self.routes = RouteProxy(self.agent, self.proxy)
 

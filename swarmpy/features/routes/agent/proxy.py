@@ -21,6 +21,7 @@ from swarmpy.agent.poll_interval import drift_throttle
 from swarmpy.features.routes.agent import access_log
 from swarmpy.features.routes.agent.certificates import CertificateCache
 from swarmpy.features.routes.agent.task_traffic import TaskHistory
+from swarmpy.features.routes.plan import holds
 from swarmpy.features.routes.port.proxy import Proxy, ProxyError, ProxyHost
 from swarmpy.model import messages as m
 from swarmpy.model.calls import Empty
@@ -69,6 +70,7 @@ class RouteProxy(AgentPart):
         self._configured = asyncio.Event()
         self._has_findings = False
         self._busy = frozenset[str]()
+        self._gaps: tuple[holds.Gap, ...] = ()
         self._seq = self._session_number = 0
         self._wake = asyncio.Event()
         self._interval = CHECK_INTERVAL
@@ -93,6 +95,7 @@ class RouteProxy(AgentPart):
                 self._seq = 0
                 self._session_number += 1
             case m.NetworkUpdates():
+                self._gaps = holds.follow_gaps(asyncio.get_running_loop().time(), self._gaps, message.gaps)
                 self.changed()
             case m.RouteCertificates():
                 complete = self._cache.update(message)
@@ -164,16 +167,21 @@ class RouteProxy(AgentPart):
             and not proxy.is_running()
         ):
             return  # the reconciler has yet to create the namespace
-        busy = frozenset[str]()
+        busy = transferring = frozenset[str]()
         try:
             if table is not None:
-                unusable = await proxy.apply(
-                    self._network.ports.overlay.namespace(table.id), self._config(table)
-                )
+                now = asyncio.get_running_loop().time()
+                gaps = self._gaps
+                config = holds.with_holds(now, self._config(table), gaps)
+                unusable = await proxy.apply(self._network.ports.overlay.namespace(table.id), config)
                 self._report(
                     *(f"cannot use the certificate of {host}: {why}" for host, why in unusable.items())
                 )
                 busy = self._busy = await proxy.busy_tasks()
+                if busy:
+                    transferring = busy & await proxy.transferring_tasks()
+                if gaps:
+                    busy |= holds.awaited_tasks(now, config, gaps, await proxy.busy_pools())
                 self._configured.set()
             elif self._network.complete:
                 await self._partition.check(proxy, None)
@@ -190,7 +198,7 @@ class RouteProxy(AgentPart):
             if proxy.is_running():  # it may still use the tasks; without a process, none need wait for it
                 return
         if seq and session == self._session_number:
-            self._on_applied(seq, tuple(sorted(busy)))
+            self._on_applied(seq, tuple(sorted(busy)), transferring=tuple(sorted(transferring)))
 
     def _config(self, table: NetworkTable) -> ProxyConfig:
         from swarmpy.features.routes.plan.proxy import proxy_config

@@ -38,6 +38,9 @@ class Proxy(Protocol):
         just been lost. A host without a certificate gets an untrusted one. Returns the hosts whose
         certificates were left out as unusable, each with the reason.
 
+        A route with `held_until` holds new requests too, but ends no stream. It passes them on at that time,
+        even if the calls have stopped, and at once if there is no room for them.
+
         With `config.refusing`, new connections are refused at once, and a later call resets the open ones and
         drops their held requests. The refusal ends by itself if the calls stop.
         """
@@ -50,6 +53,12 @@ class Proxy(Protocol):
 
     async def busy_tasks(self) -> frozenset[str]:
         """Return the IDs of the tasks that are no longer servers but still have requests in progress."""
+
+    async def transferring_tasks(self) -> frozenset[str]:
+        """Return those of them whose upload or download of known length moved within TRANSFER_STALL."""
+
+    async def busy_pools(self) -> frozenset[str]:
+        """Return the pools of held routes whose tasks have requests in progress, other than streams."""
 
     async def counters(self) -> Mapping[str, Versions]:
         """Return the totals by service name. They only grow, until the service has no route or `stop`."""

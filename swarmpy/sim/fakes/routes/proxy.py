@@ -24,6 +24,8 @@ from swarmpy.model.streams.traffic import (
 )
 
 POLL_INTERVAL = 0.1
+TRANSFER_PATH = "/download"
+"""Requests for this path are transfers of known length."""
 
 
 class SimProxy:
@@ -84,6 +86,16 @@ class SimProxy:
         entries = self._in_progress + self._streams
         standby = {server.task_id for backend in self._backends() for server in backend.standby}
         return frozenset(entry.task_id for entry in entries if entry.task_id) - self._servers() - standby
+
+    async def transferring_tasks(self) -> frozenset[str]:
+        """See `Proxy.transferring_tasks`."""
+        transfers = {entry.task_id for entry in self._in_progress if entry.path == TRANSFER_PATH}
+        return await self.busy_tasks() & (transfers - self.hanging)
+
+    async def busy_pools(self) -> frozenset[str]:
+        """See `Proxy.busy_pools`."""
+        backends = (self._match(entry.host, entry.path) for entry in self._in_progress)
+        return frozenset(backend.name for backend in backends if backend and backend.held_until)
 
     def _servers(self) -> set[str]:
         return {server.task_id for pool in self._pools().values() for server in pool}
@@ -158,7 +170,7 @@ class SimProxy:
             if self.config and self.config.refusing:
                 raise ConnectionResetError
             task_id, is_canary = self._pick(backend, preview=preview)
-            if task_id or clock() >= began + backend.route.hold_timeout:
+            if (task_id and clock() >= backend.held_until) or clock() >= began + backend.route.hold_timeout:
                 return backend, task_id, is_canary
             await asyncio.sleep(POLL_INTERVAL)
         return None, "", False

@@ -3,6 +3,8 @@
 A backend without a task holds its requests (requests.lua). Its backup server RESUME takes those that cannot
 wait where they are: after a task has refused them, and in a worker that a reload has replaced. It leads to
 the same backend of the current worker, where they skip the options and wait again.
+
+A backend with tasks holds its requests until its time in HOLDS_FILE, for a service behind the route.
 """
 
 from __future__ import annotations
@@ -16,6 +18,8 @@ from swarmpy.model.routes import Backend, Server
 
 RESUME = "resume"
 """The name of the backup server, and of the frontend and socket that it leads to."""
+HOLDS_FILE = "holds.map"
+"""By backend, when its hold ends, in ms since the epoch. It changes at run time."""
 ENDLESS, UNBOUNDED = 2, 1
 """Marks of responses: a WebSocket or event stream, and any other without a length. They are set as a
 session's nice value, the one thing that a rule can set and `show sess` prints.
@@ -84,13 +88,14 @@ def render(backend: Backend, settings: Settings, directory: str) -> Iterator[str
         for user, _, password in (entry.partition(":") for entry in route.basic_auth):
             yield f" user {word(user)} password '{word(password)}'"
     resumed = "{ var(txn.hops) -m found }"
+    held = f"{{ be_name,map_str_int({directory}/{HOLDS_FILE}),sub(txn.start) -m int gt 0 }}"
     for pool, servers in backend.pools_with_standby.items():
         yield f"backend {pool}"
         yield f" description {word(route.address)} {word(route.protocol)}"
         yield f" timeout server {route.idle_timeout:d}s"
         yield f" timeout tunnel {max(route.idle_timeout, MIN_TUNNEL_TIMEOUT):d}s"
         if route.hold_timeout:
-            yield from with_lua(_hold(route, f" if {resumed} {_VACANT}"))
+            yield from with_lua(_hold(route, f" if {resumed} {_VACANT} or {resumed} {held}"))
         yield f" http-request allow if {resumed}"
         yield from _restrictions(backend, settings, has_table=pool == name)
         yield _await_small_body(route)
@@ -98,7 +103,7 @@ def render(backend: Backend, settings: Settings, directory: str) -> Iterator[str
         if backend.canary and pool != name:
             yield from _canary_headers(backend, backend.canary.version)
         if route.hold_timeout:
-            yield f" http-request allow unless {_VACANT}"
+            yield f" http-request allow unless {_VACANT} or {held}"
             yield from with_lua([*_hold(route), *_resume_server(route, directory)])
         yield from with_lua(_unanswered(route))
         yield " use-server %[var(txn.server)] if { var(txn.server) -m found }"

@@ -13,7 +13,7 @@ from importlib import resources
 
 from swarmpy.features.routes.adapter.proxy import access_log, versions
 from swarmpy.features.routes.adapter.proxy import backends as route_backends
-from swarmpy.features.routes.adapter.proxy.backends import RESUME, cookie_name, stream_marks
+from swarmpy.features.routes.adapter.proxy.backends import HOLDS_FILE, RESUME, cookie_name, stream_marks
 from swarmpy.features.routes.adapter.proxy.syntax import TLS, page, with_lua, word
 from swarmpy.model.labels.routes import (
     ANY_HOST,
@@ -50,8 +50,11 @@ _SEPARATORS = 4 * MAX_HEADERS + 2
 """Bytes of the headers' colons, spaces and line ends, at most. `req.len` does not count them."""
 _SCRIPT = resources.files(__package__).joinpath(SCRIPT_FILE).read_text()
 _IS_HOST = "-m reg '^[][A-Za-z0-9._:-]+$'"
-_RESUME_STATE = " unique-id-format %b/%[var(txn.start)]/{hops}/%[var(txn.last,0)]"
-"""What RESUME gets in the PROXY protocol header."""
+_RESUME_STATE = " unique-id-format %b/%[var(txn.start)]/{hops}/%[var(txn.last,0)]/%[var(sess.peer)]"
+"""What RESUME and HANDOVER send in the PROXY protocol header. HAProxy allows 128 bytes."""
+_INHERIT_PEER = " tcp-request session set-var(sess.peer) fc_pp_unique_id,field(5,/)"
+_OWN_PEER = " tcp-request session set-var-fmt(sess.peer) %[fc_src,bytes(0,4),hex]:%[fc_src_port]"
+"""The remote end of the client's TCP connection, by which requests.lua asks the kernel about it."""
 _NO_RETRY = " http-request disable-l7-retry if { var(txn.last) -m found }"
 
 HANDOVER = "handover"
@@ -75,10 +78,16 @@ def _words(texts: Iterable[str]) -> str:
 
 
 def render(
-    config: ProxyConfig, directory: str, certificates: Mapping[str, str], thumbprint: str, *, ipv6: bool
+    config: ProxyConfig,
+    directory: str,
+    certificates: Mapping[str, str],
+    thumbprint: str,
+    *,
+    ipv6: bool,
+    epoch: float = 0.0,
 ) -> Rendered:
     """Render the files for `directory`. `certificates` has each host's file, named for its content, and
-    under ANY_HOST the one for all other names.
+    under ANY_HOST the one for all other names. See `holds` for `epoch`.
     """
     routes = [backend.route for backend in config.backends]
     canaries = [backend for backend in config.backends if backend.canary]
@@ -122,6 +131,7 @@ def render(
     generation = hashlib.sha256("\n".join(structure).encode()).hexdigest()[:16]
     files[SHARES_FILE] = "".join(f"{word(name)} {share:d}\n" for name, share in shares(config).items())
     files[versions.MAP_FILE] = "".join(f"{name} {one}\n" for name, one in versions.entries(config).items())
+    files[HOLDS_FILE] = "".join(f"{name} {end}\n" for name, end in holds(config, epoch).items())
     files[MAIN_FILE] = "\n".join(["global", f" description {generation}", *lines, ""])
     return Rendered(files, generation)
 
@@ -129,6 +139,12 @@ def render(
 def shares(config: ProxyConfig) -> dict[str, int]:
     """Return the entries of SHARES_FILE."""
     return {backend.name: backend.share for backend in config.backends if backend.canary}
+
+
+def holds(config: ProxyConfig, epoch: float) -> dict[str, str]:
+    """Return the entries of HOLDS_FILE. `epoch` is the Unix time at which the event loop's clock was 0."""
+    held = (backend for backend in config.backends if backend.held_until)
+    return {word(pool): f"{(epoch + one.held_until) * 1000:.0f}" for one in held for pool in one.pools}
 
 
 def _route_map(backends: Iterable[Backend]) -> str:
@@ -157,6 +173,7 @@ def _globals(directory: str, settings: Settings) -> list[str]:
         f" tune.http.maxhdr {MAX_HEADERS}",
         f" setenv MAX_HELD {MAX_HELD}",
         f" setenv MAX_HELD_PER_ROUTE {MAX_HELD_PER_ROUTE}",
+        f" setenv HOLDS_FILE {directory}/{HOLDS_FILE}",
         *with_lua([f" lua-load {directory}/{SCRIPT_FILE}"]),
         *versions.global_lines(directory),
         f"ring {access_log.RING}",
@@ -195,6 +212,8 @@ def _listeners(settings: Settings, directory: str, *, ipv6: bool) -> Iterator[st
         yield f" bind unix@{directory}/run/{socket}.sock accept-proxy name {scheme}"
     for network in settings.proxy_protocol:
         yield f" tcp-request connection expect-proxy layer4 if {{ src {word(network)} }}"
+    yield _INHERIT_PEER
+    yield f"{_OWN_PEER} if {{ fc_src -m found }}"
     yield from access_log.directives()
     yield _RESUME_STATE.format(hops=0)
 
@@ -352,6 +371,7 @@ def _resume_frontend(directory: str) -> Iterator[str]:
     state = "fc_pp_unique_id,field({},/)".format
     yield f"frontend {RESUME}"
     yield f" bind unix@{directory}/run/{RESUME}.sock accept-proxy"
+    yield _INHERIT_PEER
     yield from access_log.directives("%[var(txn.path)]")
     yield _RESUME_STATE.format(hops="%[var(txn.hops,0)]")
     yield f" http-request set-var(txn.route) {state(1)},regsub([.]canary$,)"
@@ -380,4 +400,4 @@ def _handover_backend(directory: str) -> Iterator[str]:
     yield f" use-server tls if {TLS}"
     yield " use-server plain if TRUE"
     for name in ("plain", "tls"):
-        yield f" server {name} unix@{directory}/run/{name}.sock send-proxy-v2"
+        yield f" server {name} unix@{directory}/run/{name}.sock send-proxy-v2 proxy-v2-options unique-id"

@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
+import time
 from collections import Counter, deque
 from collections.abc import AsyncGenerator, Callable, Collection, Mapping
 from contextlib import aclosing, suppress
@@ -71,6 +72,8 @@ class HAProxy:
         self._retired: dict[int, set[runtime.ServerKey]] = {}
         """By worker, the servers that are no longer wanted but still have connections."""
         self._sessions = Sessions(self._process.socket)
+        self._epoch = 0.0
+        """See `files.holds`."""
         self._lost = frozenset[str]()
         self._refusal = Refusal()
         self._silent_since: float | None = None
@@ -86,6 +89,7 @@ class HAProxy:
                 await _in_thread(lambda: self._refusal.update(namespace, config.refused_ports))
             running = self._process.runs_in(namespace)
             if not running or self._written is None or self._written[0] != config:
+                self._epoch = time.time() - asyncio.get_running_loop().time()
                 self._written = await _in_thread(lambda: self._write(config))
             _, generation, stored = self._written
             if not running or await self._is_hung():
@@ -129,7 +133,9 @@ class HAProxy:
         stored = stored or certificates.load(process)
         ipv6 = os.path.exists("/proc/net/if_inet6")
         paths = certificates.with_placeholder(process, stored)
-        rendered = files.render(config, str(process.directory), paths, stored.thumbprint, ipv6=ipv6)
+        rendered = files.render(
+            config, str(process.directory), paths, stored.thumbprint, ipv6=ipv6, epoch=self._epoch
+        )
         for name, text in rendered.files.items():
             process.write(name, text.encode())
         return config, rendered.generation, stored
@@ -258,6 +264,7 @@ class HAProxy:
             for pool, servers in backend.pools_with_standby.items()
             for server in servers
         }
+        await self._set_map(current, backends.HOLDS_FILE, files.holds(config, self._epoch))
         retired = {current: await self._set_servers(current, wanted, config)}
         for pid in await self._workers():
             if pid != current:
@@ -266,10 +273,10 @@ class HAProxy:
         self._synced = (config, current)
         self._retired = retired
 
-    async def _set_versions(self, pid: int, config: ProxyConfig) -> None:
-        path = str(self._process.directory / versions.MAP_FILE)
+    async def _set_map(self, pid: int, name: str, entries: Mapping[str, str]) -> None:
+        path = str(self._process.directory / name)
         present = runtime.parse_map(await runtime.ask_worker(self._process.socket, pid, [f"show map {path}"]))
-        for command in versions.commands(path, present, versions.entries(config)):
+        for command in versions.commands(path, present, entries):
             await runtime.ask_worker(self._process.socket, pid, [command])  # one may fill a line
 
     async def _set_servers(
@@ -301,7 +308,7 @@ class HAProxy:
             if not present.get(key):
                 additions.append(f"enable server {'/'.join(key)}")
         replies = await run(*additions)
-        await self._set_versions(pid, config)
+        await self._set_map(pid, versions.MAP_FILE, versions.entries(config))
         commands = _weight_commands(weights, wanted)
         commands += await self._share_commands(pid, shares)
         for key in sorted(present.keys() - wanted.keys()):
@@ -336,6 +343,20 @@ class HAProxy:
             if retired:
                 busy |= retired & await self._busy_servers(pid)
         return frozenset(server.rpartition(".")[0] for _, server in busy)
+
+    async def transferring_tasks(self) -> frozenset[str]:
+        """See `Proxy.transferring_tasks`."""
+        servers = await self._sessions.transferring_servers(self._retired)
+        return frozenset(server.rpartition(".")[0] for _, server in servers)
+
+    async def busy_pools(self) -> frozenset[str]:
+        """See `Proxy.busy_pools`."""
+        held = files.holds(self._synced[0], self._epoch) if self._synced else {}
+        busy: set[str] = set()
+        if held:
+            for pid in await self._workers():
+                busy |= await self._sessions.busy_pools(pid, held.keys() - busy)
+        return frozenset(busy)
 
     # ------------------------------------------------------------ reports
 

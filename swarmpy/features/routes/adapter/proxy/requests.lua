@@ -3,6 +3,9 @@
 local POLL_MS, CLOCK_TOLERANCE_MS = 100, 20
 local MAX_HELD = tonumber(os.getenv("MAX_HELD"))
 local MAX_HELD_PER_ROUTE = tonumber(os.getenv("MAX_HELD_PER_ROUTE"))
+local HOLDS = Map.new(os.getenv("HOLDS_FILE"), Map._str)
+local MAX_SOCKET_LIST = 4000000 -- bytes, or about 25,000 sockets
+local ENOENT = 2
 local PAGE = "<!doctype html><title>%s</title><h1>%s</h1><p>%s</p>"
 
 -- The clock of `txn.start`. That of `core.now` falls behind it whenever the process is stalled.
@@ -46,19 +49,78 @@ local function count(counts, backend)
   counts[backend] = (counts[backend] or 0) + 1
 end
 
--- Waits until the backend has a task, for at most `seconds` since the request began. It also returns in a
--- worker that a reload has replaced, whose backup server then passes the request to the new one.
+-- Adds the remote ends of the kernel's established connections to `peers`. Returns false if there are too
+-- many to read. HAProxy serves nothing meanwhile, so only the end of a wait may call this.
+local function read_peers(peers)
+  for _, name in ipairs({ "tcp", "tcp6" }) do
+    local file, _, errno = io.open("/proc/self/net/" .. name)
+    if file then
+      local text = file:read(MAX_SOCKET_LIST)
+      file:close()
+      if not text or #text == MAX_SOCKET_LIST then
+        return false
+      end
+      text:gsub("\n *%d+: %x+:%x+ (%x%x%x%x%x%x%x%x)%x*:(%x+) 01 ", function(word, port)
+        local address = string.unpack(">I4", string.pack("=I4", tonumber(word, 16)))
+        peers[("%08X:%d"):format(address, tonumber(port, 16))] = true
+      end)
+    elseif name == "tcp" or errno ~= ENOENT then -- a kernel may lack IPv6
+      return false
+    end
+  end
+  return true
+end
+
+-- HAProxy stops reading when a request fills its buffer, and then misses a close that the kernel has seen.
+-- Requests that are released together share one list of connections, which must be newer than `since`.
+-- The kernel may skip a connection while others close, so only one that is absent twice has ended.
+local open = { at = 0 }
+
+local function has_left(txn, since)
+  local peer, method = txn:get_var("sess.peer"), txn.sf:method()
+  if method == "GET" or method == "HEAD" or not (peer and peer:find("^%x+:%d+$")) then
+    return false
+  end
+  if open.at <= since or open.at > now_ms(txn) then
+    open = { at = now_ms(txn), peers = {}, reads = 0 }
+  end
+  local list = open
+  while not list.peers[peer] and list.reads < 2 and not list.is_partial do
+    list.is_partial = not read_peers(list.peers) or list.is_partial
+    list.reads = list.reads + 1
+  end
+  return not list.peers[peer] and not list.is_partial
+end
+
+local function is_vacant(txn)
+  return txn.f:be_conn_free() >= 0
+end
+
+local function has_gap_behind(txn, backend)
+  return now_ms(txn) < (tonumber(HOLDS:lookup(backend) or "") or 0)
+end
+
+-- Waits until the backend has a task and no gap behind it, for at most `seconds` since the request began. A
+-- request that cannot wait is passed on if there is a task. The action also returns in a worker that a reload
+-- has replaced, whose backup server then passes the request to the new one.
 core.register_action("hold", { "http-req" }, function(txn, seconds)
   local backend, deadline = txn.f:be_name(), txn:get_var("txn.start") + tonumber(seconds) * 1000
   advance()
   if held(ALL) >= MAX_HELD or held(backend) >= MAX_HELD_PER_ROUTE then
-    return unavailable(txn, "hold-limit")
+    if is_vacant(txn) then
+      unavailable(txn, "hold-limit")
+    end
+    return
   end
   count(last_second, backend)
   txn:set_var("txn.reason", "left") -- stays if HAProxy drops the action
-  local counted_in
-  while txn.f:be_conn_free() >= 0 and txn.f:stopping() == 0 do
-    if now_ms(txn) >= deadline then
+  local counted_in, slept_at
+  while is_vacant(txn) or (has_gap_behind(txn, backend) and now_ms(txn) < deadline) do
+    if txn.f:stopping() ~= 0 then
+      txn:set_var("txn.server", "resume")
+      break
+    end
+    if now_ms(txn) >= deadline and is_vacant(txn) then
       return unavailable(txn, "hold-timeout")
     end
     advance()
@@ -66,9 +128,12 @@ core.register_action("hold", { "http-req" }, function(txn, seconds)
       counted_in = second
       count(this_second, backend)
     end
+    slept_at = now_ms(txn)
     core.msleep(POLL_MS)
   end
-  txn:unset_var("txn.reason")
+  if not (slept_at and has_left(txn, slept_at)) then
+    txn:unset_var("txn.reason")
+  end
 end, 1)
 
 -- Answers a request whose task's connection has ended without a response. HAProxy itself would close the
