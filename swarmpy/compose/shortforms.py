@@ -155,7 +155,10 @@ def file_mode(node: Node, path: str, context: Context) -> int | str:
         return text
     if type(node.value) is int and 0 <= node.value < 2**32:
         if node.value > 7 and not text.startswith("0"):
-            context.warn(node.where, f"{path} is decimal and means 0{node.value:o}; write 0{text} for octal")
+            advice = f"write 0{node.value:o} to keep that"
+            if re.fullmatch(r"[0-7]{1,4}", text):
+                advice = f"write 0{text} for octal, or 0{node.value:o} to keep that"
+            context.warn(node.where, f"{path} is decimal and means 0{node.value:o}; {advice}")
         return node.value
     if not re.fullmatch(r"(?:0o)?[0-7]{1,5}", text):
         raise ComposeError(
