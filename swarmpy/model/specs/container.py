@@ -2,12 +2,24 @@
 
 from __future__ import annotations
 
+import posixpath
 from typing import Any
 
 import msgspec
 
 from swarmpy.model.specs.base import SECOND, Int64, Spec, UInt32
 from swarmpy.model.specs.files import ConfigFile, FileReference, SecretFile
+
+SYSTEM_FILES = frozenset(
+    {
+        f"/etc/{name}"
+        for name in ("localtime", "timezone", "TZ", "machine-id", "os-release", "passwd", "group")
+    }
+    | {f"/etc/{name}" for name in ("hostname", "hosts", "resolv.conf", "nsswitch.conf")}
+    | {"/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/var/lib/dbus/machine-id"}
+    | {"/dev/null", "/dev/random", "/dev/urandom", "/dev/zero"}
+)
+"""Single files of a node's system, which Compose files often mount without `:ro`. None is a socket."""
 
 
 class Healthcheck(Spec, frozen=True):
@@ -67,6 +79,15 @@ class Mount(Spec, frozen=True):
     bind_options: BindOptions | None = None
     volume_options: VolumeOptions | None = None
     tmpfs_options: TmpfsOptions | None = None
+
+    @property
+    def may_store_data(self) -> bool:
+        """Whether a task may keep data in it. Permissions depend on `read_only` instead."""
+        if self.read_only or self.type == "tmpfs":
+            return False
+        source = posixpath.normpath(self.source)
+        is_time_zone = source.startswith("/usr/share/zoneinfo/") and self.target == "/etc/localtime"
+        return source not in SYSTEM_FILES and not is_time_zone
 
 
 class DNSConfig(Spec, frozen=True):

@@ -85,7 +85,7 @@ def _may_overlap(old: Task, new: Task) -> bool:
     """Return whether the tasks share nothing that only one may have: storage, a host's port or a device."""
     mounts = (*old.view.container.mounts, *new.view.container.mounts)
     return not (
-        any(mount.type != "tmpfs" and not mount.read_only for mount in mounts)
+        any(mount.may_store_data for mount in mounts)
         or _has_host_port(new)
         or len(cluster_attachments(new.view.networks)) < len(new.view.networks)  # the host's network
         or any(not attachment.addresses for attachment in new.networks)

@@ -65,7 +65,7 @@ def start_time(state: ClusterState, slot: Slot, task: Task) -> tuple[int | None,
 
 def _is_stuck_without_data(state: ClusterState, task: Task) -> bool:
     """Return whether a sick node may never stop the task, which writes to nothing that its successor uses."""
-    writes = any(mount.type != "tmpfs" and not mount.read_only for mount in task.view.container.mounts)
+    writes = any(mount.may_store_data for mount in task.view.container.mounts)
     return bool(task.slot) and not (writes or task.job) and sickness.is_sick(state.nodes.get(task.node_id))
 
 

@@ -160,6 +160,23 @@ def hold_briefly(site):
     site.submit(c.ReleaseVolume(names=("data",), node_id=node, holder="import"))
 
 
+@pytest.mark.parametrize(
+    ("source", "is_undone"),
+    [
+        ("/etc/localtime", True),
+        ("/usr/share/zoneinfo/Europe/Oslo", True),
+        ("/etc", False),
+        ("/var/log", False),
+        ("/srv/app.db", False),
+    ],
+)
+def test_only_a_system_file_may_be_writable_beside_the_copied_data(source, is_undone):
+    site = Forge()
+    site.mounts = [VOLUME, {"Type": "bind", "Source": source, "Target": "/etc/localtime"}]
+    site.begin_trial().fail()
+    assert (site.checkpoint.phase == "restoring") == is_undone
+
+
 def add_a_bind(site):
     site.mounts = [VOLUME, BIND | {"Target": "/sockets"}]
     site.push("app:3")

@@ -47,7 +47,7 @@ def of_task(state: ClusterState, checkpoint: Checkpoint, task: Task) -> str:
     if task.node_id != checkpoint.node_id:
         return "the new version ran on another node"
     written = [name for name, one in task_volumes(state, task, task.node_id).items() if one.writable]
-    written += [one.source for one in task.view.container.mounts if one.type == "bind" and not one.read_only]
+    written += [one.source for one in task.view.container.mounts if one.type == "bind" and one.may_store_data]
     for source in written:
         if source not in checkpoint.volumes:  # it may hold a socket, or the other half of the migration
             return f"the new version also writes to {source}, which has no copy"

@@ -106,7 +106,7 @@ def _task_obstacle(state: ClusterState, service: Service, task: Task, ejection: 
 
 def _writes_alone(state: ClusterState, service: Service, task: Task, siblings: Sequence[Task]) -> bool:
     """Return whether the task writes to a volume or a bind mount that no sibling on its node has."""
-    mounts = [one for one in task.view.container.mounts if one.type != "tmpfs" and not one.read_only]
+    mounts = [one for one in task.view.container.mounts if one.may_store_data]
     has_anonymous = task.status.image_volumes or any(not one.source for one in mounts)
     if has_anonymous or exclusive_volumes(state, service, task):
         return True
