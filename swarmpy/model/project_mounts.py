@@ -23,6 +23,8 @@ class ProjectMounts(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unkn
     """By path in the container, the NAME of a bundle. Its parts are the secrets with the targets NAME.N."""
     folders: dict[str, tuple[str, ...]] = {}
     """By name of a mounted volume, the folders that it has when the task starts."""
+    placeholders: dict[str, dict[str, bytes]] = {}
+    """For a volume in `folders`, the content by path of the files that it gets while it is new."""
 
     def encode(self) -> str:
         """Return the label's value."""
@@ -40,6 +42,8 @@ def parse(text: str) -> ProjectMounts:
             raise ValueError(f"{target[:200]!r} is no absolute path below /")
     if not all(is_plain_path(path) for paths in found.folders.values() for path in paths):
         raise ValueError("a folder is not within its volume")
+    if not all(is_plain_path(path) for files in found.placeholders.values() for path in files):
+        raise ValueError("a file is not within its volume")
     return found
 
 

@@ -120,6 +120,7 @@ BUILD_INPUTS = FeatureGate("records of what an image was built from", 4)
 STORED_ROUTES = FeatureGate("routes that are stored with a followed stack", 5)
 ROUTE_GAPS = FeatureGate("counts of the listeners of tasks behind a route", 5)
 MEMORY_GUARD = FeatureGate("kills by the memory guard", 5)
+PLACEHOLDERS = FeatureGate("volumes that start with a project's placeholder files", 5)
 EJECTION = FeatureGate("the settings and records of ejected tasks", 5)
 
 LABEL_FEATURES = {
@@ -143,10 +144,12 @@ def node_level(description: NodeDescription) -> int:
 def used_by_template(template: TaskTemplate) -> list[FeatureGate]:
     """Return the features that tasks with this template use."""
     container = template.container
+    has_project_mounts = project_mounts.LABEL in container.labels
     used = (
         (FILES, container.files),
         (ONE_OFFS, ONE_OFF_LABEL in container.labels),
-        (PROJECT_MOUNTS, project_mounts.LABEL in container.labels),
+        (PROJECT_MOUNTS, has_project_mounts),
+        (PLACEHOLDERS, has_project_mounts and project_mounts.from_labels(container.labels).placeholders),
         (DEVICES, request_of(container.labels) != NOTHING),
         (IMAGES, pushed_id(container)),
         (PLATFORMS, pushed_variants(container)),

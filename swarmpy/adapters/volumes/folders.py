@@ -1,4 +1,4 @@
-"""Creates the folders of a volume that stands for a project's empty folder. All functions block."""
+"""Creates the folders and placeholder files of a volume for a project's folder. All functions block."""
 
 from __future__ import annotations
 
@@ -19,9 +19,12 @@ def create(mountpoint: str, wanted: VolumeFolders) -> None:
         found = os.fstat(root)
         if (found.st_uid, stat.S_IMODE(found.st_mode)) == (0, 0o755) and _is_empty(root):
             _hand_over(root, wanted)
+            for path, data in wanted.placeholders:
+                with suppress(NotADirectoryError, FileExistsError):  # another task has started meanwhile
+                    _create_file(root, path, data, wanted)
         for path in wanted.paths:
-            with suppress(NotADirectoryError):  # a file or a link has taken its place
-                _create_path(root, path, wanted)
+            with suppress(NotADirectoryError), ExitStack() as opened:  # a file or a link may be in its place
+                _open_path(root, path.split("/"), wanted, opened)
     finally:
         os.close(root)
 
@@ -31,18 +34,31 @@ def _is_empty(directory: int) -> bool:
         return next(entries, None) is None
 
 
-def _create_path(root: int, path: str, wanted: VolumeFolders) -> None:
+def _open_path(root: int, names: list[str], wanted: VolumeFolders, opened: ExitStack) -> int:
+    """Create the missing directories of a path, and return the last one's descriptor."""
+    directory = root
+    for name in names:
+        is_new = False
+        with suppress(FileExistsError):
+            os.mkdir(name, dir_fd=directory)
+            is_new = True
+        directory = os.open(name, _FLAGS, dir_fd=directory)
+        opened.callback(os.close, directory)
+        if is_new:
+            _hand_over(directory, wanted)
+    return directory
+
+
+def _create_file(root: int, path: str, data: bytes, wanted: VolumeFolders) -> None:
+    """Create a file that any user may write to: an empty one often stands for a log or a database."""
+    *parents, name = path.split("/")
     with ExitStack() as opened:
-        directory = root
-        for name in path.split("/"):
-            is_new = False
-            with suppress(FileExistsError):
-                os.mkdir(name, dir_fd=directory)
-                is_new = True
-            directory = os.open(name, _FLAGS, dir_fd=directory)
-            opened.callback(os.close, directory)
-            if is_new:
-                _hand_over(directory, wanted)
+        directory = _open_path(root, parents, wanted, opened)
+        descriptor = os.open(name, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600, dir_fd=directory)
+        with open(descriptor, "wb") as file:
+            file.write(data)
+            os.fchown(descriptor, wanted.uid, wanted.gid)
+            os.fchmod(descriptor, 0o666)
 
 
 def _hand_over(directory: int, wanted: VolumeFolders) -> None:

@@ -103,6 +103,51 @@ def test_a_folder_without_files_is_a_volume_for_good(stack):
     assert stack.mounts("db") == {"/data": "s_path.data"}
 
 
+def placeholders(stack, name="web"):
+    return project_mounts.from_labels(stack.container(name).labels).placeholders
+
+
+def test_a_writable_folder_of_placeholders_is_a_volume_that_starts_with_them(stack):
+    files = {"uploads/README.md": "Uploads", "uploads/a/.keep": "", "uploads/index.html": "\n"}
+    mounts = {"web": ["./uploads:/uploads"], "front": ["./uploads:/srv:ro"]}
+    assert "read-only" not in warnings(stack.commit(files, **mounts))
+    assert (stack.mounts("web"), stack.mounts("front")) == (
+        {"/uploads": "s_path.uploads"},
+        {"/srv": "s_path.uploads"},
+    )
+    expected = {"s_path.uploads": {"README.md": b"Uploads", "a/.keep": b"", "index.html": b"\n"}}
+    assert placeholders(stack) == placeholders(stack, "front") == expected
+    steps = stack.commit(files | {"uploads/README.md": "Edited"}, **mounts)
+    assert ({step.action for step in steps}, warnings(steps)) == ({"keep"}, "")
+
+
+@pytest.mark.parametrize(
+    ("files", "mount"),
+    [
+        ({"a/README": "x"}, "./a:/a:ro"),
+        ({"a/README": "x", "a/app.py": "x"}, "./a:/a"),
+        ({"a/readme.py": "x"}, "./a:/a"),
+        ({"a/README": "-> b", "a/b": ""}, "./a:/a"),
+        ({"README": ""}, "./README:/a"),
+    ],
+)
+def test_anything_else_is_still_sent(stack, files, mount):
+    stack.commit(files, web=[mount])
+    assert stack.files("web", "/a")
+
+
+def test_a_database_folder_with_only_a_marker_starts_empty(stack):
+    stack.commit({"data/.gitkeep": ""}, web=["./data:/var/lib/postgresql/data"])
+    assert placeholders(stack) == {}
+
+
+@pytest.mark.parametrize(("level", "size"), [(4, 1), (5, 20_000)])
+def test_a_placeholder_that_cannot_be_sent_is_named_and_the_folder_is_writable(stack, level, size):
+    stack.put(Put(node("w2", level)))
+    assert "starts without README" in warnings(stack.commit({"a/README": "x" * size}, web=["./a:/a"]))
+    assert (stack.mounts("web"), placeholders(stack)) == ({"/a": "s_path.a"}, {})
+
+
 def test_committed_files_are_delivered_and_only_a_change_restarts(stack):
     files = {"site/a": "one", "site/link": "-> a", "empty": "", "small": "x", "large": "x" * 2**21}
     mounts = ["./site:/site", "./site:/again/", "./empty:/empty:ro", "./small:/small:ro", "./large:/large:ro"]

@@ -12,19 +12,22 @@ from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from typing import Any
 
-from swarmpy.features.git.plan import path_volumes
+from swarmpy.features.git.plan import data_folders, path_volumes
 from swarmpy.features.stacks.plan.deploy import Bind, Stack, StackError
 from swarmpy.features.stacks.plan.deploy.delivery import Delivery, was_delivered
 from swarmpy.features.stacks.plan.deploy.model import Remarks
 from swarmpy.features.stacks.plan.obstacles import Obstacles
 from swarmpy.model import project_mounts
+from swarmpy.model.bundles import Entry
 from swarmpy.model.errors import InvalidArgument
 from swarmpy.model.labels import NAMESPACE_LABEL, snapshots
 from swarmpy.model.labels.volumes import PLACEHOLDER_FILES
 from swarmpy.model.project_mounts import ProjectMounts, below
 from swarmpy.model.specs import ContainerSpec, Mount, ServiceSpec, compact_json, parse_spec, service_view
+from swarmpy.plan import levels
 from swarmpy.plan.access.fields import bind_grant
 from swarmpy.plan.access.ownership import Owner
+from swarmpy.plan.volumes.waits import listed
 from swarmpy.state.cluster_state import ClusterState
 
 MAX_MOUNTS = 500
@@ -61,6 +64,10 @@ class _Use:
     def has_files(self) -> bool:
         names = {posixpath.basename(one.path) for one in self.bind.entries if one.kind != "directory"}
         return bool(self.bind.data or self.bind.problem or names - PLACEHOLDER_FILES)
+
+    @property
+    def has_only_placeholders(self) -> bool:
+        return not self.bind.problem and data_folders.has_only_placeholders(self.bind.entries)
 
 
 def resolve(state: ClusterState, stack: Stack, obstacles: Obstacles) -> Stack:
@@ -100,6 +107,7 @@ class _Paths:
         self._uses = _uses(owner, stack)
         self._existing = path_volumes.existing(owner)
         empty = [use for use in self._uses if use.path in self._existing or not use.has_files]
+        empty += (use for use in self._uses if use.has_only_placeholders and not use.mount.read_only)
         written = {use.path for use in empty if not (use.mount.read_only or use.is_outside)}
         self._volumes = self._existing | written
         for use in empty:
@@ -173,7 +181,9 @@ class _Paths:
         container["Mounts"] = list(mounts.values())
         paths = {path_volumes.volume_name(self._owner.stack, path): path for _, path, _ in wanted}
         folders = {name: self._folders(path) for name, path in paths.items()}
-        container.setdefault("Labels", {})[project_mounts.LABEL] = ProjectMounts(folders=folders).encode()
+        placeholders = {name: files for name, path in paths.items() if (files := self._placeholders(path))}
+        label = ProjectMounts(folders=folders, placeholders=placeholders)
+        container.setdefault("Labels", {})[project_mounts.LABEL] = label.encode()
         before = {mount.source for mount in self._deployed(view.name).mounts}
         return [f"{_shown(path)} is the volume {name}" for name, path in paths.items() if name not in before]
 
@@ -212,10 +222,36 @@ class _Paths:
 
     def _folders(self, path: str) -> tuple[str, ...]:
         """Return the committed folders of a volume, and the mount points of the volumes within it."""
-        entries = next((use.bind.entries for use in self._uses if use.path == path), ())
-        folders = {entry.path for entry in entries if entry.kind == "directory"}
+        folders = {entry.path for entry in self._entries(path) if entry.kind == "directory"}
         folders.update(below(other, path) for other in self._volumes)
         return tuple(sorted(folders - {""}))
+
+    def _entries(self, path: str) -> tuple[Entry, ...]:
+        return next((use.bind.entries for use in self._uses if use.path == path), ())
+
+    def _placeholders(self, path: str) -> dict[str, bytes]:
+        """Return the files that a volume starts with. They stay as they were, so an edit restarts nothing."""
+        if path in self._existing:
+            name = path_volumes.volume_name(self._owner.stack, path)
+            for service in self._owner.own_services:
+                deployed = project_mounts.from_labels(self._deployed(service.name).labels)
+                if name in deployed.placeholders:
+                    return deployed.placeholders[name]
+            return {}
+        nodes = self._owner.state.nodes
+        if any(levels.node_level(node.description) < levels.PLACEHOLDERS.level for node in nodes):
+            return {}
+        return data_folders.within_limit(data_folders.initial_files(self._entries(path)))
+
+    def _omitted_placeholders(self, use: _Use) -> str:
+        omitted = data_folders.initial_files(use.bind.entries).keys() - self._placeholders(use.path).keys()
+        if use.path in self._existing or not omitted:
+            return ""
+        return (
+            f"the volume for {_shown(use.path)} starts without {listed(omitted)}: placeholders are limited to "
+            f"{data_folders.MAX_BYTES >> 10} KiB, and need swarmpy 0.6.0 on every node. If tasks read "
+            "them, add them with 'swarmpy cp'"
+        )
 
     def _warning(self, use: _Use) -> str:
         if use.path in self._reported:
@@ -224,6 +260,8 @@ class _Paths:
             if not use.has_files:
                 return ""
             self._reported.add(use.path)
+            if use.has_only_placeholders:
+                return self._omitted_placeholders(use)
             return (
                 f"{_shown(use.path)} stays a volume, so tasks do not get the files that are committed there: "
                 "move those to a folder with another name, and mount that"

@@ -48,6 +48,8 @@ class VolumeFolders:
     paths: tuple[str, ...] = ()
     uid: int = 0
     gid: int = 0
+    placeholders: tuple[tuple[str, bytes], ...] = ()
+    """The path and content of the files that a new volume starts with."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -119,7 +121,7 @@ def build_mounts(
         daemon_targets,
         _bundles(parts, payloads),
         _mount_points(spec) if parts else (),
-        _volume_folders(spec, project.folders),
+        _volume_folders(spec, project),
     )
 
 
@@ -145,7 +147,7 @@ def _mount_points(spec: ContainerSpec) -> tuple[tuple[str, str], ...]:
     return tuple((posixpath.normpath(path), source) for path, source in sources.items() if path)
 
 
-def _volume_folders(spec: ContainerSpec, folders: Mapping[str, tuple[str, ...]]) -> tuple[VolumeFolders, ...]:
+def _volume_folders(spec: ContainerSpec, project: project_mounts.ProjectMounts) -> tuple[VolumeFolders, ...]:
     """Return the folders to create in the volumes that the container mounts, with their owner.
 
     A user or group that is given by name counts as root, because only the image could resolve it.
@@ -153,7 +155,11 @@ def _volume_folders(spec: ContainerSpec, folders: Mapping[str, tuple[str, ...]])
     user, _, group = spec.user.partition(":")
     uid, gid = (int(text) if text.isdecimal() and len(text) < 10 else 0 for text in (user, group))
     mounted = {mount.source for mount in spec.mounts if mount.type == "volume" and mount.source}
-    return tuple(VolumeFolders(name, paths, uid, gid) for name, paths in folders.items() if name in mounted)
+    return tuple(
+        VolumeFolders(name, paths, uid, gid, tuple(project.placeholders.get(name, {}).items()))
+        for name, paths in project.folders.items()
+        if name in mounted
+    )
 
 
 def with_mounts(config: Mapping[str, Any], mounts: Mounts, sources: MountSources) -> dict[str, Any]:
