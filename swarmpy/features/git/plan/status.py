@@ -8,6 +8,7 @@ from datetime import UTC, datetime
 from urllib.parse import quote
 
 from swarmpy.features.git.plan import returns, waits
+from swarmpy.features.stacks.plan.deploy import renamed
 from swarmpy.model.kinds import SERVICE
 from swarmpy.model.objects import Build, Follow, Service
 from swarmpy.model.specs import SECOND
@@ -118,6 +119,16 @@ def tried_digests(state: ClusterState, build: Build) -> dict[str, str]:
 def log_of(build: Build) -> str:
     """Return the build's output."""
     return zlib.decompress(build.log).decode() if build.log else ""
+
+
+def private_warnings(view: ClusterState, build: Build) -> Iterator[str]:
+    """Yield the warnings about other stacks that a caller's `view` shows. The log has wider readers."""
+    release = view.releases.get(build.release_id)
+    if release is None:
+        return
+    for service in filter(None, map(view.service_named, release.changed)):
+        if service.created_at >= release.created_at:
+            yield from (f"service {service.name}: {text}" for text in renamed.warnings(view, service))
 
 
 def earlier_wait(build: Build, log: bytes) -> str:

@@ -7,7 +7,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
-from swarmpy.features.stacks.plan.deploy import databases, optional
+from swarmpy.features.stacks.plan.deploy import databases, optional, renamed
 from swarmpy.features.stacks.plan.deploy.bind_placement import Placement, checked_mounts, is_node_constraint
 from swarmpy.features.stacks.plan.deploy.diff import differences
 from swarmpy.features.stacks.plan.deploy.draft import Draft
@@ -161,6 +161,8 @@ def _create(draft: Draft, spec: dict[str, Any], auth: str, replaced: Service | N
     command = c.CreateService(id=draft.derive_id("service", name), spec=compact_json(spec), auth=auth)
     draft.admit("service", name, "create", command)
     if old is None or replaced is None:
+        created = draft.state.services[command.id]
+        draft.amend(warnings=tuple(renamed.warnings(draft.state, created, draft.stack.user)))
         return
     new = draft.state.services[command.id]
     try:
