@@ -11,7 +11,7 @@ from typing import Any
 Step = dict[str, Any]
 _PUSHED_LABEL_PATH = "TaskTemplate.ContainerSpec.Labels[io.swarmpy.image"
 """Never shown: the label follows the image, and an image that is only planned is not pushed yet."""
-_ACTION_LABELS = {"create": "Creating", "update": "Updating", "remove": "Removing"}
+ACTION_LABELS = {"create": "Creating", "update": "Updating", "remove": "Removing"}
 
 
 def location_prefix(locations: Mapping[str, str], item: Step) -> str:
@@ -32,7 +32,7 @@ def actions(steps: list[Step]) -> Iterator[str]:
     """Yield what is done. Values are left to --plan, because this output tends to end up in logs."""
     for step in filter(is_change, steps):
         suffix = f" (id: {step['id']})" if (step["kind"], step["action"]) == ("service", "update") else ""
-        yield f"{_ACTION_LABELS[step['action']]} {subject(step)}{suffix}"
+        yield f"{ACTION_LABELS[step['action']]} {subject(step)}{suffix}"
         if paths := [change["path"] for change in changes(step)]:
             yield f"    changed: {', '.join(paths)}"
         for note in step.get("notes", ()):
@@ -57,7 +57,7 @@ def outcome(stack: str, steps: list[Step]) -> Iterator[str]:
 
 def is_change(step: Step) -> bool:
     """Return whether the step creates, updates or removes its object."""
-    return step["action"] in _ACTION_LABELS
+    return step["action"] in ACTION_LABELS
 
 
 def changes(step: Step) -> list[dict[str, Any]]:

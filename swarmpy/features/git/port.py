@@ -179,6 +179,10 @@ def out_of_memory(limits: BuildLimits) -> OutOfMemory:
     return OutOfMemory(f"it needed more than {limits.memory >> 20:,} MiB of memory: raise --build-memory")
 
 
+async def _no_wording(_values: frozenset[str]) -> frozenset[str]:
+    return frozenset()
+
+
 @dataclass(frozen=True, slots=True)
 class GitPorts:
     """A node's access to all three."""
@@ -186,3 +190,5 @@ class GitPorts:
     repositories: Repositories
     registries: Registries
     builder: Builder | None = None
+    wording: Callable[[frozenset[str]], Awaitable[frozenset[str]]] = _no_wording
+    """Returns the fixed parts of swarmpy's messages that contain one of the given values."""

@@ -16,7 +16,8 @@ def make_ports(engine: DockerEngine, engine_url: str, state_dir: Path, record_bu
     from swarmpy.features.git.adapter.builder import EngineBuilder
     from swarmpy.features.git.adapter.registries import EngineRegistries
     from swarmpy.features.git.adapter.repositories import GitRepositories
+    from swarmpy.features.git.adapter.wording import phrases_with
     from swarmpy.features.git.port import GitPorts
 
     builder = EngineBuilder(engine, engine_url, state_dir, record_build)
-    return GitPorts(GitRepositories(), EngineRegistries(engine.client), builder)
+    return GitPorts(GitRepositories(), EngineRegistries(engine.client), builder, phrases_with)

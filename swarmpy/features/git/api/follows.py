@@ -167,7 +167,7 @@ class FollowsApi:
         advice = ""
         if has_variables or not routes_other_services:
             advice = "The file replaces all stored variables; 'swarmpy stack env set' changes only some."
-        trial = Trial(self._ports().repositories, repository, state, old.settings, new, advice=advice)
+        trial = Trial(self._ports(), repository, state, old.settings, new, advice=advice)
         if has_variables or (routes_other_services and owned(state, SERVICE, old.id)):
             await trial.check(old, commit)
         if new.previews and new.preview_variables != old.settings.preview_variables:
@@ -244,7 +244,11 @@ class FollowsApi:
         stack = _find(state, request).id
         for build in status.builds_of(state, stack):
             if str(build.number) == request.match_info["number"]:
-                return render.json_response(_build(state, build) | {"log": status.log_of(build)})
+                details = {
+                    "log": status.log_of(build),
+                    "warnings": list(status.private_warnings(state, build)),
+                }
+                return render.json_response(_build(state, build) | details)
         raise HttpError(404, f"stack {stack} has no such build: see 'swarmpy stack builds {stack}'")
 
     async def webhook(self, request: web.Request) -> web.Response:

@@ -6,7 +6,7 @@ from msgspec.structs import replace
 
 from swarmpy.features.git.plan import status, variables
 from swarmpy.features.git.plan.masking import Mask
-from swarmpy.features.git.port import LoadOptions, Repositories
+from swarmpy.features.git.port import GitPorts, LoadOptions
 from swarmpy.model.errors import ClusterError, FailedPrecondition
 from swarmpy.model.objects import Follow, FollowSettings, GitRepository
 from swarmpy.state.cluster_state import ClusterState
@@ -17,7 +17,7 @@ class Trial:
 
     def __init__(
         self,
-        repositories: Repositories,
+        ports: GitPorts,
         repository: GitRepository,
         state: ClusterState,
         old: FollowSettings,
@@ -25,7 +25,7 @@ class Trial:
         *,
         advice: str,
     ) -> None:
-        self._repositories = repositories
+        self._ports = ports
         self._repository = repository
         self._state = state
         self._old = old
@@ -55,9 +55,10 @@ class Trial:
         erased = before.keys() - options.variables.keys() - set(options.env.removed)
         options = replace(options, erased={name: before[name] for name in erased})
         mask = Mask.of(self._state, follow, self._repository, settings)
+        mask.keep_wording(await self._ports.wording(mask.secrets))
         try:
-            async with self._repositories.check_out(self._repository, commit, options) as checkout:
+            async with self._ports.repositories.check_out(self._repository, commit, options) as checkout:
                 mask.reveal(checkout.project.names)
-                return mask.apply(checkout.project.error)
+                return mask.apply_to_message(checkout.project.error)
         except ClusterError as error:
-            return mask.apply(error.message)
+            return mask.apply_to_message(error.message)

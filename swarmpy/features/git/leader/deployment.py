@@ -151,6 +151,7 @@ class Deployment:
                     reported = (log, reason)
 
     async def _deploy(self, holds: AsyncExitStack, slots: AsyncExitStack) -> None:
+        self._mask.keep_wording(await self._site.ports.wording(self._mask.secrets))
         user = deployment.deployer(self._leader.state, self._follow)
         self._log.say(f"Fetching commit {self._build.commit} of {self._follow.branch}")
         repositories = self._site.ports.repositories

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import zlib
+from itertools import groupby
 
 from swarmpy.features.git.plan.masking import Mask
 from swarmpy.model.errors import ClusterError, PermissionDenied
@@ -20,6 +21,7 @@ class BuildLog:
     def __init__(self, mask: Mask) -> None:
         self._mask = mask
         self._text = ""
+        self._own_lines: set[str] = set()
         self._is_cut = False
 
     def write(self, text: str) -> None:
@@ -30,12 +32,13 @@ class BuildLog:
             self._is_cut = True
 
     def say(self, line: str) -> None:
-        """Append a line."""
+        """Append one of swarmpy's own messages."""
+        self._own_lines.update(f"{line}\n".splitlines(keepends=True))
         self.write(f"{line}\n" if self._text.endswith("\n") or not self._text else f"\n{line}\n")
 
     def mask(self, text: str) -> str:
-        """Return the text without secrets and colours."""
-        return self._mask.apply(_COLOR.sub("", text))
+        """Return one of swarmpy's own messages without secrets and colours."""
+        return self._mask.apply_to_message(_COLOR.sub("", text))
 
     def reason(self, error: ClusterError) -> str:
         """Return an error's message, masked unless it names the hosts, ports or paths to grant."""
@@ -43,7 +46,11 @@ class BuildLog:
 
     def encode(self) -> bytes:
         """Return the value of `Build.log`: whole lines, so that no secret is cut in two."""
-        text = self.mask("".join(self._text.rpartition("\n")[:2]))
+        lines = "".join(self._text.rpartition("\n")[:2]).splitlines(keepends=True)
+        text = ""
+        for is_own, group in groupby(lines, self._own_lines.__contains__):
+            mask = self._mask.apply_to_message if is_own else self._mask.apply
+            text += mask(_COLOR.sub("", "".join(group)))
         if self._is_cut or len(text) > MAX_LENGTH:
             text = _CUT + text[len(_CUT) - MAX_LENGTH :]
         return zlib.compress(text.encode(errors="replace"))

@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 
 from swarmpy.features.git.plan import variables
 from swarmpy.model.kinds import SERVICE
 from swarmpy.model.objects import Follow, FollowSettings, GitRepository
+from swarmpy.model.step_report import ACTION_LABELS
 from swarmpy.plan.lookup.stacks import owned
 from swarmpy.state.cluster_state import ClusterState
 
 MIN_SECRET_LENGTH = 4
+_KINDS = ("stack", "Stack", "service", "network", "volume", "secret", "config", "image")
 _SWITCH = re.compile(r"true|false|none|null|enabled|disabled", re.IGNORECASE)
 _SETTING = re.compile(
     r"[0-9]{1,5}|v?[0-9]{1,3}(\.[0-9]{1,3}){1,2}|0\.0\.0\.0|127\.0\.0\.1|localhost|https?|utf-?8|latest|auto"
@@ -33,8 +35,9 @@ class Mask:
 
     def __init__(self, secrets: Iterable[str], public: Iterable[str] = ()) -> None:
         lines = (line for secret in secrets for line in secret.splitlines())
-        self._secrets = {line for line in lines if len(line) >= MIN_SECRET_LENGTH}
+        self.secrets = frozenset(line for line in lines if len(line) >= MIN_SECRET_LENGTH)
         self._public = set(public)
+        self._wording: set[str] = set()
 
     @classmethod
     def of(
@@ -50,28 +53,43 @@ class Mask:
         mask.reveal(word for path, name, _ in entries for word in (path, name))
         mask.reveal(service.name for service in owned(state, SERVICE, follow.id))
         mask.reveal(f"node {node.hostname}" for node in state.nodes)
+        for kind in _KINDS:  # these phrases are put together from single words
+            mask.keep_wording([f"{kind} {follow.id}", *(f"{verb} {kind}" for verb in ACTION_LABELS.values())])
         return mask
 
     def reveal(self, names: Iterable[str]) -> None:
         """Add public names. Masking a part of one would only tell its readers the value."""
         self._public.update(names)
 
+    def keep_wording(self, phrases: Iterable[str]) -> None:
+        """Add fixed parts of swarmpy's messages, which `apply_to_message` leaves as they are."""
+        self._wording.update(phrase for phrase in phrases if " " in phrase)
+
     def apply(self, text: str) -> str:
-        """Return the text without secrets. Those that overlap become one `***`."""
+        """Return another program's output without secrets. Those that overlap become one `***`."""
+        return self._masked(text, ())
+
+    def apply_to_message(self, text: str) -> str:
+        """Return one of swarmpy's messages without the secrets that it quotes."""
+        return self._masked(text, self._wording)
+
+    def _masked(self, text: str, wording: Collection[str]) -> str:
         parts = []
         position = 0
-        for start, end in sorted(span for secret in self._secrets for span in self._spans(text, secret)):
+        spans = (span for secret in self.secrets for span in self._spans(text, secret, wording))
+        for start, end in sorted(spans):
             if start >= position:
                 parts += [text[position:start], "***"]
             position = max(position, end)
         return "".join(parts) + text[position:]
 
-    def _spans(self, text: str, secret: str) -> Iterator[tuple[int, int]]:
+    def _spans(self, text: str, secret: str, wording: Collection[str]) -> Iterator[tuple[int, int]]:
         if secret not in text:
             return
-        for name in sorted(
-            (name for name in self._public if secret in name), key=lambda name: (-len(name), name)
-        ):
+        # A phrase that is no more than the secret would also match where a message quotes that.
+        phrases = (one for one in wording if any(map(str.isalpha, one.replace(secret, ""))))
+        readable = (name for name in (*self._public, *phrases) if secret in name)
+        for name in sorted(readable, key=lambda name: (-len(name), name)):
             text = text.replace(name, "\n" * len(name))  # no line of a secret matches this
         for match in re.finditer(re.escape(secret), text):
             yield match.span()
