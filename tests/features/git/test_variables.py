@@ -238,3 +238,23 @@ async def test_a_refusal_stores_nothing(followed, monkeypatch):
     _, reply = await followed.call("POST", FOLLOW, {"settings": {"variables": {"B": "1"}, "images": True}})
     assert "it needs A. Nothing was stored" in reply["message"]
     assert followed.control.current.follows["shop"] == before
+
+
+async def test_a_change_that_misses_a_stored_file_says_so_with_the_command(followed):
+    await followed.call("POST", ENV, {"path": "api/.env", "values": {"KEY": "changethis"}})
+    assert (await followed.call("POST", "/services/create", spec()))[0] == 201
+    _, reply = await followed.call("POST", ENV, {"remove": ["KEY"]})
+    assert "`swarmpy stack env unset --path api/.env shop KEY`" in reply["message"]
+    _, reply = await followed.call("POST", ENV, {"values": {"KEY": "new", "OTHER": "1"}})
+    [warning] = reply["warnings"]
+    assert warning.startswith("the old value of KEY still runs in shop_backend")
+    assert warning.endswith("`swarmpy stack env set --path api/.env shop KEY=VALUE`")
+    listed = (await followed.call("GET", ENV))[1]["variables"]
+    assert [(row["path"], row["name"]) for row in listed if row["differs_in"]] == [("", "KEY")]
+    _, reply = await followed.call("POST", ENV, {"path": "api/.env", "values": {"KEY": "new"}})
+    assert reply["warnings"] == []
+
+
+async def test_variables_for_previews_that_are_off_get_a_warning(followed):
+    _, reply = await followed.call("POST", ENV, {"previews": True, "values": {"KEY": "new"}})
+    assert "previews are off" in reply["warnings"][0]

@@ -6,7 +6,6 @@ Messages name variables and files, never values.
 from __future__ import annotations
 
 import os
-import shlex
 from collections.abc import Iterator, Mapping
 
 from swarmpy import compose
@@ -81,10 +80,8 @@ class StoredEnvFiles:
 
     def command(self, verb: str, *flags: str) -> str:
         """Return the command line that changes these variables, up to the stack's name."""
-        if self._options.is_preview:
-            flags = ("--previews", *flags)
         stack = self._options.parent or self._options.stack
-        return shlex.join(["swarmpy", "stack", "env", verb, *flags, stack])
+        return variables.command_line(verb, stack, *flags, previews=self._options.is_preview)
 
     def report_missing(self, problems: Problems) -> None:
         """Add each missing file, with a command that stores it even while others are missing."""
@@ -134,6 +131,14 @@ class StoredEnvFiles:
             for pair in service.get("environment", {}).items()
         }
         idle = {name for name, _ in options.variables.items() - passed} - named - names_referred_to(project)
+        for path, values in options.env.files.items():
+            if path in self._used and (shadowed := sorted(idle & values.keys())):
+                idle = idle.difference(shadowed)
+                yield message(
+                    "",
+                    f"services get {', '.join(shadowed)} from the stored file {path}. To replace a value "
+                    f"there, run `{self.command('set', '--path', path)} NAME=VALUE`",
+                )
         if idle:
             text = f"stored variables without effect: {', '.join(sorted(idle))}"
             advice = "To pass one on, list its name under `environment`, without a value"

@@ -68,7 +68,9 @@ class EnvApi:
         known = {(name, value) for _, name, value in entries}
         rows = []
         for path, name, value in entries:
-            others = [service for service, used in in_use.get(name, {}).items() if (name, used) not in known]
+            by_service = in_use.get(name, {})
+            is_unused = value not in by_service.values()
+            others = [one for one, used in by_service.items() if is_unused or (name, used) not in known]
             row: render.Json = {"name": name, "path": path, "differs_in": sorted(others)}
             if reveals:
                 row["value"] = value
@@ -90,7 +92,7 @@ class EnvApi:
             if command.deploy:
                 repository = state.follows[stack].repository
                 assert repository is not None
-                trial = Trial(self._ports().repositories, repository, state, old, new, advice=_ADVICE)
+                trial = Trial(self._ports(), repository, state, old, new, advice=_ADVICE)
                 await trial.check_running(stack, previews=command.previews)
             await self._context.submit(command)
         after = await self._context.control().read_state()
@@ -106,4 +108,5 @@ class EnvApi:
                         "head": last.head or last.commit,
                     }
                 )
-        return render.json_response({"builds": builds})
+        warnings = list(variables.shortfalls(state, old, command))
+        return render.json_response({"builds": builds, "warnings": warnings})

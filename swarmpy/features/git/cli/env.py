@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import posixpath
 from typing import Any
 
 from swarmpy.cli.format.human import escape_control
 from swarmpy.cli.format.output import echo, print_list, warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.client.api import Client
+from swarmpy.client.outage import outlast_outage
 from swarmpy.features.git.cli import env_input, handlers
 from swarmpy.features.stacks.cli.handlers import validate_stack_name
 
@@ -93,9 +95,14 @@ def _change(parsed: ParsedArgs, change: Json) -> int:
     if deploys:
         echo("Checking the change against the repository")
     request = change | {"path": parsed.get_str("path"), "previews": previews, "deploy": deploys}
-    builds = client.call("POST", _path(parsed), request)["builds"]
+    reply = client.call("POST", _path(parsed), request)
+    builds = reply["builds"]
+    for warning in reply.get("warnings", ()):
+        warn(escape_control(f"Warning: {warning}"))
     echo(f"Stored the change for {'the previews of ' if previews else ''}stack {stack}")
-    if not builds and not previews:
+    if not builds and previews:
+        echo("It takes effect with each preview's next commit")
+    elif not builds:
         echo(f"It takes effect with the next commit, or with 'swarmpy stack follow {stack}'")
     status = 0
     for build in builds:
@@ -113,4 +120,20 @@ def _change(parsed: ParsedArgs, change: Json) -> int:
             status = 1
     if status:
         warn("The change stays stored, and the next deployment will use it")
+    elif builds and not parsed.get_bool("detach"):
+        _report_other_values(client, parsed, {*change.get("values", ()), *change.get("confirm", ())})
     return status
+
+
+def _report_other_values(client: Client, parsed: ParsedArgs, names: set[str]) -> None:
+    """After a deployment, name the services that have not got a new value, whatever the reason."""
+    query = {"previews": "true"} if parsed.get_bool("previews") else {}
+    listed = outlast_outage(lambda: client.call("GET", _path(parsed), query=query), warn)
+    path = posixpath.normpath(parsed.get_str("path"))
+    place = path if path in listed["files"] else ""
+    for item in listed["variables"]:
+        if item["name"] in names and item["path"] == place and item["differs_in"]:
+            warn(
+                f"Warning: another value of {item['name']} still runs in {', '.join(item['differs_in'])}: "
+                "`environment` or an `env_file` sets it"
+            )

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import posixpath
 import re
+import shlex
 from collections.abc import Iterable, Iterator, Sequence
 from urllib.parse import quote
 
@@ -92,8 +93,8 @@ def running(state: ClusterState, follows: Iterable[Follow]) -> dict[str, dict[st
 def changed(settings: FollowSettings, change: ChangeVariables) -> FollowSettings:
     """Return the settings after `stack env set` or `unset`. Raises ClusterError."""
     values, env = stored(settings, previews=change.previews)
-    path = _checked_path(change.path)
-    if path in env.files or path not in ("", dotenv_path(settings.files)):
+    _check_place(settings, change)
+    if path := _place(settings, change):
         env = replace(env, files=_changed_files(env.files, path, change))
         return _store(settings, values, env, previews=change.previews)
     if change.remove_file:
@@ -106,6 +107,58 @@ def changed(settings: FollowSettings, change: ChangeVariables) -> FollowSettings
         removed=tuple(sorted({*env.removed, *change.remove} - new.keys())),
     )
     return _store(settings, new, env, previews=change.previews)
+
+
+def _place(settings: FollowSettings, change: ChangeVariables) -> str:
+    """Return the path of the stored file that a change is for, or "" for the variables themselves."""
+    _, env = stored(settings, previews=change.previews)
+    path = _checked_path(change.path)
+    return path if path in env.files or path != dotenv_path(settings.files) else ""
+
+
+def command_line(verb: str, stack: str, *flags: str, previews: bool) -> str:
+    """Return a `stack env` command, up to the stack's name."""
+    if previews:
+        flags = ("--previews", *flags)
+    return shlex.join(["swarmpy", "stack", "env", verb, *flags, stack])
+
+
+def _repeated_for(change: ChangeVariables, path: str, name: str) -> str:
+    """Return the command that makes the change of one variable in another place."""
+    flags = ("--path", path) if path else ()
+    if name in change.remove:
+        return f"{command_line('unset', change.stack, *flags, previews=change.previews)} {name}"
+    return f"{command_line('set', change.stack, *flags, previews=change.previews)} {name}=VALUE"
+
+
+def _check_place(settings: FollowSettings, change: ChangeVariables) -> None:
+    """Raise NotFound if a variable to remove is stored, but not where the change looks for it."""
+    known = entries(settings, previews=change.previews)
+    place = _place(settings, change)
+    misplaced = set(change.remove) - {name for path, name, _ in known if path == place}
+    for path, name, _ in known:
+        if name in misplaced:
+            where = f"in the file {path}" if path else "without a path"
+            raise NotFound(f"{name} is stored {where}: run `{_repeated_for(change, path, name)}`")
+
+
+def shortfalls(state: ClusterState, settings: FollowSettings, change: ChangeVariables) -> Iterator[str]:
+    """Yield what a change to `settings` leaves as it is, against the user's likely intent."""
+    if change.previews and not settings.previews:
+        yield f"previews are off: run 'swarmpy stack follow --previews PATTERN {change.stack}' to use this"
+    if _place(settings, change):
+        return
+    in_use = running(state, affected(state, change.stack, previews=change.previews))
+    names = {*change.values, *change.remove}
+    for path, name, value in entries(settings, previews=change.previews):
+        if not path or name not in names or change.values.get(name) == value:
+            continue
+        services = sorted(service for service, used in in_use.get(name, {}).items() if used == value)
+        effect = f"still runs in {', '.join(services)}" if services else "stays"
+        yield (
+            f"the old value of {name} {effect}, because the stored file {path} has it: "
+            f"run `{_repeated_for(change, path, name)}`"
+        )
 
 
 def _checked_path(given: str) -> str:
