@@ -70,3 +70,15 @@ def test_a_volume_gets_only_its_missing_folders(tmp_path):
     folders.create(str(volume), wanted)
     assert [(volume / name).stat().st_mode & 0o777 for name in ("private", "private/new")] == [0o700, 0o777]
     assert os.listdir(tmp_path) == ["volume"]
+
+
+@pytest.mark.skipif(os.getuid() != 0, reason="a new volume belongs to root")
+def test_only_a_new_volume_gets_the_placeholders(tmp_path):
+    tmp_path.chmod(0o755)
+    wanted = VolumeFolders("v", ("a",), 7, 7, (("a/README", b"text"),))
+    folders.create(str(tmp_path), wanted)
+    readme = tmp_path / "a/README"
+    assert (readme.read_text(), readme.stat().st_uid, readme.stat().st_mode & 0o777) == ("text", 7, 0o666)
+    readme.unlink()
+    folders.create(str(tmp_path), wanted)
+    assert not readme.exists()

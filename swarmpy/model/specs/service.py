@@ -175,7 +175,7 @@ class ServiceSpec(Spec, frozen=True):
         return bool(self.update_config and self.update_config.failure_action)
 
     def private_mounts(self, shared: Collection[str]) -> list[Mount]:
-        """Return the volumes and bind mounts that may store data, except for the volumes named in `shared`."""
+        """Return the volumes and bind mounts that may store data, except the volumes named in `shared`."""
         mounts = self.task_template.container.mounts
         return [one for one in mounts if one.source and one.may_store_data and one.source not in shared]
 

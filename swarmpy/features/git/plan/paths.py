@@ -248,7 +248,7 @@ class _Paths:
         if use.path in self._existing or not omitted:
             return ""
         return (
-            f"the volume for {_shown(use.path)} starts without {listed(omitted)}: placeholders are limited to "
+            f"the volume for {_shown(use.path)} starts without {listed(omitted)}: placeholders may take "
             f"{data_folders.MAX_BYTES >> 10} KiB, and need swarmpy 0.6.0 on every node. If tasks read "
             "them, add them with 'swarmpy cp'"
         )
