@@ -58,6 +58,8 @@ def _ending_releases(now: int, state: ClusterState, services: Sequence[Service])
     ending = []
     for stack in sorted({history.stack_of(service) for service in services} - {""}):
         if (release := history.latest(state, stack)) is not None and release.state == "running":
+            if release.route_check and release.route_check.reason:  # a suspicion can last for minutes
+                continue
             verdicts = release_outcome.judge_services(now, state, release)
             if own.issuperset(name for name, verdict in verdicts.items() if verdict.state == "running"):
                 ending.append(stack)

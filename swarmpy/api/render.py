@@ -73,7 +73,9 @@ def _raw(text: str) -> msgspec.Raw:
 # ---------------------------------------------------------------- services
 
 
-def service(item: Service, *, defaults: bool = False, status: Json | None = None) -> Json:
+def service(
+    item: Service, *, defaults: bool = False, failure_action: str = "", status: Json | None = None
+) -> Json:
     """Render a service. `defaults` corresponds to ?insertDefaults=true."""
     result = object_meta(item)
     if (canary := item.canary) is not None:
@@ -86,7 +88,9 @@ def service(item: Service, *, defaults: bool = False, status: Json | None = None
     if item.shared_volumes:
         result["SharedVolumes"] = sorted(item.shared_names)
     result["Spec"] = (
-        service_with_defaults(json.loads(item.spec), item.shared_names) if defaults else _raw(item.spec)
+        service_with_defaults(json.loads(item.spec), item.shared_names, failure_action)
+        if defaults
+        else _raw(item.spec)
     )
     if item.previous_spec:
         result["PreviousSpec"] = _raw(item.previous_spec)

@@ -34,6 +34,7 @@ from swarmpy.model.objects import (
     Receiver,
     Release,
     RootRotation,
+    RouteCheckState,
     RouteHealth,
     Snapshot,
     SnapshotSettings,
@@ -809,6 +810,15 @@ class AdvanceRelease(Command, frozen=True, kw_only=True, tag="advance-release"):
     id: str
 
 
+class JudgeRelease(Command, frozen=True, kw_only=True, tag="judge-release"):
+    """The leader's verdict on a release's routes. After a failure, `service` names the routed service."""
+
+    id: str
+    state: RouteCheckState
+    reason: str = ""
+    service: str = ""
+
+
 class AddReceiver(Command, frozen=True, kw_only=True, tag="add-receiver"):
     """POST /swarmpy/v1/receivers. The caller generates the ID. The default name is its service's."""
 
@@ -985,6 +995,7 @@ AnyCommand = (
     | AddressCommand
     | StartRelease
     | AdvanceRelease
+    | JudgeRelease
     | FollowStack
     | ChangeVariables
     | UnfollowStack

@@ -232,6 +232,7 @@ RELEASE: Kind[Release] = Kind(
     indexes={
         "stack": lambda item: (item.stack,),
         "running": lambda item: ("",) if item.state == "running" else (),
+        "judged": lambda item: ("",) if item.awaits_verdict else (),
     },
     redacted=("steps",),
 )

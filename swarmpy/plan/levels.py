@@ -119,6 +119,7 @@ FILE_SYSTEM_REPORTS = FeatureGate("reports of the file system for replicated vol
 BUILD_INPUTS = FeatureGate("records of what an image was built from", 4)
 STORED_ROUTES = FeatureGate("routes that are stored with a followed stack", 5)
 ROUTE_GAPS = FeatureGate("counts of the listeners of tasks behind a route", 5)
+ROUTE_CHECKS = FeatureGate("releases that are judged by their stack's routes", 5)
 MEMORY_GUARD = FeatureGate("kills by the memory guard", 5)
 PLACEHOLDERS = FeatureGate("volumes that start with a project's placeholder files", 5)
 EJECTION = FeatureGate("the settings and records of ejected tasks", 5)

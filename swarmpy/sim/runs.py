@@ -24,6 +24,7 @@ SCENARIOS = (
     "canaries",
     "deployments",
     "traffic",
+    "backends",
     "git",
     "checkpoints",
     "dns",
@@ -123,6 +124,7 @@ def first_violation(
 
 
 def _deployment_scenario(name: str) -> Callable[..., Any]:
+    from swarmpy.sim.scenarios.backends import BackendScenario
     from swarmpy.sim.scenarios.canaries import CanaryScenario
     from swarmpy.sim.scenarios.checkpoints import CheckpointScenario
     from swarmpy.sim.scenarios.deployments import DeploymentScenario
@@ -138,6 +140,7 @@ def _deployment_scenario(name: str) -> Callable[..., Any]:
         CanaryScenario,
         DeploymentScenario,
         TrafficScenario,
+        BackendScenario,
         GitScenario,
         CheckpointScenario,
         DnsScenario,

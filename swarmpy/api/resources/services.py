@@ -14,6 +14,7 @@ from swarmpy.api.volumes.external import external_volume_warnings
 from swarmpy.model.commands import CreateService, RemoveService, RestartService, UpdateService
 from swarmpy.model.specs import ServiceSpec, compact_json, normalize_keys, service_view
 from swarmpy.plan.access.roles import DEPLOY, READ
+from swarmpy.plan.orchestrator.update_failures import failure_action
 
 _FILTERS = ("name", "id", "label", "mode", "runtime")
 
@@ -61,7 +62,8 @@ class ServicesApi:
         defaults = body.strict_flag(request, "insertDefaults")
         state = await self._context.control().read_state()
         found = lookup.service(state, request.match_info["id"])
-        return render.json_response(render.service(found, defaults=defaults))
+        action = failure_action(state, found.requested) if defaults else ""
+        return render.json_response(render.service(found, defaults=defaults, failure_action=action))
 
     async def create(self, request: web.Request) -> web.Response:
         """POST /services/create."""

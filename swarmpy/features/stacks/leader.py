@@ -8,16 +8,18 @@ from collections import deque
 from collections.abc import AsyncIterator, Callable
 
 from swarmpy.features.stacks.plan.releases import progress
-from swarmpy.features.stacks.streams import keep_logs
+from swarmpy.features.stacks.streams import keep_logs, sample_routes
 from swarmpy.manager.leader_loop import LeaderContext
 from swarmpy.model.commands import AdvanceRelease
 from swarmpy.model.errors import ClusterError
 from swarmpy.model.limits import LAST_LOG_LINE_LENGTH, LAST_LOG_LINES
 from swarmpy.model.objects import Release, Task
 from swarmpy.model.streams.failure_logs import FailureLogs, TaskLog
+from swarmpy.model.streams.route_health import MAX_PROBE_TIMEOUT
 from swarmpy.plan.diagnostics import release_outcome
 from swarmpy.plan.releases import history
 from swarmpy.ports import LogQuery, TaskLogFrame
+from swarmpy.streams.task_group import TaskGroup
 
 logger = logging.getLogger(__name__)
 
@@ -25,6 +27,8 @@ STEP_INTERVAL = 0.1
 """Seconds between attempts to apply a step that waits."""
 JUDGE_INTERVAL = 0.5
 """Seconds between checks of a release's services."""
+SAMPLE_INTERVAL = 1.0
+"""Seconds between samples of its routes."""
 LOG_TIMEOUT = 3.0
 """Seconds by which the node of a failed task may delay the rollback."""
 MAX_LOGGED_SERVICES = 5
@@ -38,15 +42,41 @@ class ReleaseDriver:
     def __init__(self, leader: LeaderContext, logs: ReadLogs) -> None:
         self._logs = logs
         self._leader = leader
+        self._judged: set[str] = set()
 
     async def run(self) -> None:
         """Advance the releases until cancelled."""
-        while True:
-            releases = await self._leader.wait_until(history.running)
-            for release in releases:
-                await self._advance(release)
-                await asyncio.sleep(0)
-            await asyncio.sleep(STEP_INTERVAL if any(item.steps for item in releases) else JUDGE_INTERVAL)
+        async with TaskGroup() as group:
+            while True:
+                await self._leader.wait_until(lambda state: history.running(state) or history.judged(state))
+                for key in history.judged(self._leader.state):
+                    if key not in self._judged:
+                        self._judged.add(key)
+                        group.create_task(self._judge_routes(key))
+                releases = history.running(self._leader.state)
+                for release in releases:
+                    await self._advance(release)
+                    await asyncio.sleep(0)
+                await asyncio.sleep(STEP_INTERVAL if any(item.steps for item in releases) else JUDGE_INTERVAL)
+
+    async def _judge_routes(self, key: str) -> None:
+        """Sample the routes of a release's stack until it has a verdict."""
+        from swarmpy.features.stacks.plan.route_check.judge import ReleaseJudge
+
+        leader = self._leader
+        judge = ReleaseJudge()
+        while (release := leader.state.releases.get(key)) and release.awaits_verdict:
+            queries = judge.queries(leader.now(), leader.state, release)
+            samples = await sample_routes(leader.open_stream, leader.state, queries, MAX_PROBE_TIMEOUT)
+            if command := judge.look(leader.now(), leader.state, release, samples):
+                try:
+                    await leader.submit(command)
+                except ClusterError as error:  # the next sample decides again
+                    logger.info(
+                        "verdict on release not applied: stack=%r error=%r", release.stack, error.message
+                    )
+            await asyncio.sleep(SAMPLE_INTERVAL)
+        self._judged.remove(key)
 
     async def _advance(self, release: Release) -> None:
         state = self._leader.state
@@ -67,7 +97,10 @@ class ReleaseDriver:
         """Save the failed tasks' last lines, before a rollback or the next release removes the containers."""
         state = self._leader.state
         services = dict.fromkeys((*failed, *release.changed))  # one may have failed for its dependency
-        tasks = list(progress.failed_tasks(state, services))[:MAX_LOGGED_SERVICES]
+        tasks = list(progress.failed_tasks(state, services))
+        if release.route_check and not tasks:
+            tasks = list(filter(None, map(state.tasks.get, release.route_check.tasks)))
+        tasks = tasks[:MAX_LOGGED_SERVICES]
         if not tasks:
             return
         logs = FailureLogs(release=release.id, tasks=tuple(await asyncio.gather(*map(self._tail, tasks))))

@@ -1,18 +1,28 @@
-"""A deployment's requests to nodes: about bind sources, and about the logs of its failed tasks."""
+"""A deployment's requests to nodes: about bind sources, routes, and the logs of its failed tasks."""
 
 from __future__ import annotations
 
+import asyncio
+from collections.abc import Mapping
+
 from swarmpy.features.stacks.plan.deploy import Stack, Survey
 from swarmpy.features.stacks.plan.deploy.binds import paths_to_inspect
+from swarmpy.features.stacks.plan.releases import steps
+from swarmpy.features.stacks.plan.route_check import baseline
+from swarmpy.features.stacks.plan.route_check.sample import Query, Sample
 from swarmpy.model.errors import FailedPrecondition, Unavailable
 from swarmpy.model.lifecycle import NodeState, Role
-from swarmpy.model.objects import Node
-from swarmpy.model.streams import failure_logs
+from swarmpy.model.objects import Node, Release
+from swarmpy.model.streams import failure_logs, route_health, traffic
 from swarmpy.model.streams.bind_sources import CREATE, INSPECT, Request, Source
 from swarmpy.plan import levels
+from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.streams.calls import OpenStream, call_node, supports
-from swarmpy.streams.fan_out import ask_each
+from swarmpy.streams.fan_out import ask_each, ask_nodes
+
+BASELINE_TIMEOUT = route_health.MAX_PROBE_TIMEOUT / 3
+"""Probes get less time before a release than after it, so that a page that is always slow fails none."""
 
 
 async def inspect_sources(open_stream: OpenStream, state: ClusterState, stack: Stack) -> Survey:
@@ -78,3 +88,37 @@ async def read_logs(
     if problems and not found:
         raise Unavailable(min(problems.values()))
     return list(found.values())
+
+
+async def with_route_check(open_stream: OpenStream, state: ClusterState, release: Release) -> Release:
+    """Return a release that is about to start, with how its stack's routes do now."""
+    changed = {step.service_name for step in steps.decode(release.steps)} - {""}
+    queries = baseline.queries(state, release, changed)
+    samples = await sample_routes(open_stream, state, queries, BASELINE_TIMEOUT)
+    return baseline.with_check(state, release, changed, samples)
+
+
+async def sample_routes(
+    open_stream: OpenStream, state: ClusterState, queries: Mapping[str, Query], timeout: float
+) -> dict[str, Sample]:
+    """Return a sample for each query. A task is probed by its own node, for at most `timeout` seconds."""
+    samples = {name: Sample() for name in queries}
+    owners = {key: name for name, query in queries.items() for key in query.counted}
+
+    async def count(node: Node) -> str:
+        totals = await call_node(open_stream, node, traffic.READ, traffic.Query(tuple(owners)))
+        for key, name in owners.items():
+            samples[name].traffic[node.id, key] = totals.tasks.get(key, traffic.TaskTraffic())
+        return ""
+
+    async def probe(node: Node, tasks: tuple[str, ...]) -> str:
+        for key in tasks:
+            request = route_health.ProbeRequest(key, queries[owners[key]].routes, timeout)
+            reply = await call_node(open_stream, node, route_health.PROBE, request)
+            samples[owners[key]].add_statuses(reply.statuses)
+        return ""
+
+    if owners:
+        probes = (ask_nodes(state, query.probed, probe) for query in queries.values() if query.routes)
+        await asyncio.gather(ask_each(filter(is_reachable, state.nodes), count), *probes)
+    return samples

@@ -38,7 +38,16 @@ from swarmpy.model.objects.nodes import (
     Resource,
 )
 from swarmpy.model.objects.notifications import Alert, Notification, NotificationLevel, Receiver
-from swarmpy.model.objects.releases import Override, Release, ReleaseSpec, ReleaseState
+from swarmpy.model.objects.releases import (
+    Override,
+    PassedProbe,
+    Release,
+    ReleaseSpec,
+    ReleaseState,
+    RouteBaseline,
+    RouteCheck,
+    RouteCheckState,
+)
 from swarmpy.model.objects.replicas import (
     Replica,
     ReplicaState,
@@ -158,6 +167,7 @@ __all__ = [
     "OneOff",
     "OrderFailure",
     "Override",
+    "PassedProbe",
     "PortStatus",
     "RebalanceMove",
     "RebalanceStatus",
@@ -177,6 +187,9 @@ __all__ = [
     "RestorePhase",
     "RevokedNode",
     "RootRotation",
+    "RouteBaseline",
+    "RouteCheck",
+    "RouteCheckState",
     "RouteFailure",
     "RouteHealth",
     "Secret",

@@ -40,6 +40,38 @@ class Override(StrictStruct, frozen=True, kw_only=True):
     """The count that a stopped service has in its file."""
 
 
+class PassedProbe(StrictStruct, frozen=True, kw_only=True):
+    """The answer to a route's probe before a release. `route` is its address, and `health` that option."""
+
+    route: str
+    health: str = ""
+    status: int
+
+
+class RouteBaseline(StrictStruct, frozen=True, kw_only=True):
+    """A routed service's probes and requests before a release."""
+
+    service: str
+    probes: tuple[PassedProbe, ...] = ()
+    requests: int = 0
+    failures: int = 0
+    waiting: int = 0
+
+
+RouteCheckState = Literal["judging", "passed", "failed", "cancelled"]
+
+
+class RouteCheck(StrictStruct, frozen=True, kw_only=True):
+    """The comparison of a stack's routes before and after a release; see features/stacks/plan/route_check."""
+
+    baselines: tuple[RouteBaseline, ...]
+    state: RouteCheckState = "judging"
+    reason: str = ""
+    """Why the release is suspected, or has failed."""
+    tasks: tuple[str, ...] = ()
+    """After a failure, the IDs of the tasks whose logs may explain it."""
+
+
 class Release(Object, frozen=True, kw_only=True, tag="release"):
     """A numbered change to a stack. `source` is deploy, rollback, api (any other request), or existing (the
     stack as it was before its first recorded change).
@@ -86,3 +118,15 @@ class Release(Object, frozen=True, kw_only=True, tag="release"):
     """The overrides that a commit or a rollback has kept, so that `specs` include them."""
     finished: tuple[str, ...] | None = None
     """The services, other than jobs, that had run to completion when the next release began, if known."""
+    route_check: RouteCheck | None = None
+
+    @property
+    def awaits_verdict(self) -> bool:
+        """Whether its stack's routes are being judged. Until that has ended, it does not succeed."""
+        return self.route_check is not None and self.route_check.state == "judging"
+
+    @property
+    def route_failure(self) -> str:
+        """How it has made its stack's routes fail, or ""."""
+        check = self.route_check
+        return check.reason if check is not None and check.state == "failed" else ""

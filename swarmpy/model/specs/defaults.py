@@ -11,14 +11,14 @@ from swarmpy.model.specs.service import service_view
 Json = dict[str, Any]
 
 
-def service_with_defaults(spec: Json, shared: Collection[str] = ()) -> Json:
+def service_with_defaults(spec: Json, shared: Collection[str] = (), failure_action: str = "") -> Json:
     """Fill in Docker's defaults for unset fields of a service spec, in place, and return it. `shared` names
-    the service's shared volumes.
+    the service's shared volumes, and `failure_action` is its effective one, if that is known.
     """
     view = service_view(compact_json(spec))
     order = view.default_order(shared)
     # A client may send these back. An explicit rollback would also apply after a migration.
-    update_action = "pause" if view.may_write_alone(shared) else view.update.failure_action
+    update_action = "pause" if view.may_write_alone(shared) else failure_action or view.update.failure_action
     task = spec.setdefault("TaskTemplate", {})
     container = task.get("ContainerSpec")
     if container is not None:

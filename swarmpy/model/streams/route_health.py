@@ -1,4 +1,4 @@
-"""The call with which the leader reads a node's failed requests and ejected tasks."""
+"""The calls that read a node's failed requests and ejected tasks, and have it probe a task."""
 
 from __future__ import annotations
 
@@ -53,4 +53,20 @@ class Report(msgspec.Struct, frozen=True):
     """The ejected tasks that still have requests in progress."""
 
 
+class ProbeRequest(msgspec.Struct, frozen=True):
+    """The addresses of the routes to probe on one task, and the seconds to wait for its answers."""
+
+    task: str
+    routes: tuple[str, ...]
+    timeout: float
+
+
+class ProbeReply(msgspec.Struct, frozen=True):
+    """The HTTP status by route address, or 0 for no answer. Routes without that task are left out."""
+
+    statuses: dict[str, Count] = {}
+
+
+MAX_PROBE_TIMEOUT = 15.0
+PROBE = NodeCall("routes.probe", ProbeRequest, ProbeReply, level=5, timeout=MAX_PROBE_TIMEOUT + 2)
 READ = NodeCall("routes.health", Query, Report, level=5, timeout=4.0)

@@ -44,6 +44,7 @@ from swarmpy.plan.canary.status import ROLLED_BACK
 from swarmpy.plan.declaration import Admitted, Declaration, Permission
 from swarmpy.plan.dependencies import holds
 from swarmpy.plan.lookup import references
+from swarmpy.plan.lookup.behind import affects_routes
 from swarmpy.plan.orchestrator.autoscale_policy import adopt_spec
 from swarmpy.plan.orchestrator.modes.registry import MODES, mode_of
 from swarmpy.plan.orchestrator.probe_history import has_regressed
@@ -226,7 +227,7 @@ def apply_update(
         previous = (service.previous_spec, service.previous_spec_version, service.previous_auth)
     else:
         previous = (service.spec, service.spec_version, service.auth)
-    keeps_status = _continues_update(service, changed=changed)
+    keeps_status = _continues_update(state, service, changed=changed)
     keeps_status |= _stays_failed(state, service, spec, changed=changed)
     updated = replace(
         service,
@@ -246,14 +247,14 @@ def apply_update(
 
 def _keeps_rollback_target(state: ClusterState, service: Service, spec: str, *, changed: bool) -> bool:
     """Return whether a change during an unfinished update leaves the previous spec as it is. Scaling does. So
-    does a new version of a routed service, because the one in between is not known to work. The exception is
-    a return to the previous spec after its tasks have stopped.
+    does a new version of a service that routes depend on, because the one in between is not known to work.
+    The exception is a return to the previous spec after its tasks have stopped.
     """
     if service.update is None or service.update.state not in UNFINISHED_UPDATE_STATES:
         return False
     if not changed:
         return True
-    if not (service.view.routes and service.previous_spec):
+    if not (affects_routes(state, service) and service.previous_spec):
         return False
     return spec != service.previous_spec or _runs_older_version(state, service)
 
@@ -277,11 +278,11 @@ def _stays_failed(state: ClusterState, service: Service, spec: ServiceSpec, *, c
     return not _runs_older_version(state, service) and has_regressed(service, [*state.tasks_of(service.id)])
 
 
-def _continues_update(service: Service, *, changed: bool) -> bool:
-    """Return whether a routed service's update keeps its status, as when it is scaled. Swarm clears that, and
-    then takes no failure action for the slots that are already in flight.
+def _continues_update(state: ClusterState, service: Service, *, changed: bool) -> bool:
+    """Return whether an update that routes depend on keeps its status, as when the service is scaled. Swarm
+    clears that, and then takes no failure action for the slots that are already in flight.
     """
-    return not changed and bool(service.view.routes) and is_updating(service)
+    return not changed and is_updating(service) and affects_routes(state, service)
 
 
 def _kept_pause(service: Service, spec: str) -> UpdateStatus | None:

@@ -1,4 +1,4 @@
-"""Whether a release has succeeded or failed, judged by the tasks of the stack's services."""
+"""Whether a release has succeeded or failed, judged by the tasks of the stack's services and its routes."""
 
 from __future__ import annotations
 
@@ -37,8 +37,9 @@ def judge(now: int, state: ClusterState, release: Release) -> Verdict:
     verdicts = judge_services(now, state, release)
     if failed := tuple(name for name, one in verdicts.items() if one.state == "failed"):
         return Verdict("failed", f"service {failed[0]}: {verdicts[failed[0]].text}", failed)
-    done = not release.steps and all(one.state == "succeeded" for one in verdicts.values())
-    if not done:
+    if release.route_failure:
+        return Verdict("failed", release.route_failure)
+    if release.steps or release.awaits_verdict or any(one.state != "succeeded" for one in verdicts.values()):
         return Verdict("running")
     notes = (f"service {name}: {one.text}" for name, one in verdicts.items() if one.excused)
     return Verdict("succeeded", "; ".join(notes))
@@ -58,6 +59,10 @@ def judge_services(now: int, state: ClusterState, release: Release) -> dict[str,
                 text = f"it was failing before this release ({verdict.text})"
                 verdict = Verdict("succeeded", text, excused=True)
             verdicts[name] = verdict
+    check = release.route_check
+    if check and release.awaits_verdict and all(one.state == "succeeded" for one in verdicts.values()):
+        text = "checking the stack's routes" + (f": {check.reason}" if check.reason else "")
+        verdicts |= {one.service: Verdict("running", text) for one in check.baselines[:1]}
     return verdicts
 
 

@@ -33,6 +33,11 @@ def routed_in_front(state: ClusterState, service: Service) -> list[Service]:
     return list(filter(serves_routes, dependents))
 
 
+def affects_routes(state: ClusterState, service: Service) -> bool:
+    """Return whether the service has a route or is behind one."""
+    return bool(service.view.routes or routed_in_front(state, service))
+
+
 def _reachable(start: Service, neighbours: Callable[[Service], Iterable[Service]]) -> list[Service]:
     stack = start.view.labels.get(NAMESPACE_LABEL)
     seen = {start.id}

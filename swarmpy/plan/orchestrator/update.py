@@ -188,7 +188,8 @@ def _update_status(now: int, service: Service, progress: UpdateProgress, monitor
         return []
     final_state = ROLLBACK_COMPLETED if status.state == ROLLBACK_STARTED else COMPLETED
     # A rollback to standby tasks completes at once, before anybody has read why it began.
-    keeps_cause = service.view.routes and status_text.update_reason(status.message) == "rolled-back"
+    is_judged = service.view.routes or status_text.traffic_verdict(status.message)
+    keeps_cause = is_judged and status_text.update_reason(status.message) == "rolled-back"
     message = status.message if keeps_cause else MESSAGE_COMPLETED[status.state]
     completed = msgspec.structs.replace(status, state=final_state, completed_at=now, message=message)
     return [

@@ -1,20 +1,24 @@
 """Failure actions for updates and rollbacks: pause, continue or roll back, following Swarm's rules.
 
-Unlike in Swarm, a service with routes rolls back by default, unless the new image may have migrated its data.
+Unlike in Swarm, a service that has a route or is behind one rolls back by default, unless the new image may
+have migrated its data.
 """
 
 from __future__ import annotations
 
 from msgspec.structs import replace
 
+from swarmpy.model import databases
 from swarmpy.model.errors import ClusterError, FailedPrecondition
+from swarmpy.model.images import repository_of
 from swarmpy.model.kinds import REGISTRY, template_references
-from swarmpy.model.labels import NAMESPACE_LABEL, dependencies
+from swarmpy.model.labels import BUILT_LABEL, NAMESPACE_LABEL, dependencies
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Checkpoint, Release, Service, Task, UpdateStatus
-from swarmpy.model.specs import UpdateConfig, service_view
+from swarmpy.model.specs import Mount, UpdateConfig, service_view
 from swarmpy.model.status_text import MESSAGE_MAY_HAVE_MIGRATED, MESSAGE_ROLLED_BACK
 from swarmpy.plan.allocator import ports
+from swarmpy.plan.lookup.behind import affects_routes
 from swarmpy.plan.orchestrator.autoscale_policy import adopt_spec
 from swarmpy.plan.orchestrator.update_index import UpdateIndex
 from swarmpy.plan.types import EMPTY_PLAN, Plan
@@ -30,6 +34,13 @@ PAUSED, ROLLBACK_PAUSED = "paused", "rollback_paused"
 def is_updating(service: Service) -> bool:
     """Return whether an update or rollback is in progress."""
     return service.update is not None and service.update.state in (UPDATING, ROLLBACK_STARTED)
+
+
+def failure_action(state: ClusterState, service: Service) -> str:
+    """Return the effective failure action of the service's updates. The spec alone does not tell."""
+    if not service.view.sets_failure_action and affects_routes(state, service):
+        return "rollback"
+    return service.view.update.failure_action
 
 
 def apply_failure_action(
@@ -75,7 +86,7 @@ def fail_update(
         advice = f"; if the data was migrated, {checkpoints.restore_advice(checkpoint)}"
     if status.state == ROLLBACK_STARTED:
         return _pause(service, status, ROLLBACK_PAUSED, f"rollback paused {reason}{advice}")
-    if config.failure_action != "rollback":
+    if failure_action(state, service) != "rollback":
         return _pause(service, status, PAUSED, f"update paused {reason}{advice}")
     if checkpoint is not None and _may_be_undone(checkpoint, service):
         failed = replace(checkpoint, failure=reason, failed_version=service.spec_version)
@@ -84,10 +95,7 @@ def fail_update(
         reason += "; its data was put back too"
     elif not service.view.sets_failure_action and (source := _migrated_mount(state, service)):
         if not _stack_rolls_back(state, service):
-            reason += (
-                f"; {MESSAGE_MAY_HAVE_MIGRATED} {source}: if the previous version can still read that data, "
-                f"run '{rollback_command(service)}'"
-            )
+            reason += f"; {migration_note(source, rollback_command(service))}"
             if checkpoint is not None:
                 advice = f"; otherwise {checkpoints.restore_advice(checkpoint)}"
         return _pause(service, status, PAUSED, f"update paused {reason}{advice}")
@@ -108,6 +116,31 @@ def rollback_command(service: Service) -> str:
     """Return the command that undoes the service's last update."""
     stack = service.view.labels.get(NAMESPACE_LABEL)
     return f"swarmpy stack rollback {stack}" if stack else f"swarmpy service rollback {service.name}"
+
+
+def migration_note(source: str, command: str) -> str:
+    """Say why an update of the writer of `source` is not rolled back, and that `command` does it."""
+    advice = f"if the previous version can still read that data, run '{command}'"
+    return f"{MESSAGE_MAY_HAVE_MIGRATED} {source}: {advice}"
+
+
+def foreign_data(state: ClusterState, service: Service) -> str:
+    """Return a volume or bind mount that only this service writes to, unless its stack builds its image.
+
+    A known database also counts if another service, such as its backup, could write there.
+    """
+    if BUILT_LABEL in service.view.labels or service.view.is_job:
+        return ""
+    for task in state.tasks_of(service.id):
+        if names := exclusive_volumes(state, service, task):
+            return f"volume {min(names)}"
+    is_database = databases.of_image(repository_of(service.view.task_template.container.image))
+    mounts = service.view.private_mounts(() if is_database else service.shared_names)
+    return _describe_mount(mounts[0]) if mounts else ""
+
+
+def _describe_mount(mount: Mount) -> str:
+    return mount.source if mount.type == "bind" else f"volume {mount.source}"
 
 
 def _stack_rolls_back(state: ClusterState, service: Service) -> bool:
@@ -132,8 +165,9 @@ def _migrated_mount(state: ClusterState, service: Service) -> str:
             return f"volume {min(names)}"
         # The affinity of an upgraded cluster protects no volume, and none protects a bind mount.
         if service.view.may_write_alone(service.shared_names) and has_one_replica(service):
-            mount = service.view.private_mounts(service.shared_names)[0]
-            return mount.source if mount.type == "bind" else f"volume {mount.source}"
+            return _describe_mount(service.view.private_mounts(service.shared_names)[0])
+        if not service.view.routes:
+            return foreign_data(state, service)
     return ""
 
 

@@ -34,6 +34,11 @@ def running(state: ClusterState) -> list[Release]:
     return sorted(state.indexes["release", "running"].get("", {}).values(), key=lambda item: item.id)
 
 
+def judged(state: ClusterState) -> list[str]:
+    """Return the IDs of the releases whose routes are being judged, sorted."""
+    return sorted(state.indexes["release", "judged"].get("", {}))
+
+
 def numbered(state: ClusterState, stack: str, number: int) -> Release:
     """Return a release by its number. Raises NotFound."""
     for release in releases_of(state, stack):

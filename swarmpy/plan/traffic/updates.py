@@ -257,13 +257,16 @@ def _is_disturbed(now: int, state: ClusterState, service: Service) -> bool:
     return False
 
 
-def _is_starting(now: int, state: ClusterState, service: Service, task: Task) -> bool:
-    if task.desired > TaskState.RUNNING or now >= task.created_at + MAX_START:
-        return False
+def is_restart(state: ClusterState, task: Task) -> bool:
+    """Return whether the task replaces one of the same version that has ended by itself."""
+    if task.not_before:
+        return True
     replaced = state.tasks.get(task.replaces)
-    if task.not_before or (
-        replaced and exited_on_its_own(replaced) and replaced.spec_version == task.spec_version
-    ):
+    return replaced is not None and exited_on_its_own(replaced) and replaced.spec_version == task.spec_version
+
+
+def _is_starting(now: int, state: ClusterState, service: Service, task: Task) -> bool:
+    if task.desired > TaskState.RUNNING or now >= task.created_at + MAX_START or is_restart(state, task):
         return False
     ready = TaskState.COMPLETE if service.view.is_job else TaskState.RUNNING
     return task.status.state < ready or now < task.state_since + RECONNECT

@@ -109,6 +109,7 @@ async def test_the_leader_refuses_commands_on_other_stacks(team: Team) -> None:
         c.PruneImages(ids=()),
         c.StartRelease(release=Release(id="r", stack="billing")),
         c.AdvanceRelease(id="r"),
+        c.JudgeRelease(id="r", state="passed"),
         c.UpdateGrants(stack="shop", add=("privileged",)),
         c.UpdateUser(id="ci", role="admin"),
     ):

@@ -14,6 +14,7 @@ from swarmpy.model import commands as c
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import User
 from swarmpy.plan.admission.held_services import hold_status
+from swarmpy.plan.lookup.behind import services_behind
 from swarmpy.state.changes import Put
 from tests.features.stacks.harness import StackHarness, node, service
 
@@ -298,3 +299,13 @@ def test_no_file_is_refused_held_or_restarted(mixed, seed):
         for _ in range(2):
             mixed.up(changed, settle=False)
             assert {step.action for step in mixed.last} == {"keep"}
+
+
+def test_a_new_depends_on_puts_a_service_behind_the_route_and_restarts_nothing(tmp_path):
+    stage = Stage(tmp_path)
+    front = {"x-routes": ["shop.test,port=80,tls=off"]}
+    stage.up({"front": front, "app": {}})
+    tasks = stage.tasks()
+    stage.up({"front": front | {"depends_on": ["app"]}, "app": {}})
+    assert services_behind(stage.state, stage.named("front")) == [stage.named("app")]
+    assert stage.tasks() == tasks

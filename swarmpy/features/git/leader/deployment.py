@@ -36,7 +36,7 @@ from swarmpy.features.stacks.plan.deploy.model import optional_key_ids
 from swarmpy.features.stacks.plan.obstacles import Obstacles
 from swarmpy.features.stacks.plan.releases import overrides
 from swarmpy.features.stacks.plan.releases import steps as stored
-from swarmpy.features.stacks.streams import create_directory, inspect_sources
+from swarmpy.features.stacks.streams import create_directory, inspect_sources, with_route_check
 from swarmpy.manager.leader_loop import LeaderContext
 from swarmpy.model import decoding
 from swarmpy.model.audit import Caller
@@ -323,6 +323,7 @@ class Deployment:
             variables=request.variables if len(request.variables) <= MAX_RECORDED else None,
             optional_keys=keys if len(keys) <= MAX_RECORDED else (),
         )
+        release = await with_route_check(self._leader.open_stream, self._leader.state, release)
         await self._report("deployed", release=release)
 
     async def _prepare(self, user: User, step: stacks.Step, removed: tuple[str, ...]) -> None:

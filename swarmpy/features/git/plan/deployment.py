@@ -18,6 +18,7 @@ from swarmpy.features.stacks.plan.obstacles import Obstacles
 from swarmpy.model import step_report
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.images import LABEL, PUSHED, canonical_name, pinned_id, registry_of
+from swarmpy.model.labels import BUILT_LABEL
 from swarmpy.model.objects import Build, Follow, Image, User
 from swarmpy.model.specs import NetworkSpec, ServiceSpec, compact_json, normalize_keys, parse_spec
 from swarmpy.plan import images
@@ -27,7 +28,6 @@ from swarmpy.plan.releases import history
 from swarmpy.state.cluster_state import ClusterState
 
 Json = dict[str, Any]
-BUILT_LABEL = "io.swarmpy.built"
 
 
 class Request(msgspec.Struct, frozen=True, rename="pascal"):

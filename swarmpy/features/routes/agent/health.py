@@ -18,7 +18,7 @@ from swarmpy.features.routes.port.proxy import Proxy, ProxyError
 from swarmpy.model.labels.routes import Route
 from swarmpy.model.route_probes import NO_ANSWER, Answer
 from swarmpy.model.routes import CANARY_SUFFIX, Backend, ProxyConfig, Server
-from swarmpy.model.streams.route_health import EjectedTask, Query, Report
+from swarmpy.model.streams.route_health import EjectedTask, ProbeReply, ProbeRequest, Query, Report
 from swarmpy.model.streams.traffic import Outcomes, PoolTraffic, TaskTraffic
 from swarmpy.plan.agent.tasks.answers import route_probe
 from swarmpy.streams.task_group import TaskGroup
@@ -150,6 +150,17 @@ class HealthMonitor:
         self._probing.discard(pool)
         self._publish()
 
+    async def probe(self, proxy: Proxy, request: ProbeRequest) -> ProbeReply:
+        """Probe a task for the judge of a release, even if it is ejected."""
+        asked = {
+            backend.route.address: _ask(proxy, backend.route, server, request.timeout)
+            for backend in self._backends
+            for server in backend.servers
+            if server.task_id == request.task and backend.route.address in request.routes
+        }
+        answers = await asyncio.gather(*asked.values())
+        return ProbeReply({route: answer.status for route, answer in zip(asked, answers, strict=True)})
+
     def avoided_failures(self, task_id: str) -> TaskTraffic:
         """Return the failures that the task's ejection has hidden from the judges of updates and canaries."""
         count = int(self._avoided.get(task_id, 0))
@@ -169,10 +180,12 @@ class HealthMonitor:
 
 
 async def _ask_all(proxy: Proxy, route: Route, servers: Sequence[Server]) -> dict[Server, Answer]:
-    async def ask(server: Server) -> Answer:
-        with suppress(TimeoutError):
-            async with asyncio.timeout(PROBE_TIMEOUT):
-                return await proxy.ask_task(route_probe(route, server.address, server.port))
-        return NO_ANSWER
+    answers = await asyncio.gather(*(_ask(proxy, route, server, PROBE_TIMEOUT) for server in servers))
+    return dict(zip(servers, answers, strict=True))
 
-    return dict(zip(servers, await asyncio.gather(*map(ask, servers)), strict=True))
+
+async def _ask(proxy: Proxy, route: Route, server: Server, timeout: float) -> Answer:
+    with suppress(TimeoutError):
+        async with asyncio.timeout(timeout):
+            return await proxy.ask_task(route_probe(route, server.address, server.port))
+    return NO_ANSWER

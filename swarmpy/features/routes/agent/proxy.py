@@ -266,11 +266,17 @@ class RouteProxy(AgentPart):
             answer(traffic.READ, self._serve_totals),
             answer(traffic.PROXY_STATUS, self._serve_status),
             answer(route_health.READ, self._serve_health),
+            answer(route_health.PROBE, self._serve_probe),
             handle(ACCESS_LOG, lambda channel, request: access_log.serve(self.proxy, channel, request)),
         ]
 
     async def _serve_health(self, query: route_health.Query) -> route_health.Report:
         return self._health.answer(query, self._busy)
+
+    async def _serve_probe(self, request: route_health.ProbeRequest) -> route_health.ProbeReply:
+        if self.proxy is None or not self.proxy.is_running():
+            raise Unavailable("its proxy is not running")
+        return await self._health.probe(self.proxy, request)
 
     async def _serve_status(self, _request: Empty) -> traffic.ProxyStatus:
         if self.proxy is not None:

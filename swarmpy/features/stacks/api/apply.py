@@ -13,7 +13,7 @@ from swarmpy.api.resources.networks import submit_network
 from swarmpy.features.stacks.plan.deploy import StackError, Step
 from swarmpy.features.stacks.plan.releases import steps as stored
 from swarmpy.features.stacks.plan.releases.execution import check_idle
-from swarmpy.features.stacks.streams import create_directory
+from swarmpy.features.stacks.streams import create_directory, with_route_check
 from swarmpy.model.commands import AnyCommand, CreateNetwork, ReviseFile, StartRelease, UpdateService
 from swarmpy.model.errors import ClusterError, FailedPrecondition, InvalidArgument, OutOfSequence, Unavailable
 from swarmpy.model.lifecycle import holds_resources
@@ -48,7 +48,11 @@ async def apply_as_release(
         check_idle(await context.control().read_state(), release.stack)
         removed = tuple(step.id for step in rest if (step.kind, step.action) == ("service", "remove"))
         await apply(context, [_sparing(step, removed) for step in first], applied)
-        await context.submit(StartRelease(release=replace(release, steps=encoded), follows=follows))
+        control = context.unfiltered_control()
+        release = await with_route_check(
+            control.open_stream, await control.read_state(), replace(release, steps=encoded)
+        )
+        await context.submit(StartRelease(release=release, follows=follows))
         release = await _wait_until_applied(context, release.id)
     except ClusterError as error:
         raise StackError("stack", release.stack, error) from None

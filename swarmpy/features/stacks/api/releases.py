@@ -85,6 +85,7 @@ class ReleasesApi:
             running = [
                 state.service_named(name) for name, one in verdicts.items() if one.state != "succeeded"
             ]
+            listed[-1]["checks_routes"] = releases[-1].route_check is not None
             listed[-1]["awaits_promotion"] = bool(running) and all(
                 service and awaits_promotion(now, state, service) for service in running
             )

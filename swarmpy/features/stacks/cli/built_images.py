@@ -16,10 +16,9 @@ from swarmpy.compose.scope import Scope
 from swarmpy.features.images.cli.handlers import IMAGES, platforms_of, push_image, require_platforms
 from swarmpy.features.stacks.cli.handlers import list_stack_objects
 from swarmpy.model import platforms
+from swarmpy.model.labels import BUILT_LABEL
 
 PUSHED_LABEL = "io.swarmpy.image"
-BUILT_LABEL = "io.swarmpy.built"
-"""Service label: the ID of the image that its stack built. Other stacks may build under the same name."""
 REGISTRY_LABEL = "io.swarmpy.built-over"
 """Service label: the digest that the name had in its registry at that time, if it had one."""
 Built = dict[str, list[str]]

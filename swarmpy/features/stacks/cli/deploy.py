@@ -135,7 +135,7 @@ def deploy(parsed: ParsedArgs) -> int:
                 unrelated = releases.already_failing(client, name, release)
                 awaited = [step for step in steps if step["name"] not in unrelated]
                 _wait(client, awaited, known, log, quiet=parsed.get_bool("quiet"))
-                releases.check_outcome(client, name, release)
+                releases.check_outcome(client, name, release, quiet=parsed.get_bool("quiet"))
     if routed := {spec["Name"] for spec in stack.services if spec.get("Labels", {}).get(ROUTES_LABEL)}:
         urls.print_urls(client, routed, wait=not parsed.get_bool("detach"))
     return 0

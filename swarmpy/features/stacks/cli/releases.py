@@ -194,11 +194,13 @@ def already_failing(client: Client, name: str, number: int | None) -> list[str]:
     return next((item.get("already_failing", []) for item in listed if item["number"] == number), [])
 
 
-def check_outcome(client: Client, name: str, number: int | None) -> None:
+def check_outcome(client: Client, name: str, number: int | None, *, quiet: bool = False) -> None:
     """After a deployment's services have converged, raise CommandError if its release has failed all the
-    same. Say what it is waiting for if it has not ended.
+    same. Wait for the verdict on its routes, or else say what it is waiting for if it has not ended.
     """
     listed = _read_patiently(client, name) if number else []
+    if number and any(item["number"] == number and item.get("checks_routes") for item in listed):
+        listed = [wait(client, name, number, quiet=quiet)[0]]
     for release in (item for item in listed if item["number"] == number):
         if release["state"] in ("failed", "succeeded"):
             _check(name, release)

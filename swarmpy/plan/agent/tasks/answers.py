@@ -177,10 +177,15 @@ def route_probe(route: Route, address: str, port: int, *, passive: bool = False)
         port=port,
         protocol=route.protocol,
         host=host,
-        path=route.health or ("/" if route.strip_path else route.path),
+        path=probe_path(route),
         headers=tuple(_headers(route, host, address)),
         passive=passive,
     )
+
+
+def probe_path(route: Route) -> str:
+    """Return the path that the route's probe asks a task for."""
+    return route.health or ("/" if route.strip_path else route.path)
 
 
 def _headers(route: Route, host: str, address: str) -> Iterator[tuple[str, str]]:

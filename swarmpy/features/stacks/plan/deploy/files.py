@@ -12,6 +12,7 @@ from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.objects import Service
 from swarmpy.model.specs import file_view, service_view
 from swarmpy.plan.lookup.stacks import owned
+from swarmpy.plan.orchestrator.update_failures import failure_action
 from swarmpy.plan.releases import history
 from swarmpy.state.cluster_state import ClusterState
 
@@ -87,11 +88,7 @@ def _obstacle(draft: Draft, original: ClusterState, kind: FileKind, name: str) -
     for service in state.services:
         before = original.named(SERVICE, service.name)
         updating = service is not before or (service.update and service.update.state == "updating")
-        if (
-            updating
-            and service.view.update.failure_action == "rollback"
-            and _used_before(service, kind, name)
-        ):
+        if updating and failure_action(state, service) == "rollback" and _used_before(service, kind, name):
             return f", but service {service.name} needs it if its update fails: the next --prune removes it"
     return ""
 

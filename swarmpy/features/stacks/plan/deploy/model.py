@@ -171,7 +171,7 @@ class StackError(Exception):
 
 
 def key_id(service: str, value: str = "") -> str:
-    """Return the short form in which a release records a service, or one of its names or platforms."""
+    """Return the short form in which a release records a service, or a value of its optional keys."""
     return hashlib.sha256(f"{service} {value}".encode(errors="replace")).hexdigest()[:12]
 
 
@@ -180,7 +180,7 @@ def optional_key_ids(optional: Mapping[str, OptionalKeys]) -> tuple[str, ...]:
     found = {
         key_id(service, value)
         for service, keys in optional.items()
-        for value in ("", keys.platform, *(alias.name for alias in keys.aliases))
+        for value in ("", keys.platform, *keys.start_after, *(alias.name for alias in keys.aliases))
     }
     return tuple(sorted(found))
 

@@ -136,7 +136,7 @@ def _replaces_tasks(draft: Draft, old: Service) -> bool:
 
 
 def _is_added(draft: Draft, view: ServiceSpec, value: str) -> bool:
-    """Return whether the file has gained the name or platform since its last deployment."""
+    """Return whether the file has gained the name, platform or dependency since its last deployment."""
     known = draft.stack.known_keys
     return key_id(view.name) in known and key_id(view.name, value) not in known
 
@@ -153,7 +153,11 @@ def _start_order(
 
     if keys.start_after:
         is_present = old is not None and dependencies.ORDER_LABEL in old.view.labels
-        yield _Setting("the start order", edit, is_present, is_silent=True)
+        # It also says what is behind a route, and replaces no task. A job would run again, though.
+        has_routes = any(service_view(text).routes for text, _ in draft.stack.services)
+        is_added = any(_is_added(draft, view, name) for name in keys.start_after)
+        is_needed = has_routes and is_added and not view.is_job
+        yield _Setting("the start order", edit, is_present or is_needed, is_silent=True)
 
 
 # ---------------------------------------------------------------- names

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from swarmpy.features.stacks.plan.releases import execution, recording
+from swarmpy.features.stacks.plan.releases import execution, recording, route_verdict
 from swarmpy.features.stacks.plan.releases.ledger import Ledger
 from swarmpy.model import commands as c
 from swarmpy.model.audit import Caller
@@ -34,6 +34,12 @@ def _advance(
     return ledger.changes, c.Result(id=command.id)
 
 
+def _judge(now: int, state: ClusterState, command: c.JudgeRelease) -> Admitted:
+    ledger = Ledger(now, state)
+    route_verdict.record(ledger, command)
+    return ledger.changes, c.Result(id=command.id)
+
+
 def with_record(
     now: int, state: ClusterState, command: c.AnyCommand, admitted: Admitted, caller: Caller | None
 ) -> Admitted:
@@ -56,4 +62,5 @@ COMMANDS = (
         c.StartRelease, Compound(_start), Permission.OWN_STACK, feature=levels.RELEASES, audit=ROUTINE
     ),
     Declaration(c.AdvanceRelease, Compound(_advance), audit=ROUTINE),
+    Declaration(c.JudgeRelease, _judge, feature=levels.ROUTE_CHECKS, audit=ROUTINE),
 )

@@ -9,7 +9,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from swarmpy.features.stacks.plan.deploy import StackError
-from swarmpy.features.stacks.plan.releases import rollback, steps
+from swarmpy.features.stacks.plan.releases import rollback, route_verdict, steps
 from swarmpy.features.stacks.plan.releases.ledger import Ledger
 from swarmpy.features.stacks.plan.releases.steps import StoredStep
 from swarmpy.model import codec
@@ -48,6 +48,8 @@ def start(ledger: Ledger, release: Release, admit: AdmitStep, follows: int | Non
     check_idle(ledger.state, release.stack)
     if release.overrides:
         ledger.apply(levels.require(ledger.state, [levels.OVERRIDES]))
+    if release.route_check:
+        ledger.apply(levels.require(ledger.state, [levels.ROUTE_CHECKS]))
     number = ledger.close_latest(release.stack)
     if follows not in (None, number):
         raise FailedPrecondition(
@@ -145,17 +147,23 @@ def _fail(ledger: Ledger, release: Release, admit: AdmitStep, verdict: release_o
     failed = ledger.end(release, verdict)
     if not release.atomic:
         return
-    if history.last_successful(ledger.state, release.stack, release.number) is None:
+    target = history.last_successful(ledger.state, release.stack, release.number)
+    if target is None:
         reason = f"{failed.reason}; it was not rolled back: no release before it succeeded"
         ledger.put(replace(failed, reason=reason))
         return
+    kept = route_verdict.kept_services(ledger.state, target)
+    if kept and set(kept).issuperset(release.changed):
+        return
+    if kept:
+        reason = f"{failed.reason}; the rollback leaves out {', '.join(kept)}, whose data may be migrated"
+        failed = ledger.put(replace(failed, reason=reason))
     attempt = Ledger(ledger.now, ledger.state)
     try:
-        target = rollback.last_good(ledger.state, failed)
         key = ledger.new_id(release.stack, release.number + 1)
         user = _user_of(ledger.state, release)
         planned = steps.from_plan(
-            rollback.plan(ledger.now, ledger.state, target, key, admit=admit, user=user)
+            rollback.plan(ledger.now, ledger.state, target, key, admit=admit, user=user, leave=kept)
         )
         undo = Release(
             id=key,

@@ -64,7 +64,14 @@ class Ledger:
                 self.put(replace(last, state="superseded", reason=reason, ended_at=self.now))
             elif verdict.state == "succeeded" or last.state == "running":
                 self.end(last, verdict)
+        self._cancel_route_check(last.id)
         return last.number
+
+    def _cancel_route_check(self, release_id: str) -> None:
+        """Stop judging a release's routes, whose answers will be due to the stack's next change."""
+        release = self.state.releases.get(release_id)
+        if release is not None and release.route_check is not None and release.awaits_verdict:
+            self.put(replace(release, route_check=replace(release.route_check, state="cancelled", reason="")))
 
     def with_earlier_failures(self, release: Release) -> Release:
         """Return a new release with the services that are failing now, if all managers can store that."""

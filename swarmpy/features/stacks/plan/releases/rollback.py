@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from dataclasses import replace
 
 import msgspec
@@ -131,8 +132,12 @@ def plan(
     admit: AdmitStep,
     run_jobs: bool = False,
     user: User | None = None,
+    leave: Collection[str] = (),
 ) -> list[Step]:
-    """Return the steps in submission order. New IDs derive from `seed`. Raises StackError."""
+    """Return the steps in submission order. New IDs derive from `seed`. Raises StackError.
+
+    The services in `leave` stay as they are, and none waits for them.
+    """
     kept = history.specs_of(state, target)
     manual = kept_overrides(state, target)
     texts = {name: overrides.apply(text, manual) for name, text in _declared(state, target).items()}
@@ -141,7 +146,7 @@ def plan(
         for name, text in texts.items()
         if not run_jobs and run_once.runs_once(state, target, service_view(text))
     }
-    restored = {name: text for name, text in texts.items() if name not in skipped}
+    restored = {name: text for name, text in texts.items() if name not in skipped and name not in leave}
     wanted = tuple((text, _auth(state, kept[name])) for name, text in restored.items())
     remarks = {name: Remarks(notes=tuple(overrides.notes(name, manual))) for name in restored}
     stack = Stack(target.stack, services=wanted, exact_files=True, user=user, remarks=remarks)
@@ -161,8 +166,8 @@ def plan(
         if job is None or specs.of_service(state, job).id != kept[name].id:
             note = "the job is left as it is; --run-jobs restores it and runs it again"
             draft.add(Step("service", name, "keep", job.id if job else "", notes=(note,)))
-    jobs = {name.lower() for name in skipped}
-    return [_finish(state, step, restored.get(step.name, ""), jobs) for step in draft.steps]
+    untouched = {name.lower() for name in (*skipped, *leave)}
+    return [_finish(state, step, restored.get(step.name, ""), untouched) for step in draft.steps]
 
 
 def _auth(state: ClusterState, kept: ReleaseSpec) -> str:
@@ -205,16 +210,16 @@ def _check_restorable(draft: Draft, target: Release, spec: ServiceSpec) -> None:
         raise StackError("service", spec.name, FailedPrecondition(message))
 
 
-def _finish(state: ClusterState, step: Step, text: str, skipped_jobs: set[str]) -> Step:
-    """Keep a service from waiting for a canary or for a job that will not run, and warn of an image that is
-    only a name.
+def _finish(state: ClusterState, step: Step, text: str, untouched: set[str]) -> Step:
+    """Keep a service from waiting for a canary or for a service that is not restored, and warn of an image
+    that is only a name.
     """
     if step.kind != "service" or step.action not in ("create", "update"):
         return step
     spec = service_view(text)
     if isinstance(step.command, c.UpdateService) and wants_canary(spec):
         step = replace(step, command=msgspec.structs.replace(step.command, skip_canary=True))
-    if not skipped_jobs.isdisjoint(dependencies.from_labels(spec.labels)):
+    if not untouched.isdisjoint(dependencies.from_labels(spec.labels)):
         step = replace(step, ignores_dependencies=True)
     image = spec.task_template.container.image
     service = state.service_named(step.name)

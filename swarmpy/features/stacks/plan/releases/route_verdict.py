@@ -1,0 +1,96 @@
+"""Records a verdict on a release's routes, and applies the failure actions of the services that it changed.
+
+The routes do not show which service is at fault. So they never start the older image of a database, which may
+damage the data that the newer one has converted.
+"""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from swarmpy.features.stacks.plan.releases.ledger import Ledger
+from swarmpy.features.stacks.plan.route_check.sample import serving_tasks
+from swarmpy.model.commands import JudgeRelease
+from swarmpy.model.objects import Release, Service
+from swarmpy.plan.lookup.behind import services_behind
+from swarmpy.plan.orchestrator.update import COMPLETED
+from swarmpy.plan.orchestrator.update_failures import (
+    PAUSED,
+    UPDATING,
+    fail_update,
+    foreign_data,
+    migration_note,
+)
+from swarmpy.plan.releases import history
+from swarmpy.plan.volumes.checkpoints import image_of
+from swarmpy.state.changes import Change, Put
+from swarmpy.state.cluster_state import ClusterState
+
+
+def record(ledger: Ledger, command: JudgeRelease) -> None:
+    """Apply the command, unless the release's check has ended."""
+    release = ledger.state.releases.get(command.id)
+    if release is None or release.route_check is None or not release.awaits_verdict:
+        return
+    suspects = _suspects(ledger.state, release, command.service) if command.state == "failed" else []
+    tasks = tuple(task.id for service in suspects for task in serving_tasks(ledger.state, service)[:1])
+    check = replace(release.route_check, state=command.state, reason=command.reason, tasks=tasks)
+    ledger.put(replace(release, route_check=check))
+    for service in suspects:
+        ledger.apply(_fail(ledger.now, ledger.state, release, service, f"because {command.reason}"))
+
+
+def _suspects(state: ClusterState, release: Release, name: str) -> list[Service]:
+    """Return the updated services whose failure action applies when the routed service `name` fails.
+
+    Those that it does not require are spared if there is a likelier cause, unless they set an action.
+    """
+    routed = state.service_named(name)
+    parts = {one.name for one in (routed, *services_behind(state, routed))} if routed else set()
+    updated = [
+        one
+        for one in filter(None, map(state.service_named, release.changed))
+        if one.update
+        and one.update.state in (UPDATING, COMPLETED)
+        and one.update.started_at >= release.created_at
+    ]
+    if parts.isdisjoint(release.changed):
+        return updated
+    return [one for one in updated if one.name in parts or one.view.sets_failure_action]
+
+
+def _fail(now: int, state: ClusterState, release: Release, service: Service, reason: str) -> list[Change]:
+    """Fail an update, which may have completed: services that depend on it cannot wait for the verdict."""
+    assert service.update is not None
+    reopened = replace(service.update, state=UPDATING, completed_at=0)
+    source = foreign_data(state, service)
+    is_upgrade = source and image_of(service.spec) != image_of(service.previous_spec)
+    if not is_upgrade or service.view.update.failure_action == "continue":
+        return list(fail_update(now, state, replace(service, update=reopened), reason).changes)
+    message = f"update paused {reason}; {migration_note(source, _undo_command(state, release, service))}"
+    return [Put(replace(service, update=replace(reopened, state=PAUSED, message=message)), message)]
+
+
+def _undo_command(state: ClusterState, release: Release, service: Service) -> str:
+    if target := history.last_successful(state, release.stack, release.number):
+        return f"swarmpy stack rollback --to {target.number} {release.stack}"
+    return f"swarmpy service rollback {service.name}"
+
+
+def kept_services(state: ClusterState, target: Release) -> list[str]:
+    """Return the services that an automatic rollback to `target` must leave as they are.
+
+    Each has had its image since a release that only the routes have failed.
+    """
+    old = history.specs_of(state, target)
+    kept = set()
+    for release in history.releases_of(state, target.stack):
+        if release.number <= target.number or not release.route_failure:
+            continue
+        for name, spec in history.specs_of(state, release).items():
+            service = state.service_named(name)
+            if service is None or name not in old or not foreign_data(state, service):
+                continue
+            if old[name].image not in (spec.image, image_of(service.spec)):
+                kept.add(name)
+    return sorted(kept)

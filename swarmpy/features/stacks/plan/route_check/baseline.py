@@ -1,0 +1,88 @@
+"""How a stack's routes did just before a release. What failed then is not held against it."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from msgspec.structs import replace
+
+from swarmpy.features.stacks.plan.route_check.sample import (
+    Query,
+    Sample,
+    probed_routes,
+    query_for,
+    serving_tasks,
+)
+from swarmpy.model.kinds import SERVICE
+from swarmpy.model.objects import PassedProbe, Release, RouteBaseline, RouteCheck, Service
+from swarmpy.model.route_probes import passes
+from swarmpy.model.streams.traffic import Outcomes, TaskTraffic
+from swarmpy.plan import levels
+from swarmpy.plan.lookup.behind import serves_routes
+from swarmpy.plan.lookup.stacks import owned
+from swarmpy.plan.releases import history
+from swarmpy.plan.traffic import trend
+from swarmpy.state.cluster_state import ClusterState
+
+
+def queries(state: ClusterState, release: Release, changed: set[str]) -> dict[str, Query]:
+    """Return what to ask before a release of the services `changed` starts, by routed service.
+
+    One that changes alone is left out, because its own update is judged.
+    """
+    if release.restores or not levels.is_available(state, levels.ROUTE_CHECKS):
+        return {}
+    return {
+        service.name: query_for(state, service, probed_routes(service))
+        for service in owned(state, SERVICE, release.stack)
+        if serves_routes(service) and changed - {service.name} and serving_tasks(state, service)
+    }
+
+
+def with_check(
+    state: ClusterState, release: Release, changed: set[str], samples: Mapping[str, Sample]
+) -> Release:
+    """Return a release that is about to start with its check, given the answers to `queries`."""
+    routed = filter(None, map(state.service_named, samples))
+    found = {service.name: _baseline(state, service, samples[service.name]) for service in routed}
+    for earlier in _unmet(state, release, changed):
+        found[earlier.service] = earlier
+    if not found:
+        return release
+    return replace(release, route_check=RouteCheck(baselines=tuple(found.values())))
+
+
+def _unmet(state: ClusterState, release: Release, changed: set[str]) -> tuple[RouteBaseline, ...]:
+    """Return the baselines of the last release, if that did not meet them and this one is another attempt.
+
+    Otherwise deploying a broken version twice would make it a success, and the target of later rollbacks.
+    """
+    last = history.latest(state, release.stack)
+    if release.restores or last is None or last.route_check is None or last.route_check.state == "passed":
+        return ()
+    is_unrelated = changed and last.changed and changed.isdisjoint(last.changed)
+    return () if is_unrelated else last.route_check.baselines
+
+
+def _baseline(state: ClusterState, service: Service, sample: Sample) -> RouteBaseline:
+    serving = {task.id: task for task in serving_tasks(state, service)}
+    current = sum((one for (_, key), one in sample.traffic.items() if key in serving), TaskTraffic())
+    recent = sum((one.recent for one in sample.traffic.values()), Outcomes())
+    failures = trend.usual_failures(recent, current.latest, Outcomes())
+    # The requests may be older than an outage. A probe that has never passed shows none, though.
+    failing = {route for route, status in sample.statuses.items() if not passes(status)}
+    passed_once = {route for task in serving.values() for route, best in task.status.answers if passes(best)}
+    if failing & passed_once or (failing and not failures.total):
+        failures = trend.ALREADY_DOWN
+    probes = tuple(
+        PassedProbe(route=route.address, health=route.health, status=sample.statuses[route.address])
+        for route in probed_routes(service)
+        if passes(sample.statuses.get(route.address, 0))
+    )
+    return RouteBaseline(
+        service=service.name,
+        probes=probes,
+        requests=failures.total,
+        failures=failures.hits,
+        waiting=current.waiting,
+    )

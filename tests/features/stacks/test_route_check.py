@@ -1,0 +1,321 @@
+"""A release is judged by its stack's routes, whichever service it changes."""
+
+import random
+
+import pytest
+from msgspec.structs import replace
+
+from swarmpy.features.stacks.plan import deploy as stack
+from swarmpy.features.stacks.plan.releases import steps
+from swarmpy.features.stacks.plan.route_check import baseline
+from swarmpy.features.stacks.plan.route_check.judge import ReleaseJudge
+from swarmpy.features.stacks.plan.route_check.sample import Sample
+from swarmpy.model import commands as c
+from swarmpy.model.labels import BUILT_LABEL, ROUTES_LABEL, dependencies
+from swarmpy.model.lifecycle import TaskState
+from swarmpy.model.objects import Release
+from swarmpy.model.specs import service_view
+from swarmpy.model.streams.traffic import Outcomes, TaskTraffic
+from swarmpy.plan.agent.tasks import readiness
+from swarmpy.plan.releases import history
+from swarmpy.plan.volumes import survey
+from swarmpy.state import serialization
+from tests.features.stacks.harness import StackHarness, node, service
+from tests.plan.harness import SECOND
+from tests.plan.leader import admit
+
+ROUTE = "shop.test,port=80,tls=off"
+
+
+def member(name, tag, labels=None, volume="", **fields):
+    mounts = [{"Type": "volume", "Source": volume, "Target": "/data"}] if volume else []
+    image = "postgres" if name == "db" else name
+    return service(name, container={"Image": f"{image}:{tag}"}, labels=labels, mounts=mounts, **fields)
+
+
+def front(tag=1, route=ROUTE, after="app"):
+    return member("front", tag, {ROUTES_LABEL: route, dependencies.ORDER_LABEL: after})
+
+
+def app(tag, labels=None, **fields):
+    return member("app", tag, {dependencies.LABEL: "db", BUILT_LABEL: "id"} | (labels or {}), **fields)
+
+
+def db(tag, **fields):
+    return member("db", tag, volume="data", **fields)
+
+
+def action(name):
+    return {"UpdateConfig": {"FailureAction": name, "Parallelism": 1}}
+
+
+class Site(StackHarness):
+    """`front` answers according to the tags of the running images:
+
+    STATUS or STATUSxSECONDS: that status, for ever or at first. `writes`: half of the visitors get an error.
+    `crash`: the task exits.
+    """
+
+    def __init__(self, *services, rate=0, broken=0.0, nodes=()):
+        super().__init__(*nodes)
+        self.rate = rate
+        self.broken = broken
+        self.is_observable = True
+        self._random = random.Random(1)
+        self._total = Outcomes()
+        self._specs = {}
+        self.release(front(), app(1), db(1), *services)
+
+    def submit(self, command):
+        self.put(*admit(self.now, self.state, command, {})[0])
+        self.plan()
+
+    def _status(self):
+        for name in ("app", "db"):
+            if not self.tags(name):
+                return 502
+        for task in (one for one in self.state.tasks if one.status.state is TaskState.RUNNING or one.job):
+            status, _, seconds = task.view.container.image.partition(":")[2].partition("x")
+            if len(status) == 3 and (not seconds or self.now < task.state_since + int(seconds) * SECOND):
+                return int(status)
+        return 200
+
+    def tags(self, name):
+        tasks = self.running(self.state.service_named(name).id)
+        return {task.view.container.image.partition(":")[2] for task in tasks}
+
+    def _samples(self, queries):
+        if not self.is_observable:
+            return {name: Sample() for name in queries}
+        traffic = TaskTraffic(self._total, recent=self._total)
+        return {
+            name: Sample(dict.fromkeys(query.routes, self._status()), {("m1", "front"): traffic})
+            for name, query in queries.items()
+        }
+
+    def _visit(self):
+        share = 0.5 if "writes" in self.tags("app") else self.broken
+        if self._status() != 200 and self.latest.number > 1:
+            share = 1
+        self._total += Outcomes(self.rate, sum(self._random.random() < share for _ in range(self.rate)))
+
+    def tick(self, seconds=1):
+        for _ in range(seconds):
+            if request := survey.next_survey(self.state):
+                self.submit(replace(request, volumes={one.id: () for one in self.state.nodes}))
+            self.run_agents()
+            for task in (one for one in self.state.tasks if one.status.state is TaskState.RUNNING):
+                if task.view.container.image.endswith("crash"):
+                    self.report(task, TaskState.FAILED, "task: non-zero exit (1)")
+                elif task.job and self.now >= task.state_since + 20 * SECOND:
+                    self.report(task, TaskState.COMPLETE)
+            self._visit()
+            if self.latest.awaits_verdict:
+                samples = self._samples(self.judge.queries(self.now, self.state, self.latest))
+                if command := self.judge.look(self.now, self.state, self.latest, samples):
+                    self.submit(command)
+            self.submit(c.AdvanceRelease(id=self.latest.id))
+            self.advance(1)
+
+    def start(self, *services, atomic=False):
+        self._specs |= {service_view(text).name: (text, auth) for text, auth in services}
+        planned = steps.from_plan(self.steps(stack.Stack("s", services=tuple(self._specs.values()))))
+        changed = {step.service_name for step in planned}
+        release = Release(id=f"r{self.state.version}", stack="s", atomic=atomic, steps=steps.encode(planned))
+        samples = self._samples(baseline.queries(self.state, release, changed))
+        self.submit(c.StartRelease(release=baseline.with_check(self.state, release, changed, samples)))
+        self.judge = ReleaseJudge()
+
+    def finish(self):
+        key = self.latest.id
+        for _ in range(700):
+            self.tick()
+            if self.latest.state != "running" and not history.judged(self.state):
+                self.tick(7)
+                return self.state.releases[key]
+        raise AssertionError("the release does not end")
+
+    def release(self, *services, atomic=False):
+        self.start(*services, atomic=atomic)
+        return self.finish()
+
+    def update_of(self, name):
+        return self.state.service_named(name).update
+
+    @property
+    def latest(self):
+        return history.latest(self.state, "s")
+
+
+def duration(release):
+    return (release.ended_at - release.created_at) // SECOND
+
+
+@pytest.mark.parametrize("atomic", [False, True])
+@pytest.mark.parametrize("rate", [0, 10])
+def test_errors_fail_the_release_and_roll_the_service_back(atomic, rate):
+    site = Site(rate=rate)
+    release = site.release(app(500), atomic=atomic)
+    assert (release.state, release.failed) == ("failed", ("app",))
+    assert "rolled back because GET shop.test/ got status 500 for 10 s" in release.reason
+    assert site.tags("app") == {"1"}
+    assert serialization.load(serialization.save(site.state)).releases == site.state.releases
+    assert site.release(app(2)).state == "succeeded"
+    assert site.state.releases[release.id].state == "failed"
+
+
+def test_a_good_release_takes_its_monitor_period():
+    release = Site(rate=10).release(app(2))
+    assert (release.state, release.route_check.state) == ("succeeded", "passed")
+    assert duration(release) <= 7
+
+
+def test_requests_fail_a_release_that_passes_the_probe():
+    site = Site(rate=10)
+    assert "requests failed" in site.release(app("writes")).reason
+    assert site.tags("app") == {"1"}
+
+
+@pytest.mark.parametrize("broken", [0.02, 0.3])
+def test_a_broken_url_on_a_busy_site_fails_no_good_release(broken):
+    site = Site(rate=100, broken=broken)
+    assert [site.release(app(tag)).state for tag in (2, "502x20", 3)] == ["succeeded"] * 3
+
+
+@pytest.mark.parametrize(
+    "changed",
+    [app("502x290"), app("000x30"), app("500x8"), app("500x25", {readiness.LABEL: "30s"}), db("500x50")],
+    ids=["not ready", "no answer", "errors", "label", "database"],
+)
+def test_a_slow_start_gets_time_although_requests_fail(changed):
+    assert Site(rate=10).release(changed).state == "succeeded"
+
+
+def test_a_start_that_never_ends_fails():
+    assert "status 502 for 300 s" in Site().release(app(502)).reason
+
+
+@pytest.mark.parametrize(("route", "state"), [(ROUTE, "succeeded"), (f"{ROUTE},health=/up", "failed")])
+def test_only_a_health_path_must_not_turn_into_404(route, state):
+    assert Site(front(route=route)).release(app(404)).state == state
+
+
+def test_a_site_that_was_down_fails_no_release():
+    site = Site(db(500))
+    site.rate = 20
+    assert site.release(app(2)).state == "succeeded"
+
+
+@pytest.mark.parametrize(("name", "state"), [("pause", "paused"), ("continue", "completed")])
+def test_an_explicit_action_applies_and_repeating_the_release_is_no_success(name, state):
+    site = Site()
+    assert site.release(app(500, **action(name))).state == "failed"
+    assert (site.tags("app"), site.update_of("app").state) == ({"500"}, state)
+    assert site.release().state == "failed"
+    assert site.release(app(501, **action(name))).state == "failed"
+    assert site.release(app(2)).state == "succeeded"
+
+
+def test_a_rollback_skips_the_version_that_was_paused():
+    site = Site()
+    site.release(app(500, **action("pause")))
+    site.release(app(501))
+    assert site.tags("app") == {"1"}
+
+
+def test_a_crash_rolls_back_only_what_is_behind_the_route():
+    site = Site(member("worker", 1))
+    site.release(app("crash"), member("worker", "crash"))
+    assert site.tags("app") == {"1"}
+    assert site.update_of("worker").state == "paused"
+
+
+def test_the_site_is_repaired_after_another_service_has_failed_the_release():
+    site = Site(member("worker", 1))
+    assert site.release(app(500), member("worker", "crash")).failed == ("worker",)
+    assert site.tags("app") == {"1"}
+
+
+def test_a_service_that_is_not_declared_counts_too():
+    site = Site(front(after=""))
+    assert site.release(app("500x40")).state == "succeeded"
+    assert site.release(app(500)).state == "failed"
+    assert site.update_of("app").state == "paused"
+
+
+def test_errors_count_once_a_job_has_completed():
+    release = Site().release(member("migrate", 500, Mode={"ReplicatedJob": {}}))
+    assert release.reason.startswith("GET shop.test/ got status 500")
+    assert duration(release) >= 30
+
+
+@pytest.mark.parametrize("atomic", [False, True])
+@pytest.mark.parametrize("fields", [{}, action("rollback")])
+@pytest.mark.parametrize("others", [(), (member("backup", 1, volume="data"),)], ids=["alone", "shared"])
+def test_the_older_image_of_a_database_is_never_started(atomic, fields, others):
+    site = Site(*others)
+    release = site.release(db(500, **fields), atomic=atomic)
+    assert release == site.latest
+    assert "volume data" in release.reason
+    assert "'swarmpy stack rollback --to 1 s'" in release.reason
+    assert (site.tags("db"), site.update_of("db").state) == ({"500"}, "paused")
+    assert site.release(member("worker", "crash"), atomic=True).state == "failed"
+    assert site.tags("db") == {"500"}
+
+
+def test_the_rest_is_rolled_back_and_the_paused_database_does_not_block_the_fix():
+    site = Site()
+    assert "leaves out db" in site.release(app(500), db(2), atomic=True).reason
+    assert (site.tags("app"), site.tags("db"), site.latest.state) == ({"1"}, {"2"}, "succeeded")
+    assert site.release(app(2), atomic=True).state == "succeeded"
+    assert (site.tags("app"), site.tags("db")) == ({"2"}, {"2"})
+
+
+@pytest.mark.parametrize(("atomic", "tag"), [(False, "500"), (True, "1")])
+def test_a_built_writer_is_treated_as_a_routed_one(atomic, tag):
+    site = Site(app(1, volume="uploads"))
+    assert site.release(app(500, volume="uploads"), atomic=atomic).state == "failed"
+    assert site.tags("app") == {tag}
+
+
+def test_stopping_the_application_on_purpose_is_no_failure():
+    assert Site().release(app(1, replicas=0)).state == "succeeded"
+
+
+@pytest.mark.parametrize("seconds", [1, 6, 9])
+def test_a_new_leader_comes_to_the_same_verdict(seconds):
+    site = Site()
+    site.start(app(500))
+    site.tick(seconds)
+    site.judge = ReleaseJudge()
+    site.is_observable = False
+    site.tick(20)
+    site.is_observable = True
+    assert site.finish().state == "failed"
+
+
+def test_nodes_that_do_not_answer_fail_nothing():
+    site = Site()
+    site.start(app(2))
+    site.is_observable = False
+    assert site.finish().state == "succeeded"
+
+
+def test_a_verdict_on_a_superseded_release_changes_nothing():
+    site = Site()
+    site.start(app(500))
+    site.tick(3)
+    late = c.JudgeRelease(id=site.latest.id, state="failed", reason="errors", service="front")
+    site.start(app(2))
+    site.submit(late)
+    assert site.finish().state == "succeeded"
+
+
+def test_a_routed_service_that_changes_alone_has_its_own_judge():
+    assert Site().release(front(2)).route_check is None
+
+
+def test_an_older_manager_gets_nothing_that_it_cannot_read():
+    site = Site(nodes=(node("m1"), node("m2", level=4)))
+    assert site.release(app(2)).route_check is None
+    assert site.state.cluster.feature_level < 5
