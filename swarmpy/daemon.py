@@ -227,7 +227,7 @@ class SystemDependencies:
             WireGuard(make_tunnels, lambda: has_interface(DEVICE)),
             Users(),
             OneOffs(EngineConsoles(self.task_access, self.engine.client)),
-            Stacks(),
+            Stacks(blobs),
             History(lambda: self._open_logs(proxies)),
             Charts(records),
             Overview(records),

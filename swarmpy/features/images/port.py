@@ -40,6 +40,14 @@ class BlobStore(Protocol):
     async def verify(self, digest: str) -> None:
         """Remove the blob if its content does not have its digest."""
 
+    async def changed_files(
+        self, old: Image, new: Image, folders: Collection[str], seconds: float
+    ) -> list[str]:
+        """Return the sorted paths of the files below `folders` that differ between two images.
+
+        Raises ClusterError if that cannot be told within `seconds`.
+        """
+
     async def sweep(self, keep: Collection[str]) -> None:
         """Remove all other blobs and all unfinished writes, unless there is a hold."""
 

@@ -11,12 +11,16 @@ if TYPE_CHECKING:
     from swarmpy.agent.parts import AgentContext, AgentPart
     from swarmpy.api.context import ApiContext
     from swarmpy.api.router import Handlers
+    from swarmpy.features.images.port import BlobStore
     from swarmpy.manager.parts import ManagerContext, ManagerPart
     from swarmpy.plan.rules import Rules
 
 
 class Stacks(Feature):
     """Deploys a stack as a release. Docker's own `stack deploy` is a client, and works without this."""
+
+    def __init__(self, blobs: BlobStore | None = None) -> None:
+        self._blobs = blobs
 
     @staticmethod
     def rules() -> Rules:
@@ -51,4 +55,4 @@ class Stacks(Feature):
         from swarmpy.features.stacks.api.handlers import StacksApi
         from swarmpy.features.stacks.api.releases import ReleasesApi
 
-        return [StacksApi(api), ReleasesApi(api)]
+        return [StacksApi(api, self._blobs), ReleasesApi(api)]

@@ -1,16 +1,18 @@
-"""A deployment's requests to nodes: about bind sources, routes, and the logs of its failed tasks."""
+"""A deployment's requests: about bind sources, images, routes, and the logs of its failed tasks."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Mapping
+from dataclasses import replace
 
-from swarmpy.features.stacks.plan.deploy import Stack, Survey
+from swarmpy.features.images.port import BlobStore
+from swarmpy.features.stacks.plan.deploy import Stack, Step, Survey, hidden_files
 from swarmpy.features.stacks.plan.deploy.binds import paths_to_inspect
 from swarmpy.features.stacks.plan.releases import steps
 from swarmpy.features.stacks.plan.route_check import baseline
 from swarmpy.features.stacks.plan.route_check.sample import Query, Sample
-from swarmpy.model.errors import FailedPrecondition, Unavailable
+from swarmpy.model.errors import ClusterError, FailedPrecondition, Unavailable
 from swarmpy.model.lifecycle import NodeState, Role
 from swarmpy.model.objects import Node, Release
 from swarmpy.model.streams import failure_logs, route_health, traffic
@@ -23,6 +25,9 @@ from swarmpy.streams.fan_out import ask_each, ask_nodes
 
 BASELINE_TIMEOUT = route_health.MAX_PROBE_TIMEOUT / 3
 """Probes get less time before a release than after it, so that a page that is always slow fails none."""
+
+COMPARE_TIMEOUT = 30.0
+"""Seconds by which comparing images may delay a deployment."""
 
 
 async def inspect_sources(open_stream: OpenStream, state: ClusterState, stack: Stack) -> Survey:
@@ -50,6 +55,31 @@ async def create_directory(open_stream: OpenStream, state: ClusterState, node_id
 
     if problems := await ask_each([node], create):
         raise FailedPrecondition(problems[node_id])
+
+
+async def with_hidden_files(store: BlobStore | None, state: ClusterState, planned: list[Step]) -> list[Step]:
+    """Return the steps with a warning for each volume that hides what a new build has changed."""
+    loop = asyncio.get_running_loop()
+    deadline = loop.time() + COMPARE_TIMEOUT
+    compared: dict[tuple[str, ...], list[str]] = {}
+
+    async def warnings(step: Step) -> tuple[str, ...]:
+        rebuild = hidden_files.rebuild_of(state, step)
+        if store is None or rebuild is None:
+            return ()
+        key = (rebuild.old.id, rebuild.new.id, *rebuild.volumes)
+        if key not in compared:
+            seconds = deadline - loop.time()
+            try:
+                compared[key] = await store.changed_files(rebuild.old, rebuild.new, rebuild.volumes, seconds)
+            except ClusterError as error:
+                return (
+                    f"a volume hides whatever this build changed in {', '.join(rebuild.volumes)}. The two "
+                    f"images were not compared, because {error.message}",
+                )
+        return tuple(hidden_files.warnings(state, rebuild, compared[key]))
+
+    return [replace(step, warnings=step.warnings + await warnings(step)) for step in planned]
 
 
 def _log_keepers(state: ClusterState) -> list[Node]:

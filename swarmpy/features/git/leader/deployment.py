@@ -36,7 +36,12 @@ from swarmpy.features.stacks.plan.deploy.model import optional_key_ids
 from swarmpy.features.stacks.plan.obstacles import Obstacles
 from swarmpy.features.stacks.plan.releases import overrides
 from swarmpy.features.stacks.plan.releases import steps as stored
-from swarmpy.features.stacks.streams import create_directory, inspect_sources, with_route_check
+from swarmpy.features.stacks.streams import (
+    create_directory,
+    inspect_sources,
+    with_hidden_files,
+    with_route_check,
+)
 from swarmpy.manager.leader_loop import LeaderContext
 from swarmpy.model import decoding
 from swarmpy.model.audit import Caller
@@ -181,7 +186,9 @@ class Deployment:
         for name, image in built.items():
             if self._owner.may_push(repository_of(name)):
                 await self._leader.submit_for(_caller(user), RecordImage(image=image, name=name))
-        await self._release(user, request, await self._plan(user, request))
+        steps = await self._plan(user, request)
+        steps = await with_hidden_files(self._site.store, self._leader.state, steps)
+        await self._release(user, request, steps)
 
     def _is_stale_preview(self) -> bool:
         """Return whether a branch had gone without a commit for too long before it was first seen."""

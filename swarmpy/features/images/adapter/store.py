@@ -18,7 +18,7 @@ from typing import BinaryIO
 
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument
 from swarmpy.model.images import DIGEST
-from swarmpy.model.objects import Blob
+from swarmpy.model.objects import Blob, Image
 from swarmpy.ports import MAX_CHUNK_BYTES
 
 logger = logging.getLogger(__name__)
@@ -91,6 +91,14 @@ class FileBlobStore:
                 logger.warning("corrupt image blob removed: digest=%s", digest)
                 self.path(digest).unlink()
                 self.on_change()
+
+    async def changed_files(
+        self, old: Image, new: Image, folders: Collection[str], seconds: float
+    ) -> list[str]:
+        """Return the files below `folders` that differ between two images."""
+        from swarmpy.features.images.adapter import layers
+
+        return await asyncio.to_thread(layers.changed_files, self.path, old, new, folders, seconds)
 
     async def sweep(self, keep: Collection[str]) -> None:
         """Remove all other blobs and all unfinished writes, unless there is a hold."""

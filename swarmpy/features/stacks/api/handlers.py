@@ -19,10 +19,12 @@ from swarmpy.api.resources.networks import check_name_free
 from swarmpy.api.resources.secrets_configs import split_data
 from swarmpy.api.router import Route, Target
 from swarmpy.api.volumes.external import external_volume_warnings
+from swarmpy.features.images.port import BlobStore
 from swarmpy.features.stacks.api import nodes
 from swarmpy.features.stacks.api.apply import MAX_MESSAGE_LENGTH, apply, apply_as_release
 from swarmpy.features.stacks.plan import deploy as stacks
 from swarmpy.features.stacks.plan.deploy.model import optional_key_ids, render_step
+from swarmpy.features.stacks.streams import with_hidden_files
 from swarmpy.model.commands import CreateNetwork, CreateService, UpdateService
 from swarmpy.model.objects import Release, User
 from swarmpy.model.specs import (
@@ -80,7 +82,8 @@ class _DeployBody(msgspec.Struct, frozen=True, rename="pascal"):
 class StacksApi:
     """Handlers for /swarmpy/v1/stacks."""
 
-    def __init__(self, context: ApiContext) -> None:
+    def __init__(self, context: ApiContext, blobs: BlobStore | None) -> None:
+        self._blobs = blobs
         self._context = context
 
     def routes(self) -> list[Route]:
@@ -147,6 +150,7 @@ class StacksApi:
         try:
             steps = plan(stack) if user is None else access.checked_plan(state, stack, plan)
             steps = list(await asyncio.gather(*map(self._with_volume_warnings, steps)))
+            steps = await with_hidden_files(self._blobs, state, steps)
             for step in steps:
                 if isinstance(step.command, CreateNetwork) and not step.differences:  # not a recreated one
                     await check_name_free(self._context, step.name)
