@@ -44,6 +44,7 @@ def convert(project: Project, scope: Scope, specs: dict[str, Json], warnings: li
             StartAfter=order[name],
             Aliases=aliases[name][:MAX_ALIASES],
             Platform=platform,
+            MayComplete=not service.get("restart") and not service.get("deploy"),
             RoutePort=ROUTES_LABEL in spec["Labels"] and _only_port(service),
         )
     return result

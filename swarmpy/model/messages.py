@@ -54,6 +54,7 @@ class AssignedTask(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     generic: tuple[Resource, ...] = ()
     """Generic resources assigned to the task."""
     job: bool = False
+    may_complete: bool = False
     node_networks: tuple[NodeNetwork, ...] = ()
     exclusive_volumes: tuple[str, ...] = ()
     """The single-writer volumes. The task does not start while a stopping container writes to one."""

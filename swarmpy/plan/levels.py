@@ -21,6 +21,7 @@ from swarmpy.model.labels import (
     autoscale,
     canary,
     checkpoints,
+    completion,
     cron,
     dependencies,
     replication,
@@ -121,6 +122,7 @@ STORED_ROUTES = FeatureGate("routes that are stored with a followed stack", 5)
 ROUTE_GAPS = FeatureGate("counts of the listeners of tasks behind a route", 5)
 ROUTE_CHECKS = FeatureGate("releases that are judged by their stack's routes", 5)
 MEMORY_GUARD = FeatureGate("kills by the memory guard", 5)
+COMPLETION = FeatureGate("services that complete without a restart policy", 5)
 PLACEHOLDERS = FeatureGate("volumes that start with a project's placeholder files", 5)
 EJECTION = FeatureGate("the settings and records of ejected tasks", 5)
 
@@ -129,6 +131,7 @@ LABEL_FEATURES = {
     autoscale.LABEL: AUTOSCALE,
     canary.LABEL: CANARIES,
     checkpoints.LABEL: CHECKPOINTS,
+    completion.LABEL: COMPLETION,
     cron.LABEL: SCHEDULES,
     SNAPSHOT_COMMAND_LABEL: SNAPSHOTS,
     dependencies.LABEL: DEPENDENCIES,

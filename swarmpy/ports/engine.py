@@ -95,7 +95,7 @@ class ContainerPorts:
 
 @dataclass(frozen=True, slots=True)
 class EngineEvent:
-    """A container event, such as create, start, die, health_status, destroy or oom.
+    """A container event, such as create, start, kill, die, health_status, destroy or oom.
 
     `labels` contains the container's labels and possibly other attributes.
     """

@@ -377,7 +377,9 @@ async def _has_events(seen: list[Any], key: str, actions: list[str]) -> bool:
 
 
 def actions_of(seen: list[Any], key: str) -> list[str]:
-    return [item.action for item in seen if isinstance(item, EngineEvent) and item.container_id == key]
+    """Return a container's changes of state. The signals that lead to them vary."""
+    actions = (item.action for item in seen if isinstance(item, EngineEvent) and item.container_id == key)
+    return [action for action in actions if action != "kill"]
 
 
 # ------------------------------------------------------------ events

@@ -43,7 +43,7 @@ logger = logging.getLogger(__name__)
 
 _NO_SPACE = "no space left on device"
 
-EVENT_ACTIONS = ("create", "start", "die", "destroy", "oom", "pause", "unpause", "health_status")
+EVENT_ACTIONS = ("create", "start", "kill", "die", "destroy", "oom", "pause", "unpause", "health_status")
 """Events that change an `ObservedContainer`. The rest (exec_*, attach, top) are filtered out."""
 
 LOG_FRAMES_PER_YIELD = 256

@@ -23,6 +23,7 @@ from swarmpy.agent.network.engine_networks import EngineNetworks
 from swarmpy.agent.observed import created_container, running_sandboxes, to_container
 from swarmpy.agent.poll_interval import Throttle
 from swarmpy.agent.tasks.answers import AnswerMonitor
+from swarmpy.agent.tasks.completion import CompletionMonitor
 from swarmpy.agent.tasks.executor import AlreadyCreatedError, MissingVolumesError, TaskExecutor
 from swarmpy.agent.tasks.exit_tracker import ExitTracker
 from swarmpy.agent.tasks.hooks import TaskHooks
@@ -48,6 +49,7 @@ from swarmpy.plan.agent.tasks.model import (
     Pull,
     Remove,
     Report,
+    Start,
     Stop,
     WorkerState,
 )
@@ -185,6 +187,7 @@ class Worker:
         self.polled = asyncio.Event()
         """Set, and then replaced, after each container listing."""
         self._hooks = hooks
+        self._completion = CompletionMonitor(sockets, self.container_of, trigger.wake)
         self._executor = self._make_executor(sockets, volumes)
         self.images = self._executor.images
         self.readiness = ReadinessMonitor(sockets, trigger.wake, trigger.refresh)
@@ -253,6 +256,7 @@ class Worker:
     def begin_shutdown(self) -> None:
         """Start no more containers, because the host is shutting down."""
         self._shutting_down = True
+        self._completion.retain(())
         self._trigger.refresh()
 
     def stop_task(self, key: str) -> None:
@@ -310,6 +314,7 @@ class Worker:
                     self._reconcile(self._containers)
                     active = self._active_task_ids(self._containers)
                     self._engine_networks.set_active_tasks(active)
+                    self._completion.retain(active)
                     await self._mounts.retain(active)
                     if self._is_idle and not self._trigger.stale:
                         self._empty.set()
@@ -320,6 +325,7 @@ class Worker:
                 await self._save()
                 await self._wait_for_work(loop.time())
         finally:
+            self._completion.retain(())
             self._answers.set_awaited(())
             self._listeners.set_awaited(())
             tasks = [event_watcher, *(task for task, _ in self._in_flight.values())]
@@ -393,7 +399,11 @@ class Worker:
                     for hook in self._hooks:
                         hook.on_engine_event(event)
                     key = event.labels.get(TASK_LABEL)
-                    if event.action != "create" or not (key in self._in_flight or key in self._just_created):
+                    if event.action == "kill":
+                        self._completion.forget(key or "")
+                    elif event.action != "create" or not (
+                        key in self._in_flight or key in self._just_created
+                    ):
                         self._trigger.refresh()  # the worker's own creates need no poll
             except EngineError as error:
                 logger.debug("Engine event stream ended: error=%s", error)
@@ -401,6 +411,7 @@ class Worker:
                 refresh_timer.cancel()
             for hook in self._hooks:
                 hook.engine_disconnected()
+            self._completion.retain(())
             self._trigger.refresh()
             await asyncio.sleep(RETRY_INTERVAL)
 
@@ -439,7 +450,9 @@ class Worker:
         # The last poll may show a new container before all its networks were connected.
         new = {item.id: item for item in self._just_created.values()}
         listed = (container for container in containers if container.id not in new)
-        containers = tuple(self._annotate(item) for item in (*listed, *new.values()))
+        containers = tuple(
+            self._annotate(self._completion.annotate(item)) for item in (*listed, *new.values())
+        )
         while True:
             node_state = WorkerState(
                 node=self._facts(),
@@ -514,6 +527,8 @@ class Worker:
                 self._just_created[action.key] = created_container(result, action)
                 needs_poll = False
                 self._exits.record_created(result)
+            if isinstance(action, Start) and self.tasks[action.key].assigned.may_complete:
+                self._completion.watch(action.key)
         except (EngineUnavailableError, AlreadyCreatedError) as error:
             self._backoff.record_failure(
                 action.key, f"Engine action will be retried: action={type(action).__name__} error={error}"

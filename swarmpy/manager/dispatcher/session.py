@@ -68,6 +68,7 @@ def build_assignment(task: Task, service: Service | None, state: ClusterState) -
         expected_volumes=expected_volumes(state, service, task),
         replicated_volumes=tuple(volume.name for volume in replicas.mounted_by(state, task)),
         log_driver=None if task.view.log_driver else disks.default_log_driver(state),
+        may_complete=task.may_complete,
         rotate_logs=disks.rotates_logs(state),
         awaited=service is not None and task.status.state < TaskState.RUNNING and is_awaited(state, service),
         expected_answers=_expected_answers(state, service, task),

@@ -53,6 +53,10 @@ class TaskStatus(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, 
     """The TCP ports that the running container exposes. If there is one, it is the default for routes."""
     unlimited_logs: bool = False
     """Whether the running container's log file is never rotated."""
+    stays_up: bool = False
+    """For a task that may complete, whether it has listened or run for a minute."""
+    was_brief: bool = False
+    """For such a task, whether its node saw it exit with 0 by itself before that."""
     answers: tuple[tuple[str, int], ...] = ()
     """By route, the lowest HTTP status with which it has answered a readiness probe."""
     reusable_volumes: tuple[tuple[str, str], ...] = ()
@@ -122,6 +126,8 @@ class Task(Object, frozen=True, kw_only=True, tag="task"):
     """Whether it replaces a task that a volume hold stopped. It follows the volume, whatever its affinity."""
     volumes_surveyed: bool = False
     """Whether the nodes have been asked which of them has its volumes."""
+    may_complete: bool = False
+    """Whether an early exit with 0 ends it for good; see `plan.orchestrator.completion`."""
     one_off: OneOff | None = None
     """Set for a one-off command. `service_id` is then its own ID, so it gets no replacement or traffic."""
 

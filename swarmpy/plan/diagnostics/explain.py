@@ -26,6 +26,7 @@ from swarmpy.plan.network import host_conflicts
 from swarmpy.plan.nodes import liveness
 from swarmpy.plan.nodes.eligibility import ineligible_reason
 from swarmpy.plan.orchestrator import moves, stop_first, update
+from swarmpy.plan.orchestrator.completion import completion_notes
 from swarmpy.plan.orchestrator.failures import Failing, find_failing, is_failure, log_task
 from swarmpy.plan.orchestrator.modes.registry import is_job_completion, mode_of
 from swarmpy.plan.orchestrator.progress import compute_progress
@@ -57,6 +58,7 @@ NOTES: tuple[Notes, ...] = (
     schedule_notes,
     rebalance_notes,
     hold_notes,
+    completion_notes,
     canary_notes,
     sharing_notes,
 )

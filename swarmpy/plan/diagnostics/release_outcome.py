@@ -12,7 +12,7 @@ from swarmpy.model.specs import SECOND
 from swarmpy.plan.admission.held_services import hold_status
 from swarmpy.plan.canary import notes as canary_notes
 from swarmpy.plan.diagnostics import earlier_failures, node_waits
-from swarmpy.plan.orchestrator import progress
+from swarmpy.plan.orchestrator import completion, progress
 from swarmpy.plan.orchestrator.failures import Failing, failure_message, find_failing, update_failures
 from swarmpy.plan.orchestrator.slots import service_slots
 from swarmpy.plan.releases import history, specs
@@ -90,9 +90,9 @@ def _judge_service(
     undone = phase.startswith("rollback") and kept and kept.id != specs.of_service(state, service).id
     stuck = phase.endswith("paused") and (service.name in release.changed or not counts.converged)
     if update and (undone or stuck):
-        return Verdict("failed", update.message + _cause(state, service, failing))
+        return Verdict("failed", update.message + _cause(state, service, failing) + _advice(state, service))
     if problem := _problem(now, state, service, failing, elapsed):
-        return Verdict("failed", problem)
+        return Verdict("failed", problem + _advice(state, service))
     verdict = _judge_conversion(now, state, release, service)
     return verdict or _judge_tasks(now, state, release, service, counts, failing)
 
@@ -103,6 +103,14 @@ def _cause(state: ClusterState, service: Service, failing: Failing | None) -> st
         return f"; {failing.cause}"
     last = max(update_failures(state, service), key=lambda task: task.state_since, default=None)
     return f"; {failure_message(last)}" if last else ""
+
+
+def _advice(state: ClusterState, service: Service) -> str:
+    """Return a suffix for a service that fails only in that it exits with 0 and is restarted."""
+    failed = update_failures(state, service)
+    if service.view.routes or not failed or any(task.status.err for task in failed):
+        return ""
+    return f"; {completion.ADVICE}"
 
 
 def _judge_tasks(

@@ -13,6 +13,7 @@ from swarmpy.model.lifecycle import UNHEALTHY, TaskState
 from swarmpy.model.objects import Service, Task
 from swarmpy.model.specs import SECOND
 from swarmpy.model.status_text import CLEAN_EXIT
+from swarmpy.plan.orchestrator import completion
 from swarmpy.plan.orchestrator.moves import is_displaced, is_unfinished_move, is_withdrawn
 from swarmpy.plan.orchestrator.restart_policy import exited_on_its_own
 from swarmpy.plan.orchestrator.slots import Slot, is_dirty
@@ -43,6 +44,8 @@ def is_failure(task: Task) -> bool:
     """Return whether the task failed. Exit code 0 counts if it causes a restart: the service never stays
     up.
     """
+    if completion.has_completed(task):
+        return False
     restarts = not task.job and task.view.restart_policy.condition in ("", "any")
     return exited_on_its_own(task) and (bool(task.status.err) or restarts)
 

@@ -12,6 +12,7 @@ from swarmpy.model.lifecycle import SELF_TERMINATED, TaskState
 from swarmpy.model.objects import RUN_ENDED, Task
 from swarmpy.model.specs import SECOND
 from swarmpy.model.status_text import guard_kill
+from swarmpy.plan.orchestrator import completion
 from swarmpy.plan.orchestrator.enforcer import is_evicted
 from swarmpy.plan.orchestrator.moves import is_withdrawn
 from swarmpy.plan.orchestrator.slots import Slot
@@ -41,7 +42,7 @@ def may_restart(slot: Slot, task: Task) -> bool:
     failure or drain do not count.
     """
     policy = task.view.restart_policy
-    if policy.condition == "none":
+    if policy.condition == "none" or completion.has_completed(task):
         return False
     if (task.job or policy.condition == "on-failure") and task.status.state == TaskState.COMPLETE:
         return False

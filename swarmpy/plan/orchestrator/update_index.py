@@ -16,6 +16,7 @@ from swarmpy.model.specs import SECOND
 from swarmpy.plan.nodes import sickness
 from swarmpy.plan.nodes.eligibility import is_eligible
 from swarmpy.plan.nodes.status import is_active, is_usable
+from swarmpy.plan.orchestrator import completion
 from swarmpy.plan.orchestrator.enforcer import is_evicted
 from swarmpy.plan.orchestrator.moves import has_outlived_update, is_unfinished_move
 from swarmpy.plan.orchestrator.restart import restart_delay
@@ -138,7 +139,7 @@ class UpdateIndex:
         attempts = update_attempts(service, slot)
         deciding = deciding_task(attempts)
         updated = attempts[0].replaces and slot.newest.spec_version == service.spec_version
-        if updated and deciding is not None and exited_on_its_own(deciding):
+        if updated and deciding is not None and _has_failed(service, deciding):
             self.failed[slot.slot_key] = deciding
         current = occupants(slot)
         if not current:
@@ -214,6 +215,10 @@ def deciding_task(attempts: list[Task]) -> Task | None:
     itself. A task that lost its node earlier gives no evidence about the new version.
     """
     return next((task for task in attempts if _has_run(task)), None)
+
+
+def _has_failed(service: Service, task: Task) -> bool:
+    return exited_on_its_own(task) and not completion.is_expected_exit(service, task)
 
 
 def _has_run(task: Task) -> bool:

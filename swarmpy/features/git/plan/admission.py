@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import zlib
+from collections.abc import Iterator
 
 from msgspec.structs import replace
 
@@ -22,6 +23,7 @@ from swarmpy.plan.declaration import ROUTINE, AdmitStep, Admitted, Compound, Dec
 from swarmpy.plan.diagnostics import release_outcome
 from swarmpy.plan.levels import FOLLOWS, STORED_ENV, FeatureGate
 from swarmpy.plan.lookup.stacks import owned
+from swarmpy.plan.orchestrator import completion
 from swarmpy.plan.releases import history
 from swarmpy.plan.volumes import checkpoints
 from swarmpy.state.changes import Change, Delete, Put
@@ -349,22 +351,32 @@ def settled(now: int, state: ClusterState) -> list[Change]:
         if release is None:
             changes.append(_ended(now, build, "superseded", "the stack was removed"))
         elif release.state != "running":
-            logged = _with_skipped_checkpoints(state, build, release)
+            logged = _with_remarks(state, build, release)
             changes.append(_ended(release.ended_at, logged, release.state, release.reason))
     return changes
 
 
-def _with_skipped_checkpoints(state: ClusterState, build: Build, release: Release) -> Build:
-    """Return the build with a warning in its log for each checkpoint that its release went without."""
+def _with_remarks(state: ClusterState, build: Build, release: Release) -> Build:
+    """Return the build with what only its release has shown in its log, such as a skipped checkpoint."""
     warnings = sorted(
         f"Warning: service {item.service}: {checkpoints.describe(item)}\n"
         for item in state.checkpoints
         if item.stack == build.stack and item.phase == "skipped" and item.since >= release.created_at
     )
-    if not warnings:
+    remarks = [*warnings, *_first_completions(state, build)]
+    if not remarks:
         return build
-    log = status.log_of(build) + "".join(warnings)
+    log = status.log_of(build) + "".join(remarks)
     return replace(build, log=zlib.compress(log.encode()))
+
+
+def _first_completions(state: ClusterState, build: Build) -> Iterator[str]:
+    """Yield a note for each service that has first completed since the last build with a release ended."""
+    since = max((one.ended_at for one in status.builds_of(state, build.stack) if one.release), default=0)
+    for service in owned(state, SERVICE, build.stack):
+        ends = [task.state_since for task in state.tasks_of(service.id) if completion.has_completed(task)]
+        if ends and min(ends) > since:
+            yield f"Note: service {service.name}: {completion.NOTE}\n"
 
 
 def _settle(now: int, state: ClusterState, _command: c.SettleBuilds) -> Admitted:

@@ -83,6 +83,8 @@ class Container(msgspec.Struct, frozen=True):
     unlimited_logs: bool = False
     answers: Mapping[str, Observation] = msgspec.field(default_factory=dict)
     """What it has answered to readiness probes, by route."""
+    stays_up: bool | None = None
+    """Whether it has listened or run for a minute; None unless it has been watched since its start."""
 
     @property
     def task_id(self) -> str:

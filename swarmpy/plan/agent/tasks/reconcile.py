@@ -256,6 +256,8 @@ def _next_status(
         pid=container.pid if container.alive else 0,
         exit_code=container.exit_code if ended else 0,
         ports=_ports(container),
+        stays_up=old.stays_up or bool(container.stays_up),
+        was_brief=state is TaskState.COMPLETE and container.stays_up is False,
         image_volumes=container.image_volumes if container.alive else (),
         covered_volumes=container.covered_volumes,
         reusable_volumes=image_volumes.reusable_volumes(local, container),

@@ -63,6 +63,8 @@ class OptionalKeys(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
     platform: str = ""
     route_port: Annotated[int, msgspec.Meta(ge=0, le=65535)] = 0
     """The port of the routes that name none."""
+    may_complete: bool = False
+    """Whether the service has neither `restart` nor `deploy`, so that it may be meant to run once."""
 
     def is_native(self, architecture: str) -> bool:
         """Return whether `platform` is that of a node with this architecture."""

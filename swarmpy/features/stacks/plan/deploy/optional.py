@@ -17,11 +17,11 @@ from typing import Any
 from swarmpy.features.stacks.plan.deploy.draft import Draft
 from swarmpy.features.stacks.plan.deploy.model import OptionalKeys, StackError, key_id
 from swarmpy.model import platforms
-from swarmpy.model.labels import ROUTES_LABEL, dependencies
+from swarmpy.model.labels import ROUTES_LABEL, completion, dependencies
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service
 from swarmpy.model.specs import ServiceSpec, compact_json, service_view
-from swarmpy.plan import constraints
+from swarmpy.plan import constraints, levels
 from swarmpy.plan.admission.placement import placement_warnings
 from swarmpy.plan.orchestrator.slots import is_template_dirty, new_task, spec_parts
 from swarmpy.plan.volumes.homes import home_node_id
@@ -271,4 +271,26 @@ def _set_route_port(address: str, port: int, spec: Spec) -> None:
     )
 
 
-_FINDERS = (_start_order, _aliases, _platform, _route_ports)
+# ---------------------------------------------------------------- no `restart`
+
+
+def _completion(
+    draft: Draft, view: ServiceSpec, old: Service | None, keys: OptionalKeys
+) -> Iterator[_Setting]:
+    """Let a service that is new in a followed stack complete. Any other keeps the behaviour that it has."""
+
+    def edit(spec: Spec) -> None:
+        spec.setdefault("Labels", {})[completion.LABEL] = "true"
+
+    if not keys.may_complete or view.routes or view.is_job:
+        return
+    if old is None:
+        follow = draft.state.follows.get(draft.stack.name)
+        applies = bool(follow and follow.branch) and levels.is_available(draft.state, levels.COMPLETION)
+    else:
+        applies = completion.LABEL in old.view.labels
+    if applies:
+        yield _Setting("the default for `restart`", edit, is_urgent=True)
+
+
+_FINDERS = (_completion, _start_order, _aliases, _platform, _route_ports)

@@ -14,6 +14,7 @@ from swarmpy.model.objects import Release
 from swarmpy.model.specs import ServiceSpec, service_view
 from swarmpy.plan import levels
 from swarmpy.plan.diagnostics import earlier_failures
+from swarmpy.plan.orchestrator import completion, failures
 from swarmpy.plan.orchestrator.progress import count_finished_slots
 from swarmpy.plan.releases import history, specs
 from swarmpy.state.cluster_state import ClusterState
@@ -26,7 +27,7 @@ def is_unscheduled_job(spec: ServiceSpec) -> bool:
 
 def _may_finish(spec: ServiceSpec) -> bool:
     stays_down = spec.task_template.restart_policy.condition in ("none", "on-failure")
-    return stays_down and not spec.is_job and not spec.routes
+    return (stays_down or completion.is_undecided(spec)) and not spec.is_job and not spec.routes
 
 
 def runs_once(state: ClusterState, release: Release, spec: ServiceSpec) -> bool:
@@ -43,7 +44,9 @@ def runs_once(state: ClusterState, release: Release, spec: ServiceSpec) -> bool:
     if not evidence and release.finished is None:
         evidence = tasks
     newest = max(evidence, key=lambda task: task.created_at, default=None)
-    return newest is not None and newest.status.state == TaskState.COMPLETE
+    return (
+        newest is not None and newest.status.state == TaskState.COMPLETE and not failures.is_failure(newest)
+    )
 
 
 def finished_services(state: ClusterState, latest: Release) -> tuple[str, ...] | None:

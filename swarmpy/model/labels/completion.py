@@ -1,0 +1,6 @@
+"""The label of a service whose Compose file leaves open whether it runs once or stays up."""
+
+LABEL = "io.swarmpy.may-complete"
+"""Set by a deployment; see plan/orchestrator/completion.py."""
+WINDOW = 60
+"""Seconds from its start within which a task must exit to count as completed."""

@@ -1,0 +1,97 @@
+"""A service that exits with 0, from its Compose file to the verdict on its release."""
+
+import json
+
+import pytest
+
+from swarmpy import compose
+from swarmpy.features.stacks.plan.deploy import OptionalKeys, Stack
+from swarmpy.features.stacks.plan.releases.run_once import runs_once
+from swarmpy.model import decoding
+from swarmpy.model.commands import ReportTasks
+from swarmpy.model.lifecycle import TaskState
+from swarmpy.model.objects import Follow, Release, TaskStatus
+from swarmpy.plan.diagnostics import release_outcome
+from swarmpy.state.changes import Put
+from tests.features.stacks.harness import StackHarness, node
+
+
+class Seed(StackHarness):
+    def __init__(self, folder, level=5):
+        super().__init__(node("m1", level))
+        self.file = folder / "compose.yaml"
+
+    def follow(self):
+        self.put(Put(Follow(id="s", branch="main")))
+        return self
+
+    def commit(self, **keys):
+        self.file.write_text(json.dumps({"services": {"seed": {"image": "seed"} | keys}}))
+        found = compose.convert(compose.load([str(self.file)], environ={}), "s")
+        stack = Stack(
+            "s",
+            networks=tuple(map(json.dumps, found.networks)),
+            services=((json.dumps(found.services[0]), ""),),
+            optional=decoding.convert(found.optional, dict[str, OptionalKeys]),
+        )
+        commands = [step.command for step in self.steps(stack) if step.command]
+        for command in commands:
+            self.submit(command)
+        self.release = Release(id="r", stack="s", changed=("s_seed",), applied_at=self.now)
+        return commands
+
+    @property
+    def service(self):
+        return self.state.service_named("s_seed")
+
+    def run(self, rounds=15, **status):
+        """Let each task exit with 0 at once, and return how many ran."""
+        count = 0
+        for _ in range(rounds):
+            self.run_agents()
+            for task in self.running(self.service.id):
+                ended = TaskStatus(state=TaskState.COMPLETE, **(status or {"was_brief": True}))
+                self.submit(ReportTasks(node=task.node_id, statuses=((task.id, ended),)))
+                count += 1
+            self.advance(6)
+        return count
+
+    @property
+    def verdict(self):
+        return release_outcome.judge(self.now, self.state, self.release)
+
+
+@pytest.mark.parametrize("keys", [{}, {"restart": "no"}, {"restart": "on-failure"}])
+def test_it_runs_once_for_each_change_and_no_rollback_repeats_it(tmp_path, keys):
+    h = Seed(tmp_path).follow()
+    for command in ("echo 1", "echo 2"):
+        h.commit(command=command, **keys)
+        assert (h.run(), h.verdict.state) == (1, "succeeded")
+        assert h.commit(command=command, **keys) == []
+    assert runs_once(h.state, h.release, h.service.view)
+
+
+@pytest.mark.parametrize(
+    ("keys", "level"), [({"restart": "always"}, 5), ({"deploy": {"replicas": 1}}, 5), ({}, 4)]
+)
+def test_otherwise_it_is_restarted_and_the_error_names_the_key(tmp_path, keys, level):
+    h = Seed(tmp_path, level).follow()
+    h.commit(**keys)
+    assert h.run() == 15
+    assert 'restart: "no"' in h.verdict.text
+
+
+def test_a_service_from_before_the_stack_was_followed_is_unchanged(tmp_path):
+    h = Seed(tmp_path)
+    h.commit()
+    assert (h.follow().commit(), h.run()) == ([], 15)
+
+
+def test_a_service_that_has_stayed_up_once_is_always_restarted(tmp_path):
+    h = Seed(tmp_path).follow()
+    h.commit()
+    assert (h.run(1, stays_up=True), h.run()) == (1, 15)
+    h.commit(command="true")
+    assert h.run() > 1
+    assert h.verdict.state == "failed"
+    assert not runs_once(h.state, h.release, h.service.view)
