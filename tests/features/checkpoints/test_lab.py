@@ -95,6 +95,12 @@ def test_a_failed_migration_undoes_itself(forge: Forge) -> None:
     assert forge.files() == {"index.html", "note"}
 
 
+def test_a_writable_system_file_does_not_prevent_the_undo(forge: Forge) -> None:
+    volumes = ["data:/data", "/etc/localtime:/etc/localtime"]
+    assert "its data was put back too" in forge.deploy(EXITS, volumes=volumes, status=1)
+    forge.assert_restored()
+
+
 def forward_a_port(forge: Forge, _name: str) -> None:
     cluster = forge.cluster
     command = [*cluster.cli, "-H", cluster.socket("m1", "SWARMPY_HOST"), "port-forward", WEB, "18181:81"]

@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from swarmpy.features.git.port import Listing
-from swarmpy.model.objects import Build, Release
+from swarmpy.model.objects import Build, Follow, Release
 from swarmpy.sim.fakes.git import SimGit
 from swarmpy.state.changes import Put
 from tests.features.users.conftest import head, read_to_end, remote
@@ -40,6 +40,29 @@ async def follow(rig, body):
         [Put(replace(one, description=replace(one.description, feature_level=3))) for one in nodes]
     )
     return await rig.call("POST", FOLLOW, body)
+
+
+@pytest.mark.parametrize("change", [{"previews": ""}, {"previews": "fix/*"}, {"preview_domain": "new.test"}])
+async def test_a_setting_that_removes_a_preview_says_so(rig, monkeypatch, change):
+    async def list_branches(_self, _repository):
+        return Listing(heads=dict.fromkeys(("main", "cart", "pay"), "a" * 40))
+
+    monkeypatch.setattr(SimGit, "list_branches", list_branches)
+    await follow(rig, HTTPS | {"settings": {"previews": "*", "preview_domain": "old.test"}})
+    rig.control.evolve([Put(Follow(id="shop-cart", parent="shop", branch="cart", host="cart.old.test"))])
+    _, reply = await follow(rig, {"settings": {"preview_limit": 1}})
+    assert reply["warnings"] == ["2 branches match --previews, but --preview-limit is 1"]
+    _, reply = await follow(rig, {"settings": change})
+    assert "the preview shop-cart is removed with its volumes" in reply["warnings"]
+
+
+async def test_the_list_of_builds_says_why_some_are_missing(rig):
+    await follow(rig, HTTPS)
+    stored = rig.control.current.follows["shop"]
+    rig.control.evolve([Put(replace(stored, error="timed out", skipped={"cart": "--preview-limit is 1"}))])
+    unread, skipped = (await rig.call("GET", "/swarmpy/v1/stacks/shop/builds"))[1]["warnings"]
+    assert unread.endswith("cannot be read: timed out")
+    assert skipped == "branch cart has no preview: --preview-limit is 1"
 
 
 async def test_options_that_are_left_out_stay_and_no_reply_has_a_secret(rig):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import base64
 import hashlib
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any
 
 import msgspec
@@ -22,6 +22,7 @@ from swarmpy.api.router import Route
 from swarmpy.features.git.api.trial import Trial
 from swarmpy.features.git.plan import settings as rules
 from swarmpy.features.git.plan import status, stored_routes, variables, webhooks
+from swarmpy.features.git.plan.previews import matching
 from swarmpy.features.git.port import GitPorts
 from swarmpy.features.stacks.plan.releases import overrides
 from swarmpy.model.commands import FollowStack, RequestPoll, UnfollowStack
@@ -149,8 +150,7 @@ class FollowsApi:
         if not accepted:
             message = f"cannot read {repository.url}: {listing.error}"
             return render.json_response(reply | {"message": message}, 424)
-        if not settings.previews and any(key.startswith("preview_") for key in changes.settings):
-            warning = "the options for previews have no effect until you give --previews PATTERN"
+        for warning in _preview_warnings(state, name, changes, settings, listing.heads):
             reply.setdefault("warnings", []).append(warning)
         port = state.cluster.api.port if state.cluster and state.cluster.api else 0
         webhook = {"webhook_secret": settings.webhook_secret, "webhook_port": port} if changes.webhook else {}
@@ -236,7 +236,8 @@ class FollowsApi:
         state = await self._context.control().read_state()
         follow = _find(state, request)
         builds = [_build(state, item) for item in status.builds_of(state, follow.id)]
-        return render.json_response(_follow(state, follow) | {"builds": builds})
+        warnings = list(status.omissions(state, follow))
+        return render.json_response(_follow(state, follow) | {"builds": builds, "warnings": warnings})
 
     async def inspect_build(self, request: web.Request) -> web.Response:
         """Return one build with its log."""
@@ -262,6 +263,23 @@ class FollowsApi:
             )
         await self._context.submit(RequestPoll(stack=request.match_info["name"]))
         return web.Response(status=202)
+
+
+def _preview_warnings(
+    state: ClusterState, stack: str, changes: _Changes, settings: FollowSettings, heads: dict[str, str]
+) -> Iterator[str]:
+    """Yield what new settings do to the previews, which follow only after the reply."""
+    if not any(key.startswith("preview") for key in changes.settings):
+        return
+    if not settings.previews and any(key.startswith("preview_") for key in changes.settings):
+        yield "the options for previews have no effect until you give --previews PATTERN"
+    wanted = matching(settings, heads)
+    for preview in status.previews_of(state, stack):
+        has_moved = preview.host.partition(".")[2] != settings.preview_domain
+        if not preview.removing and (has_moved or preview.branch not in wanted):
+            yield f"the preview {preview.id} is removed with its volumes"
+    if len(wanted) > settings.preview_limit:
+        yield f"{len(wanted)} branches match --previews, but --preview-limit is {settings.preview_limit}"
 
 
 def _held_reply(state: ClusterState, follow: Follow) -> render.Json:

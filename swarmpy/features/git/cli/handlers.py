@@ -23,6 +23,7 @@ Json = dict[str, Any]
 REQUEST_TIMEOUT = 900.0
 """A change of variables lasts until a commit has been fetched and loaded with them."""
 POLL_INTERVAL = 0.5
+LOG_END_POLLS = 6
 QUIET_WAIT = 10.0
 """Seconds that the poll of a repository may take without a message."""
 _DOCKER_HUB = ("docker.io", "index.docker.io", "registry-1.docker.io")
@@ -175,7 +176,8 @@ def wait_for_build(client: Client, name: str, first: int) -> None:
             _print_log(_unseen(shown, build["log"]))
             shown = build["log"]
             if build["release"] or build["state"] == "succeeded":
-                _finish(client, name, build["release"])
+                _print_warnings(build)
+                _finish(client, name, build)
                 return
             if build["state"] == "failed":
                 raise CommandError(
@@ -191,18 +193,36 @@ def wait_for_build(client: Client, name: str, first: int) -> None:
         time.sleep(POLL_INTERVAL)
 
 
-def _finish(client: Client, name: str, release: int | None) -> None:
+def _finish(client: Client, name: str, build: Json) -> None:
     """End as `stack deploy --atomic` does: with the outcome of the release, if there is one, and the URLs."""
 
     def read_services() -> list[Json]:
         return outlast_outage(lambda: list_stack_objects(client, name, "/services"), warn)
 
-    if release:
+    if release := build["release"]:
         with outages_first(client, [service["ID"] for service in read_services()]):
             releases.wait_atomic(client, name, release, WarningLog(), quiet=False)
+        _print_log_end(client, name, build)
     specs = (service["Spec"] for service in read_services())
     if routed := {spec["Name"] for spec in specs if spec["Labels"].get(ROUTES_LABEL)}:
         urls.print_urls(client, routed, wait=True)
+
+
+def _print_log_end(client: Client, name: str, shown: Json) -> None:
+    """Print what the leader adds to a build's log just after its release. A canary's may not end yet."""
+    path = f"/swarmpy/v1/stacks/{name}/builds/{shown['number']}"
+    for _ in range(LOG_END_POLLS):
+        build = outlast_outage(lambda: client.get(path), warn)
+        if build["state"] != "deploying":
+            _print_log(_unseen(shown["log"], build["log"]))
+            return
+        time.sleep(POLL_INTERVAL)
+
+
+def _print_warnings(build: Json) -> None:
+    for warning in build.get("warnings", ()):
+        if warning not in build["log"]:
+            warn(escape_control(f"Warning: {warning}"))
 
 
 def _unseen(shown: str, log: str) -> str:
@@ -219,20 +239,29 @@ def _print_log(text: str) -> None:
 
 def unfollow(parsed: ParsedArgs) -> int:
     """Stop following a repository."""
-    for preview in Client(parsed.host).call("DELETE", _path(parsed, "follow"))["previews"]:
+    previews = Client(parsed.host).call("DELETE", _path(parsed, "follow"))["previews"]
+    for preview in previews:
         echo(f"Removing the preview {preview} with its volumes")
-    echo(f"Stack {parsed.args[0]} no longer follows its repository")
+    if parsed.args[0] in previews:
+        echo("The next commit to its branch creates it again")
+    else:
+        echo(f"Stack {parsed.args[0]} no longer follows its repository")
     return 0
 
 
 def builds(parsed: ParsedArgs) -> int:
     """List a stack's builds, oldest first."""
-    listed = Client(parsed.host).get(_path(parsed, "builds"))["builds"]
+    stack = Client(parsed.host).get(_path(parsed, "builds"))
+    listed = stack["builds"]
     format_ = parsed.get_str("format")
     print_list(list(map(_row, listed)), _HEADERS, tuple(_HEADERS)[:-1], format_=format_, quiet=False)
     for build in listed:
         if build["reason"] and not build["ended_at"] and not format_:
             warn(escape_control(f"Build {build['number']} is waiting: {build['reason']}"))
+    if listed and listed[-1]["state"] == "failed" and not format_:
+        warn(f"Build {listed[-1]['number']} failed: {indented(listed[-1]['reason'])}")
+    for warning in stack.get("warnings", ()):
+        warn(escape_control(f"Warning: {warning}"))
     return 0
 
 
@@ -260,6 +289,7 @@ def build_log(parsed: ParsedArgs) -> int:
         raise CommandError(f"invalid build {number!r}: use a number from 'swarmpy stack builds'")
     build = client.get(_path(parsed, f"builds/{number}"))
     _print_log(build["log"])
+    _print_warnings(build)
     if build["state"] == "failed" and build["release"]:
         releases.report_failure_logs(client, parsed.args[0], build["release"])
     echo(": ".join(filter(None, (f"Build {number}", build["state"], indented(build["reason"])))))

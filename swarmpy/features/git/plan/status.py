@@ -184,6 +184,17 @@ def summary(state: ClusterState, follow: Follow) -> str:
     return " ".join(parts)
 
 
+def omissions(state: ClusterState, follow: Follow) -> Iterator[str]:
+    """Yield what the list of builds does not show: why one is missing, or why the last does not run."""
+    if error := origin_of(state, follow).error:
+        yield f"new commits are not deployed, because the repository cannot be read: {error}"
+    if follow.registry_error:
+        yield f"cannot check for a new image of {follow.registry_error}"
+    if rollback_holds(state, follow):
+        yield f"a rollback holds until the next commit, or until 'swarmpy stack follow {follow.id}'"
+    yield from (f"branch {branch} has no preview: {why}" for branch, why in follow.skipped.items())
+
+
 def follow_notes(_now: int, state: ClusterState, service: Service) -> list[str]:
     """Return the lines of `swarmpy explain` for a service of a followed stack."""
     follow = state.follows.get(history.stack_of(service))
