@@ -76,7 +76,7 @@ from swarmpy.features.git.plan import settings as git_settings
 from swarmpy.features.history.adapter import chunks as log_chunks
 from swarmpy.features.history.adapter import json_file
 from swarmpy.features.history.plan import request_lines
-from swarmpy.features.images.adapter import overlay2
+from swarmpy.features.images.adapter import layers, overlay2
 from swarmpy.features.images.adapter.archive import unpack
 from swarmpy.features.images.adapter.store import FileBlobStore
 from swarmpy.features.images.api.upload import BodyReader
@@ -133,7 +133,7 @@ from swarmpy.model.labels import cron as schedule
 from swarmpy.model.labels import history as history_labels
 from swarmpy.model.labels.volumes import parse_leave
 from swarmpy.model.network import tunnels
-from swarmpy.model.objects import Blob, Cluster, Repository
+from swarmpy.model.objects import Blob, Cluster, Image, Repository
 from swarmpy.model.route_probes import GRPC_HEALTH_PATH, Probe
 from swarmpy.model.routes import Backend, CanaryServers, ProxyConfig
 from swarmpy.model.specs import ContainerSpec, compact_json, network_view, node_view, service_view, swarm_view
@@ -1251,6 +1251,19 @@ def checkpoint_labels(text: str) -> None:
         assert str(checkpoints.parse(text)).lower() == text
 
 
+@target(st.tuples(_joined("www", "/", "..", ".wh.", "é"), st.integers(0, 1600), st.binary(max_size=3)))
+def image_layers(case: tuple[str, int, bytes]) -> None:
+    """A damaged layer is refused, or yields only paths in the folder."""
+    name, offset, damage = case
+    data = bytearray(tarfile.TarInfo(f"www/{name}".encode(errors="replace").decode()).tobuf() + bytes(1024))
+    data[offset : offset + len(damage)] = damage
+    new = Image(id="new", layers=(Blob("layer", len(data)),))
+    with tempfile.TemporaryDirectory() as folder, suppress(FailedPrecondition):
+        Path(folder, "layer").write_bytes(data)
+        changed = layers.changed_files(Path(folder).joinpath, Image(id="old"), new, ["/www"], math.inf)
+        assert all(path.startswith("/www/") for path in changed)
+
+
 _BUNDLE_ENTRIES = st.builds(
     bundles.Entry,
     path=st.sampled_from(["", "a", "a/b", "b", "..", "/a", "a/../b"]),
@@ -1271,7 +1284,8 @@ def bundle_parts(part: bytes) -> None:
 
 @target(_joined("/", "a", "..", '"', "\\", "é"))
 def project_mount_labels(text: str) -> None:
-    for value in (text, f'{{"bundles":{{"{text}":"a"}}}}', f'{{"folders":{{"a":["{text}"]}}}}'):
+    placeholders = f'{{"placeholders":{{"a":{{"{text}":"YQ=="}}}}}}'
+    for value in (text, placeholders, f'{{"bundles":{{"{text}":"a"}}}}', f'{{"folders":{{"a":["{text}"]}}}}'):
         found = project_mounts.from_labels({project_mounts.LABEL: value})
         assert project_mounts.parse(found.encode()) == found
 

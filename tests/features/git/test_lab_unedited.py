@@ -87,7 +87,7 @@ def test_a_seed_a_folder_for_uploads_and_volumes_over_the_build(
         server = changed.replace('"echo 2"', '[sh, -c, "httpd -p 81; sleep 2"]')
         assert 'restart: "no"' in push({"compose.yaml": server}, "failed")
         assert 'restart: "no"' in site.run("stack", "builds", "shop")
-        push({"compose.yaml": changed})
+        push({"compose.yaml": server.replace("seed: {", 'seed: {restart: "no", ')})
 
 
 def test_answers_about_variables_and_a_renamed_stack(
@@ -95,12 +95,11 @@ def test_answers_about_variables_and_a_renamed_stack(
 ) -> None:
     (tmp_path / "prod.env").write_text("MODE=other\n")
     site.project.push("First", {"compose.yaml": SHOP, "api.env": ""})
-    site.run("grant", "add", "shop", "route=shop.test")
+    site.run("grant", "add", "shop", "host=shop.test")
     site.follow("shop", "--env-file", str(tmp_path / "prod.env"))
     with subtests.test("a stored value that is a part of our wording"):
-        assert "; otherwise, " in site.run("stack", "build-log", "shop")
+        assert "; otherwise, " in site.run("stack", "env", "set", "--path", "api.env", "shop", "KEY=old")
     with subtests.test("a variable of a stored file"):
-        site.run("stack", "env", "set", "--path", "api.env", "shop", "KEY=old")
         said = site.run("stack", "env", "set", "shop", "KEY=new")
         [command] = re.findall("old value of KEY still runs in shop_web.*`swarmpy (.*)`", said)
         assert "still runs" not in site.run(*shlex.split(command.replace("VALUE", "new")))
@@ -109,8 +108,8 @@ def test_answers_about_variables_and_a_renamed_stack(
         site.run("exec", "shop_web", "sh", "-c", "echo order >/data/orders")
         site.run("stack", "unfollow", "shop")
         site.run("stack", "rm", "shop")
-        site.run("grant", "rm", "shop", "route=shop.test")
-        site.run("grant", "add", "store", "route=shop.test")
+        site.run("grant", "rm", "shop", "host=shop.test")
+        site.run("grant", "add", "store", "host=shop.test")
         site.follow("store")
         said = site.run("stack", "build-log", "store")
         assert "shop_data still has the data" in said
