@@ -395,6 +395,12 @@ class ObserveHostAlive(Command, frozen=True, kw_only=True, tag="observe-machine"
     answered: bool = True
 
 
+class WithdrawTask(Command, frozen=True, kw_only=True, tag="withdraw-task"):
+    """Take a retired task behind a route out of load balancing for good (see `plan.http_routes.gaps`)."""
+
+    task: str
+
+
 class ReportTasks(Command, frozen=True, kw_only=True, tag="report-tasks"):
     """An agent's report on its own tasks: the latest (task ID, status) of each."""
 
@@ -973,6 +979,7 @@ AnyCommand = (
     | RebalanceServices
     | RemoveService
     | ReportTasks
+    | WithdrawTask
     | CreateFile
     | UpdateFile
     | ReviseFile

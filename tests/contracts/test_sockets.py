@@ -32,6 +32,10 @@ kept = []
 print("ready", flush=True)
 for line in sys.stdin:
     what, address, port = line.split()
+    if what == "unix":
+        kept.append(socket.create_server(address.replace("@", chr(0)), family=socket.AF_UNIX))
+        print("done", flush=True)
+        continue
     family = socket.AF_INET6 if ":" in address else socket.AF_INET
     made = socket.socket(family, socket.SOCK_DGRAM if what == "udp" else socket.SOCK_STREAM)
     kept.append(made)
@@ -129,6 +133,23 @@ def test_listeners_are_found_per_namespace(world: str) -> None:
         one.opens(81)
         assert await seen.listening_ports(asked) == {one.pid: PORTS, other.pid: frozenset({81})}
         assert await seen.listening_ports({}) == {}
+
+    run_scenario(world, scenario)
+
+
+@pytest.mark.parametrize("world", [pytest.param("real", marks=pytest.mark.root), "simulated"])
+def test_listeners_are_counted_per_namespace(world: str, tmp_path) -> None:
+    async def scenario(seen: Sockets, one: Any_, other: Any_) -> None:
+        one.opens(80)
+        one.opens(81)
+        assert [await seen.count_listeners(item.pid) for item in (one, other)] == [2, 0]
+        one.end()
+        assert await seen.count_listeners(one.pid) is None
+        if isinstance(other, Program):
+            unreachable = ("listen 127.0.0.11 53", "udp 0.0.0.0 53", "unix @abstract 0")
+            for command in (*unreachable, f"unix {tmp_path}/a 0", f"unix {tmp_path}/b 0"):
+                other.does(command)
+                assert await seen.count_listeners(other.pid) == int(command not in unreachable)
 
     run_scenario(world, scenario)
 

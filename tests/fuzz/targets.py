@@ -1570,7 +1570,22 @@ def drbd_status(text: str) -> None:
         assert found.out_of_sync >= 0
 
 
-@target(_joined("1 ", "-1 ", "web:1 ", "t.80 ", "worker ", " be=", " srv=", "²", "LH:hops ", "0x1: "))
+@target(
+    _joined(
+        "1 ",
+        "-1 ",
+        "web:1 ",
+        "t.80 ",
+        "worker ",
+        " be=",
+        " srv=",
+        "²",
+        "LH:hops ",
+        "0x1: ",
+        " txn= req.st=A rsp.st=B req.f=0x",
+        " req= total=",
+    )
+)
 def proxy_replies(line: str) -> None:
     for parse in (
         proxy_runtime.parse_workers,

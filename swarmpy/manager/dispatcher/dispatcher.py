@@ -26,7 +26,7 @@ from swarmpy.manager.dispatcher.table_cache import NetworkSync, TableCache
 from swarmpy.manager.dispatcher.tcp_probes import TcpProber
 from swarmpy.manager.dispatcher.validation import resolve_node_address
 from swarmpy.model import messages as m
-from swarmpy.model.commands import ObserveNode, ReportTasks
+from swarmpy.model.commands import ObserveNode, ReportTasks, WithdrawTask
 from swarmpy.model.errors import ClusterError
 from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import Cluster, Node, StandaloneContainer, Task
@@ -407,6 +407,9 @@ class Dispatcher:
             await session.send_assignments(
                 full=full, tasks=[desired[key] for key in changed], removed=removed
             )
+        for key in self._drains.take_withdrawals():
+            with suppress(ClusterError):  # the next check tries again
+                await self._submit(WithdrawTask(task=key))
         return min(delays, default=None)
 
 

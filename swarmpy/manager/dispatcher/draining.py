@@ -14,7 +14,7 @@ from math import inf
 from swarmpy.manager.dispatcher.table_cache import NetworkSync
 from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import Task
-from swarmpy.plan.http_routes.gaps import awaits_count
+from swarmpy.plan.http_routes.gaps import needs_withdrawal
 from swarmpy.plan.network import draining, transfers
 from swarmpy.plan.orchestrator.drain_delay import ACK_TIMEOUT, drain_delay
 from swarmpy.ports import Clock
@@ -36,6 +36,9 @@ class DrainTracker:
         self._others = others
         self._lost = lost
         self._draining_tasks: dict[str, draining.DrainingTask] = {}
+        self._finishing_since: dict[str, float] = {}
+        """When the wait for each task's withdrawal began."""
+        self._withdrawals: list[str] = []
         self._down_since: dict[str, float] = {}
         """Monotonic time at which each node went down, for nodes that were up in this term."""
 
@@ -48,19 +51,22 @@ class DrainTracker:
         """
         if not draining.needs_drain(task, sent_state):
             self._draining_tasks.pop(task.id, None)
+            self._finishing_since.pop(task.id, None)
             return 0.0
         now = self._clock.monotonic()
+        if needs_withdrawal(state, task):
+            self._draining_tasks.pop(task.id, None)
+            return self._withdrawal_delay(now, state, task, gap_version)
+        self._finishing_since.pop(task.id, None)
         entry = self._draining_tasks.get(task.id)
         if entry is None:
             service = state.services.get(task.service_id)
             drain = drain_delay(service.view.labels if service else {})
-            entry = self._draining_tasks[task.id] = draining.DrainingTask(task.id, task.version, now, drain)
-        count_wait = entry.since + draining.COUNT_TIMEOUT - now
-        if count_wait > draining.CLOCK_TOLERANCE and awaits_count(state, task):
-            return count_wait
-        if gap_version and not entry.has_gap:
-            entry = replace(entry, version=gap_version, since=now, acked_at=None, has_gap=True)
-        unconfirmed = () if entry.acked_at is not None else self._unconfirmed_nodes(now, state, entry, task)
+            entry = draining.DrainingTask(task.id, task.version, now, drain)
+        unconfirmed = []
+        if entry.acked_at is None:
+            network_ids = {attachment.network_id for attachment in task.networks}
+            unconfirmed = self._unconfirmed_nodes(now, state, task, network_ids, entry.version)
         if entry.acked_at is None and (not unconfirmed or now >= entry.since + ACK_TIMEOUT):
             if unconfirmed:
                 logger.warning(
@@ -71,7 +77,7 @@ class DrainTracker:
             entry = replace(entry, acked_at=now)
         self._draining_tasks[task.id] = entry
         seconds = draining.remaining_wait(now, entry, unconfirmed)
-        if any(task.id in sync.busy_tasks for _, sync in self._others()):
+        if not gap_version and self._is_busy(task):  # in a gap, requests have had their time
             timeout = draining.request_timeout(state, task)
             seconds = max(seconds, draining.remaining_request_wait(now, entry, timeout))
         if seconds <= 0:
@@ -79,6 +85,34 @@ class DrainTracker:
         if seconds <= 0:
             del self._draining_tasks[task.id]
         return seconds
+
+    def _is_busy(self, task: Task) -> bool:
+        return any(task.id in sync.busy_tasks for _, sync in self._others())
+
+    def _withdrawal_delay(self, now: float, state: ClusterState, task: Task, gap_version: int) -> float:
+        """Queue the task's withdrawal if the routes in front of it hold new requests and have no others.
+
+        Return the seconds until the next check.
+        """
+        since = self._finishing_since.setdefault(task.id, now)
+        ingress = state.ingress_network()
+        timeout = 0.0
+        if task.status.listeners is None:
+            timeout = draining.HOLD_SETUP_TIMEOUT
+        elif gap_version and self._is_busy(task):
+            timeout = draining.GAP_REQUEST_TIMEOUT
+        elif gap_version and ingress and self._unconfirmed_nodes(now, state, task, {ingress.id}, gap_version):
+            timeout = draining.HOLD_SETUP_TIMEOUT
+        if since + timeout - now > draining.CLOCK_TOLERANCE:
+            return since + timeout - now
+        self._withdrawals.append(task.id)
+        return draining.WITHDRAWAL_RETRY_INTERVAL
+
+    def take_withdrawals(self) -> list[str]:
+        """Return the IDs of the tasks that `stop_delay` has found due for `WithdrawTask`, and forget them."""
+        due = self._withdrawals
+        self._withdrawals = []
+        return due
 
     def _transfer_wait(
         self, now: float, state: ClusterState, entry: draining.DrainingTask, task: Task
@@ -91,21 +125,16 @@ class DrainTracker:
         return min(remaining, draining.TRANSFER_CHECK_INTERVAL)
 
     def _unconfirmed_nodes(
-        self, now: float, state: ClusterState, entry: draining.DrainingTask, task: Task
+        self, now: float, state: ClusterState, task: Task, network_ids: set[str], version: int
     ) -> list[str]:
         """Return the nodes that may still send the task traffic.
 
         A node whose daemon is down keeps load balancing with its last tables.
         """
-        network_ids = {attachment.network_id for attachment in task.networks}
-        ingress = state.ingress_network()
-        if entry.has_gap and ingress is not None:
-            network_ids.add(ingress.id)
-        unconfirmed = {
-            key for key, sync in self._others() if sync.may_be_stale(now, network_ids, entry.version)
-        }
+        unconfirmed = {key for key, sync in self._others() if sync.may_be_stale(now, network_ids, version)}
         lost = {item for item in self._lost() if self._may_route_traffic(now, state, item)} - {task.node_id}
         if lost:
+            ingress = state.ingress_network()
             on_ingress = ingress is not None and ingress.id in network_ids
             attached_nodes = {
                 item.node_id for key in network_ids for item in (state.task_map_in(key) or {}).values()
@@ -124,6 +153,8 @@ class DrainTracker:
         """Drop tasks that were deleted or whose node is down, and record which nodes just went down."""
         for task_id in [key for key in self._draining_tasks if not _is_on_live_node(after, key)]:
             del self._draining_tasks[task_id]
+        for task_id in [key for key in self._finishing_since if not _is_on_live_node(after, key)]:
+            del self._finishing_since[task_id]
         if before.nodes is not after.nodes:
             down_before = _down_nodes(before)
             down_now = _down_nodes(after)
@@ -131,7 +162,7 @@ class DrainTracker:
             self._down_since = {key: since for key, since in self._down_since.items() if key in down_now}
 
     def __bool__(self) -> bool:
-        return bool(self._draining_tasks)
+        return bool(self._draining_tasks or self._finishing_since)
 
 
 def _is_on_live_node(state: ClusterState, task_id: str) -> bool:

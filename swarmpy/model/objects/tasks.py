@@ -24,6 +24,8 @@ ADOPTED_LABEL = "io.swarmpy.adopted"
 """Task label: the task was started after the backup that the cluster was restored from."""
 ADOPTED, KEPT, RELEASED = "current", "kept", "released"
 """The label's values: the task matches its service, is to be replaced but still serves, or may stop."""
+WITHDRAWN_LABEL = "io.swarmpy.withdrawn"
+"""Task label: the requests of the routes in front of the retired task no longer keep it in load balancing."""
 RESUMABLE_LABEL = "io.swarmpy.resumable"
 """Task label: the task was shut down only because its node is down. The value is that node's boot ID."""
 

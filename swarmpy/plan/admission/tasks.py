@@ -10,7 +10,7 @@ import posixpath
 
 from msgspec.structs import replace
 
-from swarmpy.model.commands import ReportTasks, Result
+from swarmpy.model.commands import ReportTasks, Result, WithdrawTask
 from swarmpy.model.lifecycle import (
     MESSAGE_ENFORCED,
     SELF_TERMINATED,
@@ -20,6 +20,7 @@ from swarmpy.model.lifecycle import (
 )
 from swarmpy.model.limits import MAX_EXPOSED_PORTS, MAX_PROBES
 from swarmpy.model.objects import Task, TaskStatus
+from swarmpy.model.objects.tasks import WITHDRAWN_LABEL
 from swarmpy.plan.admission.validate import is_container_id
 from swarmpy.plan.declaration import ROUTINE, Admitted, Declaration
 from swarmpy.plan.volumes import missing
@@ -131,4 +132,16 @@ def apply_status(now: int, task: Task, status: TaskStatus) -> Task:
     return replace(task, status=status, state_since=now, ran_for=ran_for)
 
 
-COMMANDS = (Declaration(ReportTasks, report, audit=ROUTINE),)
+def withdraw(_now: int, state: ClusterState, command: WithdrawTask) -> Admitted:
+    """Label the task as withdrawn, unless it has gone or is wanted again."""
+    task = state.tasks.get(command.task)
+    if task is None or task.desired <= TaskState.RUNNING or WITHDRAWN_LABEL in task.labels:
+        return [], Result(id=command.task)
+    withdrawn = replace(task, labels=task.labels | {WITHDRAWN_LABEL: "true"})
+    return [Put(withdrawn, f"task {task.name} leaves load balancing")], Result(id=task.id)
+
+
+COMMANDS = (
+    Declaration(ReportTasks, report, audit=ROUTINE),
+    Declaration(WithdrawTask, withdraw, audit=ROUTINE),
+)

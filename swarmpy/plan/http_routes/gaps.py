@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task
+from swarmpy.model.objects.tasks import WITHDRAWN_LABEL
 from swarmpy.plan import levels
 from swarmpy.plan.lookup.behind import routed_in_front
 from swarmpy.plan.orchestrator.probe_history import last_to_run
@@ -74,9 +75,9 @@ def listener_duties(state: ClusterState, service: Service | None) -> dict[str, L
     return duties
 
 
-def awaits_count(state: ClusterState, task: Task) -> bool:
-    """Return whether the task's node has been asked for its listeners, and has not answered."""
-    if task.status.listeners is not None:
+def needs_withdrawal(state: ClusterState, task: Task) -> bool:
+    """Return whether a retired task is, or could become, one of the `finishing_tasks`."""
+    if task.status.listeners == 0 or WITHDRAWN_LABEL in task.labels:
         return False
     duties = listener_duties(state, state.services.get(task.service_id))
     return duties.get(task.id, NO_DUTIES).counts_listeners
@@ -103,7 +104,7 @@ def gap_tasks(state: ClusterState, service_id: str) -> list[Task]:
 
 
 def finishing_tasks(state: ClusterState, tasks: Iterable[Task]) -> frozenset[str]:
-    """Return the IDs of the retired tasks that stay in their stack's load balancers until they stop.
+    """Return the IDs of the retired tasks that stay in their stack's load balancers until withdrawn.
 
     A request that began before the hold may still have to connect to them.
     """
@@ -113,4 +114,4 @@ def finishing_tasks(state: ClusterState, tasks: Iterable[Task]) -> frozenset[str
         if task.desired is TaskState.SHUTDOWN and task.status.state is TaskState.RUNNING
     }
     last = (task for service_id in retired for task in _last_tasks(state, service_id))
-    return frozenset(task.id for task in last if _can_count(state, task) and task.status.listeners != 0)
+    return frozenset(task.id for task in last if needs_withdrawal(state, task))

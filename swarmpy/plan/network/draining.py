@@ -4,6 +4,8 @@ A task that is to be shut down is taken out of load balancing immediately. Its n
 only after every node that may send it traffic has acknowledged the new table, or ACK_TIMEOUT has passed, and
 after a further drain delay in which in-flight requests can complete. The proxies of routes report their
 requests, so those are awaited for longer.
+
+A service's last task behind a route first stays in load balancing for the requests that precede the hold.
 """
 
 from __future__ import annotations
@@ -29,8 +31,9 @@ TRANSFER_TIMEOUT = 600.0
 """The same for uploads and downloads that make progress (see `transfers`)."""
 TRANSFER_CHECK_INTERVAL = 1.0
 """Seconds between checks that nothing has begun to wait for a task that runs only for those."""
-COUNT_TIMEOUT = 5.0
-"""Seconds to wait for the listener count of a task behind a route, which decides whether routes hold."""
+HOLD_SETUP_TIMEOUT = 5.0
+"""Seconds for a task behind a route to report its listeners, and for all proxies to hold new requests."""
+WITHDRAWAL_RETRY_INTERVAL = 1.0
 CLOCK_TOLERANCE = 0.001
 """Remaining waits below this many seconds count as elapsed, because timers and clocks differ slightly."""
 
@@ -47,8 +50,6 @@ class DrainingTask:
     since: float
     delay: float
     acked_at: float | None = None
-    has_gap: bool = False
-    """Whether routes hold their requests for it, from `version` on. All proxies must acknowledge that."""
 
 
 def needs_drain(task: Task, sent_desired: TaskState | None) -> bool:

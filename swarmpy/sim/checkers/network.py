@@ -11,10 +11,11 @@ from typing import Any
 
 from swarmpy.model.lifecycle import TERMINAL, NodeState, TaskState
 from swarmpy.model.network import addressing
-from swarmpy.model.objects import Task
+from swarmpy.model.objects import Network, Task
 from swarmpy.plan.agent.network.endpoints import OPTION_PREFIX
 from swarmpy.plan.agent.tasks import readiness
 from swarmpy.plan.agent.tasks.container import TASK_LABEL
+from swarmpy.plan.http_routes.gaps import finishing_tasks
 from swarmpy.plan.orchestrator.drain_delay import ACK_TIMEOUT, drain_delay
 from swarmpy.sim.checkers.base import Checker, CheckFailure, Transition
 from swarmpy.sim.fakes.containers import Container
@@ -54,6 +55,14 @@ def serving_tasks(tasks: Iterable[Task], state: ClusterState) -> Iterator[Task]:
     candidates = sorted(_running_tasks(tasks, state), key=lambda task: task.created_at)
     newest = {(task.service_id, task.slot or task.node_id): task for task in candidates}
     yield from newest.values()
+
+
+def _backends(state: ClusterState, network: Network) -> list[Task]:
+    attached = (state.task_map_in(network.id) or {}).values()
+    tasks = list(serving_tasks(attached, state))
+    if not network.view.ingress:
+        tasks += (state.tasks[key] for key in sorted(finishing_tasks(state, attached)))
+    return tasks
 
 
 def _running_tasks(tasks: Iterable[Task], state: ClusterState) -> Iterator[Task]:
@@ -128,7 +137,7 @@ class NetworkChecker(Checker):
                 and key in self._serving
             ):
                 continue
-            tasks = list(serving_tasks((new.task_map_in(key) or {}).values(), new))
+            tasks = _backends(new, network)
             current = frozenset(address for task in tasks for address in _task_addresses(task, key))
             before = self._serving.get(key, frozenset())
             self._serving[key] = current
@@ -224,6 +233,8 @@ class NetworkChecker(Checker):
             return  # the agent may stop a container that lost its link
         if machine.program_state.get("leaving"):
             return  # the leave notification is best effort and may not have reached the leader
+        if task.id in finishing_tasks(self.state, [task]):
+            self.sim.report_violation("drain-delay", f"{container.name} was stopped before its withdrawal")
         now = self.sim.loop.now
         service = self.state.services.get(task.service_id)
         drain = drain_delay(service.view.labels if service else {})
