@@ -6,7 +6,7 @@ from dataclasses import asdict
 
 from aiohttp import web
 
-from swarmpy.api import filters, lookup, render
+from swarmpy.api import demotion, filters, lookup, render
 from swarmpy.api import request as body
 from swarmpy.api.context import ApiContext
 from swarmpy.api.errors import HttpError, plain_errors
@@ -117,5 +117,6 @@ class NodesApi:
         state = await self._context.control().read_state()
         found = lookup.node_to_remove(state, request.match_info["id"])
         request_id = self._context.request_id(request)
+        await demotion.wait_for(self._context.control(), state, found.id)
         await self._context.submit(RemoveNode(request_id=request_id, node=found.id, force=force))
         return web.Response()

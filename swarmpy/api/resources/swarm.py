@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 from aiohttp import web
 
-from swarmpy.api import render
+from swarmpy.api import demotion, render
 from swarmpy.api import request as body
 from swarmpy.api.audit import audit
 from swarmpy.api.context import LOCKED, NO_SWARM, ApiContext, shielded
@@ -141,7 +141,9 @@ class SwarmApi:
             raise HttpError(503, NOT_MEMBER)
         if view.state == "locked" and not force:
             raise HttpError(503, LEAVE_LOCKED)
-        if view.is_manager and not force:
+        if view.is_manager:
+            await demotion.wait_for_own(self._context.local, force=force)
+        if self._context.local.view().is_manager and not force:
             raise HttpError(503, await self._manager_warning())
         with plain_errors(FailedPrecondition=503):
             await shielded(self._context.local.leave(force=force))  # never leave halfway
