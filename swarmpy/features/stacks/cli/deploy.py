@@ -313,8 +313,17 @@ def _request(
         "Recreate": parsed.get_bool("recreate"),
         "Atomic": parsed.get_bool("atomic"),
         "Message": parsed.get_str("message"),
-        **git.describe(project.directory),
+        **_origin(project, parsed),
     }
+
+
+def _origin(project: compose.Project, parsed: ParsedArgs) -> dict[str, str | bool]:
+    """Return the release's commit. No commit has the text on standard input, but one may have the rest."""
+    files = set(parsed.get_list("compose-file"))
+    if files == {"-"} and not parsed.get_bool("build"):
+        return {}
+    origin = git.describe(project.directory)
+    return origin | {"Dirty": True} if origin and "-" in files else origin
 
 
 def _send_deploy(
