@@ -30,6 +30,10 @@ or `--context`, then `SWARMPY_HOST`, then the current context, and defaults to `
 | 125 | Invalid or unsupported flag or flag value |
 | 130 | Interrupted (Ctrl-C), except while waiting for a service |
 
+A command that waits for work in the cluster outlasts 120 s without an answer, as during an election or a
+restart of the daemon. After that it exits with 1, and says what becomes of the work. Commands that stream,
+such as `exec` and `volume move`, end when their connection breaks.
+
 To check an update's outcome in a script, run `swarmpy service inspect -f '{{.UpdateStatus.State}}' NAME`.
 It prints `completed`, `paused` or `rollback_completed`.
 

@@ -1,4 +1,7 @@
-"""Lets a command that waits outlast an election or a restart of the daemon."""
+"""Lets a command that waits outlast an election or a restart of the daemon.
+
+Every wait polls through here. One that failed while the work went on would have a script repeat that work.
+"""
 
 from __future__ import annotations
 
@@ -7,29 +10,49 @@ from collections.abc import Callable
 from typing import TypeVar
 
 from swarmpy.client.api import ApiError
-from swarmpy.client.errors import CommandError, ConnectionLostError, DaemonUnreachableError
+from swarmpy.client.errors import (
+    CommandError,
+    ConnectionLostError,
+    DaemonUnreachableError,
+    RequestTimeoutError,
+)
 
 T = TypeVar("T")
 
 OUTAGE_TIMEOUT = 120.0
 """Seconds that a wait lasts without an answer."""
 RETRY_INTERVAL = 0.5
+STORED = "The change is stored, and continues when the cluster has a leader."
 
 
-def outlast_outage(read: Callable[[], T], report: Callable[[str], None]) -> T:
-    """Call `read` until it is answered, and `report` the first failure. Raises CommandError in the end."""
+def is_outage(error: CommandError) -> bool:
+    """Return whether the request got no answer, so that the next one may."""
+    if isinstance(error, ApiError):
+        return error.status == 503
+    return isinstance(error, ConnectionLostError | DaemonUnreachableError | RequestTimeoutError)
+
+
+def outlast_outage(
+    read: Callable[[], T],
+    report: Callable[[str], None],
+    outlook: str = STORED,
+    *,
+    is_transient: Callable[[CommandError], bool] = is_outage,
+) -> T:
+    """Call `read` until it is answered, and `report` the first failure.
+
+    Raises CommandError in the end, with `outlook`, which says what becomes of the work.
+    """
     deadline = None
     while True:
         try:
             return read()
-        except (ApiError, ConnectionLostError, DaemonUnreachableError) as error:
-            if isinstance(error, ApiError) and error.status != 503:
+        except CommandError as error:
+            if not is_transient(error):
                 raise
             if deadline is None:
                 deadline = time.monotonic() + OUTAGE_TIMEOUT
-                report(f"Waiting up to {OUTAGE_TIMEOUT:g} s for the cluster to answer: {error.message}")
+                report(f"Waiting up to {OUTAGE_TIMEOUT:g} s for an answer: {error.message}")
             elif time.monotonic() > deadline:
-                raise CommandError(
-                    f"{error.message}\nThe change is stored, and continues when the cluster has a leader."
-                ) from None
+                raise CommandError(f"{error.message}\n{outlook}".rstrip()) from None
         time.sleep(RETRY_INTERVAL)

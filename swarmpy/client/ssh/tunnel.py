@@ -14,7 +14,7 @@ from contextlib import suppress
 from queue import Empty, SimpleQueue
 from typing import IO
 
-from swarmpy.client.errors import CommandError, DaemonUnreachableError
+from swarmpy.client.errors import CommandError, ConnectionLostError, DaemonUnreachableError
 from swarmpy.client.ssh.address import SshAddress
 from swarmpy.client.ssh.command import start_ssh, stop_ssh, swarmpy_command, swarmpy_failure
 from swarmpy.client.ssh.multiplexer import GREETING, GREETING_PREFIX, Frame, Multiplexer, ProtocolError
@@ -76,7 +76,7 @@ class Tunnel:
         message = f"logged in to {self._address.host}, but {answer[1].decode(errors='replace')}"
         if answer[0] == Frame.DAEMON_DOWN:
             raise DaemonUnreachableError(str(self._address), message)
-        raise CommandError(message)
+        raise ConnectionLostError(message) if answer is _LOST else CommandError(message)
 
     def close(self) -> None:
         """End the session and wait for ssh to exit."""

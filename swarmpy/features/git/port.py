@@ -35,6 +35,8 @@ class Listing(msgspec.Struct, frozen=True, kw_only=True):
     default_branch: str = ""
     host_key: str = ""
     error: str = ""
+    denied: bool = False
+    """Whether the error is the server's answer, so that a deploy key may be missing."""
 
 
 class LoadOptions(msgspec.Struct, frozen=True, kw_only=True):

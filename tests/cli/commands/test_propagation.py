@@ -36,7 +36,7 @@ def test_wait_lasts_until_nodes_and_history_have_followed_the_first_version(monk
     client, lines = Replies(report(behind=["w1"]), *outages, report(ending_releases=["shop"]), report()), []
     assert propagation.wait_for_nodes(client, ["id"], lines.append) == []
     assert client.asked == [0, 7, 7, 7, 7]
-    assert [line.partition(":")[0] for line in lines] == ["Waiting up to 120 s for the cluster to answer"]
+    assert [line.partition(":")[0] for line in lines] == ["Waiting up to 120 s for an answer"]
 
 
 def test_wait_fails_if_the_cluster_stays_without_a_leader(monkeypatch):

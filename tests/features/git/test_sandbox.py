@@ -67,6 +67,21 @@ async def test_lists_branches_and_pins_the_host_key(server, project):
     assert "not the pinned one" in (await GIT.list_branches(replace(repository, host_key=other))).error
 
 
+async def test_only_an_answer_of_the_server_is_a_denial(server, monkeypatch):
+    project, repository = server
+    unknown_key = (project.folder / "host_key").read_text()
+    assert (await GIT.list_branches(replace(repository, private_key=unknown_key))).denied
+    with socket.socket() as silent:
+        silent.bind(("127.0.0.1", 0))
+        elsewhere = replace(repository, url=f"ssh://git@127.0.0.1:{silent.getsockname()[1]}/shop.git")
+        refused = await GIT.list_branches(elsewhere)
+        silent.listen()
+        monkeypatch.setattr("swarmpy.features.git.adapter.repositories.LIST_TIMEOUT", 1.0)
+        late = await GIT.list_branches(elsewhere)
+    assert ("refused" in refused.error, "did not finish" in late.error) == (True, True)
+    assert (refused.denied, late.denied) == (False, False)
+
+
 async def test_a_commit_that_is_gone_is_tried_again(server):
     with pytest.raises(Unavailable, match="cannot fetch"):
         async with GIT.check_out(server[1], "1" * 40, LoadOptions(stack="shop")):

@@ -18,7 +18,8 @@ from swarmpy.cli.format.progress import POLL_INTERVAL, ProgressWriter
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.cli.parser.values import parse_key_values
 from swarmpy.cli.ssh.shell import RemoteShell, root_shell
-from swarmpy.client.api import DEFAULT_HOST, ApiError, Client, path_segment
+from swarmpy.client.api import DEFAULT_HOST, Client, path_segment
+from swarmpy.client.outage import outlast_outage
 from swarmpy.client.ssh.address import SshAddress, parse_address
 from swarmpy.host import wheel
 from swarmpy.host.changes import InstallError
@@ -107,7 +108,8 @@ def _add_machine(client: Client, parsed: ParsedArgs, machine: SshAddress, manage
             shell.run(["touch", PAUSE_MARKER] if activate else ["rm", "-f", PAUSE_MARKER])
             node_id = _join(client, shell, parsed, manager_address, progress, paused=activate)
         if labels:
-            add_labels(client, node_id, labels, activate=activate)
+            outlook = "It has joined: run the command again to label it."
+            outlast_outage(lambda: add_labels(client, node_id, labels, activate=activate), warn, outlook)
             shell.run(["rm", "-f", PAUSE_MARKER])
     progress.step("Waiting until the node is Ready")
     node = _await_ready(client, node_id)
@@ -244,14 +246,10 @@ def _run_step(
 def _await_ready(client: Client, node_id: str) -> Any:
     """Return the node once it is Ready and, if it is a manager, reachable. Raises CommandError."""
     deadline = time.monotonic() + READY_TIMEOUT
+    outlook = f"Node {node_id} has joined: see 'swarmpy node ls'."
     while True:
-        try:
-            node = client.get(f"/nodes/{path_segment(node_id)}")
-            problem = _not_ready(node)
-        except ApiError as error:
-            if error.status != 503:  # a new manager can cause an election
-                raise
-            problem = error.text
+        node = outlast_outage(lambda: client.get(f"/nodes/{path_segment(node_id)}"), warn, outlook)
+        problem = _not_ready(node)
         if not problem:
             return node
         if time.monotonic() > deadline:

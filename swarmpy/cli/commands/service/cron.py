@@ -12,6 +12,7 @@ from swarmpy.cli.format.human import escape_control, go_duration, parse_timestam
 from swarmpy.cli.format.output import echo, print_list, warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.client.api import ApiError, Client, path_segment
+from swarmpy.client.outage import outlast_outage
 
 POLL_INTERVAL = 0.2
 _HEADERS = {
@@ -74,9 +75,13 @@ def _wait_for_run(client: Client, service_id: str, iteration: int, *, quiet: boo
     """Print a line whenever the run's progress changes, and return the run once it has ended."""
     shown = ""
     stall = StallTimer()
+    outlook = "The run goes on, so do not start it again: see 'swarmpy service runs'."
+
+    def read() -> tuple[dict[str, Any], list[dict[str, Any]]]:
+        return read_status(client, service_id), _call(client, "GET", f"{service_id}/runs")["runs"]
+
     while True:
-        status = read_status(client, service_id)
-        runs: list[dict[str, Any]] = _call(client, "GET", f"{service_id}/runs")["runs"]
+        status, runs = outlast_outage(read, warn, outlook)
         found = next((item for item in runs if item["iteration"] == iteration), None)
         if found is None:
             raise CommandError("the run has left the history, so its result is unknown")

@@ -11,10 +11,9 @@ from swarmpy.cli.commands.propagation import wait_for_nodes
 from swarmpy.cli.format.output import echo, echo_lines, warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.client.api import ApiError, Client
+from swarmpy.client.outage import outlast_outage
 
 POLL_INTERVAL = 0.3
-LEADER_TIMEOUT = 60.0
-"""How long to keep polling a cluster that has no leader, in seconds."""
 Json = dict[str, Any]
 
 
@@ -84,15 +83,11 @@ def _follow(client: Client, names: dict[str, str]) -> int:
 
 
 def _read_status(client: Client, service_id: str) -> Json:
-    deadline = time.monotonic() + LEADER_TIMEOUT
-    while True:
-        try:
-            status: Json = client.get(f"/swarmpy/v1/services/{service_id}/rebalance")
-        except ApiError as error:
-            if error.status == HTTPStatus.NOT_FOUND:
-                return {"state": "cancelled", "message": "the service was removed", "moves": []}
-            if error.status < HTTPStatus.INTERNAL_SERVER_ERROR or time.monotonic() > deadline:
-                raise
-            time.sleep(POLL_INTERVAL)
-        else:
-            return status
+    path = f"/swarmpy/v1/services/{service_id}/rebalance"
+    try:
+        status: Json = outlast_outage(lambda: client.get(path), warn)
+    except ApiError as error:
+        if error.status != HTTPStatus.NOT_FOUND:
+            raise
+        return {"state": "cancelled", "message": "the service was removed", "moves": []}
+    return status

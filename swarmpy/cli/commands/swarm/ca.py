@@ -15,6 +15,7 @@ from swarmpy.cli.format.output import echo, warn
 from swarmpy.cli.format.progress import POLL_INTERVAL, ProgressWriter
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.client.api import ApiError, Client
+from swarmpy.client.outage import outlast_outage
 
 PHASES = {
     "trust": "nodes that trust the new root",
@@ -22,8 +23,6 @@ PHASES = {
     "retire": "nodes that dropped the old root",
 }
 MAX_FILE_BYTES = 16 * 1024
-MAX_UNAVAILABLE_POLLS = 5
-"""Consecutive polls that may find no leader. The daemon itself waits for one before it fails a poll."""
 ADVICE_DELAY, SLOW_NODE_DELAY = 2.0, 15.0
 """Seconds in one phase before the nodes that need attention, and then all that are waited for, are reported.
 Every node reconnects once during a rotation, which is not worth a warning.
@@ -58,7 +57,7 @@ def run(parsed: ParsedArgs) -> int:
 def _show(client: Client) -> None:
     cluster = client.get("/swarm")
     echo(cluster["TLSInfo"]["TrustRoot"].strip())
-    if cluster.get("RootRotationInProgress") and (rotation := _poll(client)["rotation"]):
+    if cluster.get("RootRotationInProgress") and (rotation := client.get("/swarmpy/v1/ca")["rotation"]):
         warn(f"A rotation is in progress; {PHASES[rotation['phase']]}: {_count(rotation)}")
         for node in rotation["waiting"]:
             warn(_waiting_message(node, node["advice"] or "it has not confirmed yet"))
@@ -117,7 +116,7 @@ def _follow(client: Client, *, quiet: bool) -> str:
     reported = set[str]()
     try:
         while True:
-            status = _poll(client)
+            status = outlast_outage(lambda: client.get("/swarmpy/v1/ca"), writer.report)
             rotation = status["rotation"]
             if not rotation:
                 break
@@ -137,17 +136,6 @@ def _follow(client: Client, *, quiet: bool) -> str:
         for label in PHASES.values():
             writer.update_line(label, f"{total}/{total}")
     return str(status["root"])
-
-
-def _poll(client: Client) -> Any:
-    for _ in range(MAX_UNAVAILABLE_POLLS):
-        try:
-            return client.get("/swarmpy/v1/ca")
-        except ApiError as error:
-            if error.status != 503:
-                raise
-            time.sleep(POLL_INTERVAL)
-    return client.get("/swarmpy/v1/ca")
 
 
 def _draw(writer: ProgressWriter, rotation: dict[str, Any]) -> None:

@@ -9,6 +9,7 @@ from typing import Any
 from swarmpy.cli.format.output import warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.client.api import Client
+from swarmpy.client.outage import outlast_outage
 
 PATH = "/swarmpy/v1/underlay"
 _FIELDS = {"underlay": "Mode", "wireguard-port": "Port", "wireguard-subnet": "Subnet", "wireguard-mtu": "MTU"}
@@ -85,7 +86,7 @@ def _poll(
 ) -> dict[str, Any]:
     deadline = time.monotonic() + timeout
     while True:
-        status: dict[str, Any] = client.get(path)
+        status: dict[str, Any] = outlast_outage(lambda: client.get(path), warn)
         if is_done(status) or time.monotonic() > deadline:
             return status
         time.sleep(POLL_INTERVAL)

@@ -16,6 +16,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from itertools import islice
 
 from swarmpy.cli.commands.task_access.connection import CHUNK_BYTES, container_path, upgrade
+from swarmpy.cli.commands.task_access.unread_input import warning_of_unread_input
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.client.api import Client
 from swarmpy.client.frames import split_frames
@@ -55,7 +56,7 @@ def run(parsed: ParsedArgs) -> int:
     }
     created = client.call("POST", f"{container_path(client, reference)}/exec", config | options)
     path = f"/exec/{created['Id']}"
-    with ExitStack() as stack:
+    with warning_of_unread_input(parsed), ExitStack() as stack:
         sock = stack.enter_context(upgrade(client, f"{path}/start", options)[0])
         if terminal:
             stack.enter_context(following_size(parsed.host, path))
@@ -125,6 +126,7 @@ def copy_input(sock: socket.socket) -> None:
 
 
 def _exit_code(client: Client, path: str) -> int:
+    """Return the exit code. A failure is not retried: the manager reports a broken session only once."""
     deadline = time.monotonic() + EXIT_TIMEOUT
     while (state := client.get(f"{path}/json")).get("Running") or state.get("ExitCode") is None:
         if time.monotonic() > deadline:

@@ -9,6 +9,7 @@ from urllib.parse import quote
 from swarmpy.cli.format.output import echo, print_list, remove_each, warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.client.api import Client
+from swarmpy.client.outage import outlast_outage
 
 PATH = "/swarmpy/v1/addresses"
 WAIT_SECONDS = 60.0
@@ -71,7 +72,11 @@ def _print_warnings(reply: dict[str, Any]) -> None:
 def _follow(client: Client, reply: dict[str, Any], *, detach: bool) -> None:
     """Report on an address that the cluster has begun to claim. Raises CommandError if it does not work."""
     _print_warnings(reply)
-    address = client.get(_path(reply["id"]))
+
+    def read() -> Any:
+        return outlast_outage(lambda: client.get(_path(reply["id"])), warn)
+
+    address = read()
     name = address["address"]
     if detach:
         echo(name)
@@ -80,7 +85,7 @@ def _follow(client: Client, reply: dict[str, Any], *, detach: bool) -> None:
     deadline = time.monotonic() + WAIT_SECONDS
     while address["status"] == "pending" and time.monotonic() < deadline:
         time.sleep(POLL_SECONDS)
-        address = client.get(_path(reply["id"]))
+        address = read()
     if address["status"] != "ok":
         reason = address["error"] or f"it is still {address['status']}"
         raise CommandError(

@@ -56,6 +56,10 @@ _HEAD = re.compile(r"(?m)^([0-9a-f]{40}|[0-9a-f]{64})\trefs/heads/(.+)$")
 _DEFAULT = re.compile(r"(?m)^ref: refs/heads/(.+)\tHEAD$")
 _NOISE = re.compile(r"^$|^Please make sure|^and the repository|^fatal: Could not read from remote")
 _REFUSED_LOGIN = re.compile(r"Authentication failed|returned error: 40[13]")
+_NO_ANSWER = re.compile(
+    r"ssh: connect to host|Could not resolve|[Tt]imed out|Timeout, server|kex_exchange_identification"
+    r"|Connection (closed|reset) by|Unable to negotiate|Failed to connect"
+)
 _NAME_A_USER = (
     "if the token needs a certain user, such as Bitbucket's x-token-auth, use the URL https://USER@HOST/PATH"
 )
@@ -113,9 +117,10 @@ def _list_branches(repository: GitRepository) -> Listing:
     try:
         text = _git("ls-remote", "--symref", "--", repository.url, "HEAD", "refs/heads/*")
     except GitError as error:
-        listing = Listing(error=str(error))
+        denied = str(error) != _CHANGED_KEY and not _NO_ANSWER.search(str(error))
+        listing = Listing(error=str(error), denied=denied)
         if repository.token and not parse_url(repository.url).user and _REFUSED_LOGIN.search(str(error)):
-            listing = Listing(error=f"{error}; {_NAME_A_USER}")
+            listing = replace(listing, error=f"{error}; {_NAME_A_USER}")
     else:
         heads = {branch: commit for commit, branch in _HEAD.findall(text)}
         listing = Listing(heads=heads, default_branch=next(iter(_DEFAULT.findall(text)), ""))

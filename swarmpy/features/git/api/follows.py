@@ -149,7 +149,7 @@ class FollowsApi:
         reply |= _keys(repository) | {"url": repository.url, "branch": settings.branch}
         if not accepted:
             message = f"cannot read {repository.url}: {listing.error}"
-            return render.json_response(reply | {"message": message}, 424)
+            return render.json_response(reply | {"message": message, "denied": listing.denied}, 424)
         for warning in _preview_warnings(state, name, changes, settings, listing.heads):
             reply.setdefault("warnings", []).append(warning)
         port = state.cluster.api.port if state.cluster and state.cluster.api else 0

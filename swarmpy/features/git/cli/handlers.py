@@ -11,7 +11,7 @@ from swarmpy.cli.format.human import escape_control, time_ago, truncate
 from swarmpy.cli.format.output import echo, print_list, warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.client.api import ApiError, Client
-from swarmpy.client.outage import outlast_outage
+from swarmpy.client.outage import is_outage, outlast_outage
 from swarmpy.features.routes.cli import urls
 from swarmpy.features.stacks.cli import releases
 from swarmpy.features.stacks.cli.handlers import list_stack_objects, validate_stack_name
@@ -133,7 +133,8 @@ def follow(parsed: ParsedArgs) -> int:
         if error.status == 404:
             raise CommandError("the daemon is too old for 'stack follow': upgrade it to 0.4.0") from None
         _print_host_key(error.details)
-        if key := error.details.get("public_key"):
+        key = error.details.get("public_key")
+        if key and error.details.get("denied", True):  # a daemon before 0.6.0 does not tell
             echo(f"Add this deploy key to the repository, with read access, and repeat the command:\n{key}")
         raise
     _print_host_key(reply)
@@ -167,11 +168,7 @@ def wait_for_build(client: Client, name: str, first: int) -> None:
     cause = reported = ""
     started = time.monotonic()
     while True:
-        stack = outlast_outage(lambda: client.get(path), warn)
-        build = stack["build"]
-        if stack["error"]:
-            raise CommandError(f"cannot read the repository: {escape_control(stack['error'])}")
-        if build and build["number"] >= first:
+        if build := _newest_build(client, name, first):
             build = outlast_outage(partial(client.get, f"{path}/{build['number']}"), warn)
             _print_log(_unseen(shown, build["log"]))
             shown = build["log"]
@@ -191,6 +188,30 @@ def wait_for_build(client: Client, name: str, first: int) -> None:
             warn(escape_control(f"Waiting: {cause}"))
         reported = cause
         time.sleep(POLL_INTERVAL)
+
+
+class _RepositoryError(CommandError):
+    """The leader's last poll of the repository has failed. It polls again."""
+
+
+def _newest_build(client: Client, name: str, first: int) -> Json | None:
+    """Return the newest build from the number `first` on. A failed poll matters only if none advances."""
+
+    def read() -> Json | None:
+        stack = client.get(f"/swarmpy/v1/stacks/{name}/builds")
+        build: Json | None = stack["build"]
+        if build and build["number"] < first:
+            build = None
+        is_waiting = build is None or (build["state"] == "building" and build["reason"])
+        if is_waiting and stack["error"]:
+            raise _RepositoryError(f"cannot read the repository: {escape_control(stack['error'])}")
+        return build
+
+    def is_transient(error: CommandError) -> bool:
+        return isinstance(error, _RepositoryError) or is_outage(error)
+
+    outlook = f"The cluster keeps trying, and deploys once it can: see 'swarmpy status {name}'."
+    return outlast_outage(read, warn, outlook, is_transient=is_transient)
 
 
 def _finish(client: Client, name: str, build: Json) -> None:

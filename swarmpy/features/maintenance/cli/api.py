@@ -8,12 +8,12 @@ from typing import Any
 
 from swarmpy.cli.parser.definitions import CommandError
 from swarmpy.client.api import ApiError, Client, filter_query
+from swarmpy.client.outage import is_outage, outlast_outage
 from swarmpy.features.maintenance.plan.cluster import Cluster, Json, from_summary
 from swarmpy.features.maintenance.plan.downtime import Workload, with_two_copies
 from swarmpy.model.labels import reboot
 
 POLL_INTERVAL = 1.0
-OUTAGE_TIMEOUT = 60.0
 
 
 def wait_until(obstacle: Callable[[], str], seconds: float, what: str) -> None:
@@ -33,15 +33,12 @@ def wait_until(obstacle: Callable[[], str], seconds: float, what: str) -> None:
 
 def patiently(request: Callable[[], Any]) -> Any:
     """Repeat a request during an outage, and after a conflicting write. Raises CommandError."""
-    deadline = time.monotonic() + OUTAGE_TIMEOUT
-    while True:
-        try:
-            return request()
-        except CommandError as error:
-            is_final = isinstance(error, ApiError) and error.status != 503 and error.reason != "stale-version"
-            if is_final or time.monotonic() > deadline:
-                raise
-        time.sleep(POLL_INTERVAL)
+    return outlast_outage(request, lambda _: None, "", is_transient=_is_expected)
+
+
+def _is_expected(error: CommandError) -> bool:
+    """These commands restart the machine that they talk to, so even a failed ssh login passes."""
+    return not isinstance(error, ApiError) or is_outage(error) or error.reason == "stale-version"
 
 
 class Api:

@@ -15,10 +15,12 @@ from typing import Any
 from swarmpy.cli.commands.task_access import execute
 from swarmpy.cli.commands.task_access.connection import upgrade
 from swarmpy.cli.commands.task_access.execute import STDERR, STDIN, STDOUT
+from swarmpy.cli.commands.task_access.unread_input import warning_of_unread_input
 from swarmpy.cli.format.output import warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.client.api import ApiError, Client
 from swarmpy.client.frames import split_frames
+from swarmpy.client.outage import outlast_outage
 
 PATH = "/swarmpy/v1/one-offs"
 POLL_INTERVAL = 0.15
@@ -26,7 +28,7 @@ QUIET_TIME = 3.0
 """Seconds before a wait is explained."""
 RENEW_INTERVAL = 10.0
 TIMEOUT = 60.0
-"""Seconds to wait for a leader, and for the exit code after the output has ended."""
+"""Seconds to wait for the exit code after the output has ended."""
 FORWARDED = (signal.SIGINT, signal.SIGTERM, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2)
 MAX_INTERRUPTS = 3
 """How many SIGINTs or SIGTERMs remove the task. As PID 1, a command ignores those it does not handle."""
@@ -40,7 +42,7 @@ def run(parsed: ParsedArgs) -> int:
     path = f"{PATH}/{created['id']}"
     for warning in created["warnings"]:
         warn(warning)
-    with _leased(parsed.host, path):
+    with warning_of_unread_input(parsed), _leased(parsed.host, path):
         _wait_while("preparing", lambda: client.get(path))
         with upgrade(client, f"{path}/attach")[0] as sock:
             _run_attached(parsed, client, path, sock)
@@ -161,32 +163,27 @@ def _wait_while(state: str, ask: Callable[[], Any]) -> None:
 
 def _progress(ask: Callable[[], Any]) -> Any:
     """Return the task's progress, outlasting an election. Raises CommandError if it has failed."""
-    deadline = time.monotonic() + TIMEOUT
-    while True:
-        try:
-            found = ask()
-        except ApiError as error:
-            if error.status == 404:
-                raise CommandError(
-                    "the task was removed because it lost its client, node, service or volume; the command "
-                    "may have run in part"
-                ) from None
-            if error.status != 503 or time.monotonic() > deadline:
-                raise
-            time.sleep(POLL_INTERVAL)
-            continue
-        if found["state"] == "failed":
-            raise CommandError(f"the command did not finish: {found['message']}")
-        return found
+    try:
+        found = outlast_outage(ask, warn, "The task will be removed; the command may have run.")
+    except ApiError as error:
+        if error.status != 404:
+            raise
+        raise CommandError(
+            "the task was removed because it lost its client, node, service or volume; the command may have "
+            "run in part"
+        ) from None
+    if found["state"] == "failed":
+        raise CommandError(f"the command did not finish: {found['message']}")
+    return found
 
 
 def _exit_code(client: Client, path: str) -> int:
     deadline = time.monotonic() + TIMEOUT
     while True:
         found = _progress(lambda: client.get(path))
+        if found["delivered"] and found["state"] == "exited":
+            return int(found["exit_code"])
         if not found["delivered"] or time.monotonic() >= deadline:
             break
-        if found["state"] == "exited":
-            return int(found["exit_code"])
         time.sleep(POLL_INTERVAL)
     raise CommandError("the connection to the command broke: it is stopped, and its output may be incomplete")

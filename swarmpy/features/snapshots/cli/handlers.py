@@ -8,13 +8,12 @@ from typing import Any
 from swarmpy.cli.format.human import escape_control, format_bytes, parse_timestamp, short_id, truncate
 from swarmpy.cli.format.output import align_columns, echo, echo_lines, print_list, warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
-from swarmpy.client.api import ApiError, Client
+from swarmpy.client.api import Client
+from swarmpy.client.outage import outlast_outage
 from swarmpy.features.snapshots.cli.configure import TIMEOUT
 
 SNAPSHOTS = "/swarmpy/v1/snapshots"
 POLL_INTERVAL = 0.25
-OUTAGE_TIMEOUT = 60.0
-"""Seconds for which the managers may be unavailable, as during an election, before waiting is given up."""
 _HEADERS = {
     "ID": "ID",
     "Time": "TIME",
@@ -96,18 +95,10 @@ def _run(parsed: ParsedArgs, *, verify: bool) -> dict[str, Any] | None:
         echo(key)
         return None
     shown = ""
-    answered_at = time.monotonic()
+    outlook = "The cluster carries on: see 'swarmpy snapshot ls'."
     while True:
         time.sleep(POLL_INTERVAL)
-        try:
-            result: dict[str, Any] = client.get(f"{SNAPSHOTS}/{key}")
-        except CommandError as error:
-            if isinstance(error, ApiError) and error.status < 500:
-                raise
-            if time.monotonic() - answered_at > OUTAGE_TIMEOUT:
-                raise CommandError(f"{error}; the cluster carries on: see 'swarmpy snapshot ls'") from None
-            continue
-        answered_at = time.monotonic()
+        result: dict[str, Any] = outlast_outage(lambda: client.get(f"{SNAPSHOTS}/{key}"), warn, outlook)
         pending = result["retention"] == "pending"
         if result["ended_at"] and not pending:
             return result

@@ -17,6 +17,7 @@ from swarmpy.cli.format.human import escape_control, format_bytes, time_ago
 from swarmpy.cli.format.output import echo, echo_lines, print_list
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.client.api import Client
+from swarmpy.client.outage import outlast_outage
 from swarmpy.features.snapshots.cli.repository import read_repository
 
 RESTORES = "/swarmpy/v1/restores"
@@ -163,7 +164,7 @@ def _follow_volumes(client: Client, reply: Json) -> int:
     with Progress(quiet=False) as progress:
         progress.say("Restoring the volumes. That continues if you interrupt this command.")
         while True:
-            restores = client.get(RESTORES)["restores"]
+            restores = outlast_outage(lambda: client.get(RESTORES), progress.say)["restores"]
             active = [item for item in restores if not item["error"] and (item["to"] or not awaits_workers)]
             if not active:
                 break
