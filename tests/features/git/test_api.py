@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 
 import pytest
 from msgspec.structs import replace
 
+from swarmpy.cli.main import main
 from swarmpy.features.git.port import Listing
 from swarmpy.model.objects import Build, Follow, Release
 from swarmpy.sim.fakes.git import SimGit
@@ -104,6 +106,31 @@ async def test_the_deploy_key_is_offered_only_if_the_repository_cannot_be_read(r
     reply = (await follow(rig, {"url": "git@git.test:shop.git", "settings": {"branch": "typo"}}))[1]
     assert "public_key" not in reply
     assert "has no branch typo" in reply["message"]
+
+
+@pytest.mark.parametrize("answer", [{"error": "timed out"}, {"error": "Permission denied", "denied": True}])
+async def test_only_a_refusal_asks_for_the_deploy_key(rig, monkeypatch, capfd, answer):
+    await follow(rig, HTTPS)
+    monkeypatch.setattr(SimGit, "list_branches", lambda *_: asyncio.sleep(0, Listing(**answer)))
+    words = ["-H", f"unix://{rig.socket}", "stack", "follow", "blog", "git@git.test:blog.git"]
+    code = await asyncio.to_thread(main, words)
+    out, err = capfd.readouterr()
+    assert (code, answer["error"] in err, "Add this deploy key" in out) == (1, True, "denied" in answer)
+
+
+@pytest.mark.parametrize(
+    ("change", "warns"), [("rm", True), ("update --stack-add blog", True), ("update --role deployer", False)]
+)
+async def test_a_change_of_the_stacks_user_that_stops_pushes_says_so(rig, capfd, change, warns):
+    await follow(rig, HTTPS)
+    before = await rig.call("GET", "/swarmpy/v1/users/git@shop")
+    assert (
+        await asyncio.to_thread(main, ["-H", f"unix://{rig.socket}", "user", *change.split(), "git@shop"])
+        == 0
+    )
+    assert ("run 'swarmpy stack follow shop' to undo" in capfd.readouterr().err) == warns
+    await follow(rig, {})
+    assert (await rig.call("GET", "/swarmpy/v1/users/git@shop"))[1]["Stacks"] == before[1]["Stacks"]
 
 
 async def test_the_stacks_user_is_active(rig):

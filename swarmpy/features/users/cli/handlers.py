@@ -92,9 +92,30 @@ def update(parsed: ParsedArgs) -> int:
     """Change a user."""
     if not (fields := _fields(parsed, _UPDATES)):
         raise CommandError(f"nothing to change: see '{parsed.path} --help'")
-    Client(parsed.host).call("POST", _path(parsed.args[0]), fields)
+    client = Client(parsed.host)
+    stack = _followed_stack(client, parsed.args[0])
+    client.call("POST", _path(parsed.args[0]), fields)
     echo(parsed.args[0])
+    if stack and not _followed_stack(client, parsed.args[0]):
+        _warn_of_pushes(stack)
     return 0
+
+
+def _followed_stack(client: Client, reference: str) -> str:
+    """Return the stack whose commits are deployed as this user, or ""."""
+    user = client.get(_path(reference))
+    stack: str = user["Name"].removeprefix("git@")
+    if (user["Name"], user["Role"], user["Stacks"]) != (f"git@{stack}", "deployer", [stack]):
+        return ""
+    follows = client.get("/swarmpy/v1/follows")["follows"]
+    return stack if any(one["stack"] == stack and not one["preview_of"] for one in follows) else ""
+
+
+def _warn_of_pushes(stack: str) -> None:
+    warn(
+        f"Warning: stack {stack} was deployed as this user, so its next commits will fail: run "
+        f"'swarmpy stack follow {stack}' to undo that, or 'swarmpy stack unfollow {stack}'"
+    )
 
 
 def _row(user: Json) -> dict[str, str]:
@@ -125,4 +146,11 @@ def inspect(parsed: ParsedArgs) -> int:
 def rm(parsed: ParsedArgs) -> int:
     """Remove users, continuing after failures."""
     client = Client(parsed.host)
-    return remove_each(parsed.args, lambda name: client.call("DELETE", _path(name)))
+
+    def remove(reference: str) -> None:
+        stack = _followed_stack(client, reference)
+        client.call("DELETE", _path(reference))
+        if stack:
+            _warn_of_pushes(stack)
+
+    return remove_each(parsed.args, remove)
