@@ -60,12 +60,12 @@ async def test_a_stack_answers_for_itself_and_the_nodes(site):
 
 
 async def test_events_and_previews_are_listed_but_do_not_count(site):
-    end_releases(site, state="failed")
     await deploy(site.rig, "shop-try", Services=[service("shop-try_web", NOWHERE)])
+    end_releases(site, state="failed")
     site.control.evolve([Put(Follow(id="shop-try", parent="shop"))])
     code, text, report = await site.status("shop")
     assert (code, text.splitlines()[0]) == (0, "No open problems with shop.")
-    assert [one["category"] for one in report["problems"]] == ["event", "preview"]
+    assert [one["category"] for one in report["problems"]] == ["event", "preview", "preview"]
     assert (await site.status())[0] == 0
     assert (await site.status("shop-try"))[0] == 1
 
@@ -79,6 +79,18 @@ async def test_a_site_is_down_while_its_only_task_starts(site):
     await site.team.run("swarmpy", site.rig, "service", "scale", "--detach", "shop_web=0")
     code, text, _ = await site.status()
     assert (code, "http://shop.test (stopped)" in text) == (0, True)
+
+
+@pytest.mark.parametrize(
+    ("options", "shown"),
+    [("tls=internal", "work is under way"), ("tls=off,maintenance=true", "shop.test (maintenance)")],
+)
+async def test_a_site_that_visitors_do_not_get_yet_is_marked(site, options, shown):
+    route = {"Labels": {"io.swarmpy.routes": f"shop.test,port=80,{options}"}}
+    assert (await deploy(site.rig, Services=[service("shop_web", route)]))[0] == 200
+    end_releases(site, state="succeeded")
+    code, text, _ = await site.status()
+    assert (code, shown in text) == (0, True), text
 
 
 async def test_failing_requests_lead_to_the_logs_and_their_text_stays_text(site):
@@ -175,6 +187,7 @@ async def test_a_user_learns_nothing_of_other_stacks(site):
     assert (await site.status(user=site.team.auditor))[0] == 1
     code, text, report = await site.status(user=site.team.guest)
     assert (code, report["cluster"]["snapshot"], "doctor" in text) == (0, None, False)
+    assert "as far as your role can see" in text
     site.replies["host2", "proxy.status"] = {"problem": "bad route billing.example.com"}
     _, text, report = await site.status(user=site.team.guest)
     assert "Next, for an admin, on host2" in text

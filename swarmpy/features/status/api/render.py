@@ -11,6 +11,7 @@ from swarmpy.features.routes.api.render import routes
 from swarmpy.features.snapshots.plan.schedule import settings_of
 from swarmpy.features.snapshots.plan.status import last_complete
 from swarmpy.features.status.plan.findings import Finding, is_selected, parent_of, verdict
+from swarmpy.plan.lookup.routes import cluster_routes
 from swarmpy.plan.problem_types import Facts
 from swarmpy.plan.problems.nodes import majority, manager_role, managers_of, node_status
 from swarmpy.plan.releases import history
@@ -98,11 +99,11 @@ def _release(state: ClusterState, stack: str) -> Json | None:
 def sites(wall: int, state: ClusterState, selected: str, requests: Mapping[str, Json] | None) -> list[Json]:
     """Render the routes. `requests` has the last hour's counts by service name, if they are known."""
     rows = []
-    for route in routes(wall, state):
-        service = state.services[route["service"]["id"]]
+    for (service, route), row in zip(cluster_routes(state), routes(wall, state), strict=True):
         stack = history.stack_of(service)
         if is_selected(state, stack, selected):
-            rows.append(route | {"stack": stack, "last_hour": (requests or {}).get(service.name)})
+            counts = (requests or {}).get(service.name)
+            rows.append(row | {"stack": stack, "maintenance": route.maintenance, "last_hour": counts})
     return rows
 
 

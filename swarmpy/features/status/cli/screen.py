@@ -42,8 +42,10 @@ def format_report(report: Json, stack: str, width: int) -> list[str]:
 def _headline(report: Json, stack: str) -> str:
     if report["verdict"] == "ok":
         subject = f" with {stack}" if stack else ""
-        if any(service["tone"] == "busy" for service in report["cluster"]["services"]):
-            return f"No problems{subject} so far; work is under way."
+        if not report["cluster"]["admin"]:
+            subject += ", as far as your role can see"
+        if _is_busy(report["cluster"]):
+            return f"No open problems{subject}; work is under way."
         return f"No open problems{subject}." if report["problems"] else f"All is well{subject}."
     severities = [one["severity"] for one in report["problems"] if one["category"] == "open"]
     if not severities:
@@ -53,6 +55,14 @@ def _headline(report: Json, stack: str) -> str:
     if critical == len(severities):
         return f"{critical} critical {noun}."
     return f"{len(severities)} {noun}, {critical} critical." if critical else f"{len(severities)} {noun}."
+
+
+def _is_busy(cluster: Json) -> bool:
+    return (
+        any(service["tone"] == "busy" for service in cluster["services"])
+        or any(stack["release"] and stack["release"]["state"] == "running" for stack in cluster["stacks"])
+        or any(site["certificate"]["state"] == "pending" for site in cluster["sites"])
+    )
 
 
 def _wrap(title: str, text: str, width: int) -> list[str]:
@@ -159,7 +169,9 @@ def _sites(cluster: Json, problems: list[Json], selected: str) -> list[str]:
 
 def _site_row(cluster: Json, site: Json, stack: Json | None) -> list[str]:
     url = site["url"]
-    if site["unserved"]:
+    if site["maintenance"]:
+        url += " (maintenance)"
+    elif site["unserved"]:
         url += " (down)" if site["tasks"]["desired"] else " (stopped)"
     counts = site["last_hour"]
     return [
