@@ -40,6 +40,7 @@ from tests.bench.contenders import (
     Swarmpy,
     containers,
     image_of,
+    process_seconds,
     watch_events,
     without_live_restore,
 )
@@ -64,7 +65,6 @@ IDLE_CONTAINERS = 20
 """Sleeping containers per node in the idle case."""
 DAEMON_ARGS = {b"daemon", b"swarmpy.standin"}
 """Command-line arguments that identify swarmpy's processes on a node."""
-TICK = os.sysconf("SC_CLK_TCK")
 
 
 def create(one: Contender, notes: Samples, replicas: int) -> None:
@@ -86,7 +86,7 @@ def _await(watched: EventLog, event: str, service: str, count: int) -> list[floa
 
 def _cpu_seconds(lab: Lab) -> float:
     """Return the total CPU seconds used by all Engines and daemons."""
-    return sum(_cost(lab, node)[0] for node in lab.members)
+    return sum(node_cost(lab, node)[0] for node in lab.members)
 
 
 def _cpu_percent(lab: Lab, spent: float, since: float) -> float:
@@ -291,16 +291,16 @@ def plain_idle(lab: Lab, notes: Samples) -> None:
 def _measure_idle(lab: Lab, notes: Samples, who: str, seconds: float = 30.0) -> None:
     """Record the idle CPU and memory usage of the daemons and Engines."""
     time.sleep(5.0)  # let startup activity settle: health checks, status updates, Raft entries
-    before = {node.name: _cost(lab, node) for node in lab.members}
+    before = {node.name: node_cost(lab, node) for node in lab.members}
     time.sleep(seconds)  # measurement window
     for node in lab.members:
-        spent, memory = _cost(lab, node)
+        spent, memory = node_cost(lab, node)
         notes.add(f"idle {node.role}: CPU (% of a core)", who, 100 * (spent - before[node.name][0]) / seconds)
         notes.add(f"idle {node.role}: memory (MiB)", who, memory)
 
 
-def _cost(lab: Lab, node: Node) -> tuple[float, float]:
-    """Return (CPU seconds, resident MiB) of the node's Engine, containerd and daemon."""
+def node_cost(lab: Lab, node: Node) -> tuple[float, float]:
+    """Return (CPU seconds, resident MiB) of the node's Engine, containerd, daemon and proxy."""
     init = nodes.require_running(lab, node)
     space, spent, held = os.readlink(f"/proc/{init.pid}/ns/pid"), 0.0, 0.0
     for entry in Path("/proc").iterdir():
@@ -308,10 +308,12 @@ def _cost(lab: Lab, node: Node) -> tuple[float, float]:
             if not entry.name.isdigit() or os.readlink(entry / "ns/pid") != space:
                 continue
             command = (entry / "cmdline").read_bytes().split(b"\0")
-            if not command[0].endswith((b"dockerd", b"containerd")) and DAEMON_ARGS.isdisjoint(command):
+            if not command[0].endswith((b"dockerd", b"containerd", b"haproxy")) and DAEMON_ARGS.isdisjoint(
+                command
+            ):
                 continue
             fields = (entry / "stat").read_text().rpartition(")")[2].split()
-            spent += (int(fields[11]) + int(fields[12])) / TICK
+            spent += process_seconds(int(entry.name))
             held += int(fields[21]) * os.sysconf("SC_PAGE_SIZE") / 2**20
         except OSError:
             continue  # the process exited or is not accessible

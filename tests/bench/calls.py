@@ -37,6 +37,7 @@ from tests.bench.contenders import (
     Contender,
     DockerSwarm,
     Swarmpy,
+    process_seconds,
     without_live_restore,
 )
 from tests.bench.profiled import DUMPED, PROFILE
@@ -255,7 +256,7 @@ def cpu_seconds(lab: Lab, node: Node, program: str) -> float:
     """Return the CPU seconds used by `program` on `node`, including threads that have exited."""
     process = nodes.find_program(lab, node, program)
     assert process is not None
-    return time.clock_gettime((~process.pid << 3) | 2)  # what clock_getcpuclockid(3) returns
+    return process_seconds(process.pid)
 
 
 CASES: dict[str, Callable[[Bench], None]] = {

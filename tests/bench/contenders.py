@@ -181,6 +181,11 @@ def image_of(lab: Lab) -> str:
     return str(json.loads(said)["RepoDigests"][0])
 
 
+def process_seconds(pid: int) -> float:
+    """Return a process's CPU time, which /proc rounds to 10 ms. Raises OSError."""
+    return time.clock_gettime((~pid << 3) | 2)  # what clock_getcpuclockid(3) returns
+
+
 def spec_of(name: str, replicas: int, image: str) -> dict[str, Any]:
     """Return the spec of an idle service that stops immediately."""
     return {
@@ -237,9 +242,11 @@ class Swarmpy(Contender):
     """A swarmpy cluster."""
 
     name, program, timeout = "swarmpy", "daemon", 0.9
+    wrapper: tuple[str, ...] = ()
+    """The prefix of the daemons' command lines."""
 
     def form(self) -> None:
-        cluster.bootstrap(self.lab, lambda _line: None)
+        cluster.bootstrap(self.lab, lambda _line: None, wrapper=self.wrapper)
 
     def dissolve(self) -> None:
         for node in reversed(self.lab.members):
