@@ -396,7 +396,7 @@ class ObserveHostAlive(Command, frozen=True, kw_only=True, tag="observe-machine"
 
 
 class WithdrawTask(Command, frozen=True, kw_only=True, tag="withdraw-task"):
-    """Take a retired task behind a route out of load balancing for good (see `plan.http_routes.gaps`)."""
+    """Take a retired task behind a route out of load balancing for good (see `plan.network.gaps`)."""
 
     task: str
 

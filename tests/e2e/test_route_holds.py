@@ -18,7 +18,7 @@ pytestmark = [pytest.mark.lab, pytest.mark.full, pytest.mark.timeout(480)]
 FRONT = r"""#!/bin/sh
 size=$(head -c "${CONTENT_LENGTH:-0}" | wc -c)
 sleep "${QUERY_STRING:-0}"
-for name in app db; do wget -q -T 3 -O /dev/null "http://$name/" || failed=$name; done
+for name in app db; do wget -q -O /dev/null "http://$name/" || failed=$name; done
 [ -z "$failed" ] || printf 'Status: 502 Bad Gateway\r\n'
 printf 'Content-Type: text/plain\r\n\r\n%s%s ' "$size" "$failed"
 """
@@ -29,7 +29,7 @@ def stack(app: str = WEB_1, db: str = WEB_1) -> str:
     slow = {"command": ["sh", "-c", "sleep 2; exec /bin/serve"]}
     front = {
         "image": WEB_1,
-        "command": ["sh", "-c", "printenv SCRIPT >/www/cgi-bin/index.cgi; exec /bin/serve"],
+        "command": ["sh", "-c", 'printf %s "$$SCRIPT" >/www/cgi-bin/index.cgi; exec /bin/serve'],
         "environment": {"SCRIPT": FRONT.replace("$", "$$")},
         "stop_grace_period": "1s",
         "depends_on": ["app"],
@@ -37,7 +37,12 @@ def stack(app: str = WEB_1, db: str = WEB_1) -> str:
     }
     services = {
         "front": front,
-        "app": {"image": app, "depends_on": ["db"], **slow},
+        "app": {
+            "image": app,
+            "healthcheck": {"test": ["CMD", "true"] if app == WEB_2 else ["NONE"]},
+            "depends_on": ["db"],
+            **slow,
+        },
         "db": {"image": db, "volumes": ["data:/data"], **slow},
     }
     return json.dumps({"services": services, "volumes": {"data": {}}})
@@ -48,8 +53,8 @@ def cluster() -> Iterator[Cluster]:
     name = f"holds-{os.getpid()}"
     made = Cluster(labs.up(name, print, managers=1, workers=1, owned=True))
     try:
-        made.swarmpy("stack", "deploy", "-c", "-", "shop", stdin=stack(), seconds=120)
-        wait_until(lambda: get(made) == "0 200", 60, "the site works")
+        made.swarmpy("stack", "deploy", "--detach=false", "-c", "-", "shop", stdin=stack(), seconds=120)
+        assert get(made) == "0 200"
         yield made
     finally:
         labs.down(name, print)

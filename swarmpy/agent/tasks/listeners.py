@@ -51,7 +51,7 @@ class ListenerMonitor:
         earlier = self._watches
         self._watches = {}
         for key, wait in {(one.container_id, one.pid): one for one in waits}.items():
-            watch = self._watches[key] = earlier.pop(key, None) or _Watch(wait)
+            watch = self._watches[key] = earlier.pop(key, _Watch(wait))
             watch.wait = wait
             watch.deadline = asyncio.get_running_loop().time() + wait.timeout if wait.timeout else inf
             if watch.is_open and (watch.poller is None or watch.poller.done()):

@@ -14,8 +14,8 @@ from math import inf
 from swarmpy.manager.dispatcher.table_cache import NetworkSync
 from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import Task
-from swarmpy.plan.http_routes.gaps import needs_withdrawal
 from swarmpy.plan.network import draining, transfers
+from swarmpy.plan.network.gaps import needs_withdrawal
 from swarmpy.plan.orchestrator.drain_delay import ACK_TIMEOUT, drain_delay
 from swarmpy.ports import Clock
 from swarmpy.state.cluster_state import ClusterState

@@ -1,4 +1,4 @@
-"""Tracking of the gaps behind routes (see `plan.http_routes.gaps`), which every node is told about.
+"""Tracking of the gaps behind routes (see `plan.network.gaps`), which every node is told about.
 
 A gap outlasts its cause until the nodes have the new task in their load balancers. Otherwise one node's proxy
 would release its requests to a task on another node that cannot reach the new task yet.
@@ -15,9 +15,9 @@ from swarmpy.model.lifecycle import TERMINAL
 from swarmpy.model.messages import RouteGap
 from swarmpy.model.objects import Task
 from swarmpy.model.specs import SECOND
-from swarmpy.plan.http_routes.gaps import gap_tasks
 from swarmpy.plan.lookup.behind import routed_in_front
 from swarmpy.plan.network.draining import CLOCK_TOLERANCE
+from swarmpy.plan.network.gaps import gap_tasks
 from swarmpy.ports import Clock
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.state.table import changed_ids

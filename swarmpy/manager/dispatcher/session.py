@@ -19,7 +19,7 @@ from swarmpy.model.specs import ServiceSpec, endpoint_view, template_view
 from swarmpy.plan import levels
 from swarmpy.plan.cluster import disk_settings as disks
 from swarmpy.plan.dependencies.holds import is_awaited
-from swarmpy.plan.http_routes.gaps import NO_DUTIES, ListenerDuties, listener_duties
+from swarmpy.plan.network.gaps import NO_DUTIES, ListenerDuties, listener_duties
 from swarmpy.plan.volumes import checkpoints, replicas
 from swarmpy.plan.volumes.missing import expected_volumes
 from swarmpy.plan.volumes.shared import guarded_volumes

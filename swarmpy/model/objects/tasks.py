@@ -68,7 +68,9 @@ class TaskStatus(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, 
     missing_volumes: tuple[str, ...] = ()
     """The volumes for lack of which no container was created."""
     listeners: int | None = None
-    """How many listeners it had when it was to be replaced. Counted only for a task behind a route."""
+    """How many listeners it had when it was to be replaced. Counted only for a task behind a route. A
+    starting one has a count if it waits only for an infrequent health check.
+    """
 
 
 class OneOff(StrictStruct, frozen=True, kw_only=True, gc=False):

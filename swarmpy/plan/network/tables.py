@@ -25,8 +25,8 @@ from swarmpy.model.network.tables import (
 from swarmpy.model.network.tunnels import DEFAULT_MTU as DEFAULT_TUNNEL_MTU
 from swarmpy.model.objects import ADOPTED_LABEL, Network, Node, Service, Task
 from swarmpy.plan.allocator import pools
-from swarmpy.plan.http_routes.gaps import finishing_tasks
 from swarmpy.plan.network import target_ports
+from swarmpy.plan.network.gaps import interim_backends
 from swarmpy.plan.network.isolation import is_ingress_isolated
 from swarmpy.plan.nodes.status import is_unavailable
 from swarmpy.plan.template import NodeContext, TemplateContext, expand_hostname
@@ -191,7 +191,7 @@ def _build_endpoints(
 ) -> tuple[Endpoint, ...]:
     serving, canaries = _split_tasks(state, tasks)
     if not network.view.ingress:
-        serving |= finishing_tasks(state, tasks)
+        serving |= interim_backends(state, tasks)
     target_overrides: dict[tuple[str, str], tuple[tuple[str, int, int], ...]] = {}
     endpoints: list[Endpoint] = []
     for task in tasks:

@@ -15,7 +15,7 @@ from swarmpy.model.objects import Network, Task
 from swarmpy.plan.agent.network.endpoints import OPTION_PREFIX
 from swarmpy.plan.agent.tasks import readiness
 from swarmpy.plan.agent.tasks.container import TASK_LABEL
-from swarmpy.plan.http_routes.gaps import finishing_tasks
+from swarmpy.plan.network.gaps import interim_backends
 from swarmpy.plan.orchestrator.drain_delay import ACK_TIMEOUT, drain_delay
 from swarmpy.sim.checkers.base import Checker, CheckFailure, Transition
 from swarmpy.sim.fakes.containers import Container
@@ -61,7 +61,7 @@ def _backends(state: ClusterState, network: Network) -> list[Task]:
     attached = (state.task_map_in(network.id) or {}).values()
     tasks = list(serving_tasks(attached, state))
     if not network.view.ingress:
-        tasks += (state.tasks[key] for key in sorted(finishing_tasks(state, attached)))
+        tasks += (state.tasks[key] for key in sorted(interim_backends(state, attached)))
     return tasks
 
 
@@ -147,7 +147,7 @@ class NetworkChecker(Checker):
             for address in sorted(current - before):
                 self.removed_at.pop(address, None)
                 self.serving_since[address] = now
-            for task in tasks:
+            for task in (one for one in tasks if one.status.state is TaskState.RUNNING):
                 previous_task = old.tasks.rows.get(task.id)
                 if previous_task is None or previous_task.status.state is not TaskState.RUNNING:
                     yield from self._check_new_backend(task)
@@ -233,7 +233,7 @@ class NetworkChecker(Checker):
             return  # the agent may stop a container that lost its link
         if machine.program_state.get("leaving"):
             return  # the leave notification is best effort and may not have reached the leader
-        if task.id in finishing_tasks(self.state, [task]):
+        if task.id in interim_backends(self.state, [task]):
             self.sim.report_violation("drain-delay", f"{container.name} was stopped before its withdrawal")
         now = self.sim.loop.now
         service = self.state.services.get(task.service_id)

@@ -23,6 +23,8 @@ class Behaviour:
     stop_code: int = 0
     has_healthcheck: bool = False
     healthy: bool = True
+    first_check: tuple[float, float] = (0.1, 0.5)
+    """Range of seconds from start until its health is known."""
     oom: bool = False
     """Whether it exits by being OOM-killed."""
     output: tuple[tuple[float, str, str], ...] = ((0.0, "stdout", "hello from {name}"),)

@@ -302,7 +302,9 @@ class Dockerd(Hangable):
                 self.rng.uniform(*behaviour.runs_for), self._exit_on_schedule, container, incarnation
             )
         if container.health:
-            self.schedule(self.rng.uniform(0.1, 0.5), self._run_healthcheck, container, incarnation)
+            self.schedule(
+                self.rng.uniform(*behaviour.first_check), self._run_healthcheck, container, incarnation
+            )
 
     def _new_pid(self) -> int:
         taken = {other.pid for other in self.containers.values()}

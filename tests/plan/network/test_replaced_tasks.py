@@ -5,8 +5,8 @@ from msgspec.structs import replace
 
 from swarmpy.model.labels import ROUTES_LABEL, dependencies
 from swarmpy.model.lifecycle import NodeState, TaskState
-from swarmpy.plan.http_routes import gaps
 from swarmpy.plan.levels import FEATURE_LEVEL
+from swarmpy.plan.network import gaps
 from swarmpy.plan.network.transfers import may_finish_transfers
 from swarmpy.plan.orchestrator.drain_delay import DRAIN_LABEL
 from swarmpy.state.changes import Put
@@ -43,7 +43,7 @@ def test_a_gap_lasts_through_failed_attempts_without_any_task_history():
     old = stage.state.tasks[old.id]
     assert gaps.needs_withdrawal(stage.state, old)
     stage.put(Put(replace(old, status=replace(old.status, listeners=2))))
-    assert gaps.finishing_tasks(stage.state, stage.tasks()) == {old.id}
+    assert gaps.interim_backends(stage.state, stage.tasks()) == {old.id}
     stage.report(old, TaskState.SHUTDOWN)
     stage.report(stage.live(APP)[0], TaskState.FAILED)
     stage.advance(10)
@@ -69,7 +69,7 @@ def test_only_a_planned_replacement_is_a_gap(options, change):
     stage, old = shop(**options)
     change(stage, old)
     assert gaps.listener_duties(stage.state, stage.state.services[APP]) == {}
-    assert not gaps.finishing_tasks(stage.state, stage.tasks())
+    assert not gaps.interim_backends(stage.state, stage.tasks())
 
 
 def roll_back(stage):

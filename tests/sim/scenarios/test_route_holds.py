@@ -26,6 +26,7 @@ full = pytest.mark.full
 @pytest.fixture(autouse=True)
 def images(monkeypatch):
     monkeypatch.setitem(BEHAVIOURS, "late", Behaviour(listen_delay=(60.0, 60.0)))
+    monkeypatch.setitem(BEHAVIOURS, "probed", Behaviour(has_healthcheck=True, first_check=(30.0, 30.0)))
 
 
 class Shop(Routed):
@@ -160,6 +161,21 @@ def test_requests_wait_only_while_no_other_task_listens(app, is_held):
         failed, longest = await shop.during(shop.deploy("app", "slow:2", **app))
         assert (failed, longest > 0.05) == (0, is_held)
         assert {task.view.container.image for task in await shop.tasks("app")} == {"slow:2"}
+
+    shop.run(scenario)
+
+
+@full
+def test_an_infrequent_health_check_delays_the_update_but_does_not_outlast_the_hold():
+    shop = Shop()
+
+    async def scenario():
+        await shop.open_shop()
+        failed, longest = await shop.during(shop.deploy("app", "probed:1"), 20)
+        assert (failed, 10 < longest < 15, await shop.tasks("app")) == (0, True, [])
+        failed, longest = await shop.during(asyncio.sleep(0), 20)
+        assert (failed, longest < 0.05) == (0, True)
+        assert [task.status.listeners for task in await shop.tasks("app")] == [None]
 
     shop.run(scenario)
 

@@ -246,6 +246,8 @@ def _next_status(
     counted = old.listeners
     if state is TaskState.RUNNING:
         counted = listeners.to_report(local.assigned, counted, container.listeners)
+    elif state is TaskState.STARTING and container.network_ready:
+        counted = counted or listeners.early_count(local.assigned, container, container.listeners)
     ended = not container.alive and container.state != "created"
     return TaskStatus(
         state=state,

@@ -16,6 +16,7 @@ from swarmpy.plan import levels
 from swarmpy.plan.lookup.behind import routed_in_front
 from swarmpy.plan.orchestrator.probe_history import last_to_run
 from swarmpy.plan.orchestrator.slots import is_stopped, service_slots
+from swarmpy.plan.volumes import checkpoints
 from swarmpy.state.cluster_state import ClusterState
 
 
@@ -75,43 +76,64 @@ def listener_duties(state: ClusterState, service: Service | None) -> dict[str, L
     return duties
 
 
+def _may_be_needed(task: Task) -> bool:
+    return task.status.listeners != 0 and WITHDRAWN_LABEL not in task.labels
+
+
 def needs_withdrawal(state: ClusterState, task: Task) -> bool:
-    """Return whether a retired task is, or could become, one of the `finishing_tasks`."""
-    if task.status.listeners == 0 or WITHDRAWN_LABEL in task.labels:
+    """Return whether a retired task is, or could become, one of the `interim_backends`."""
+    if not _may_be_needed(task):
         return False
     duties = listener_duties(state, state.services.get(task.service_id))
     return duties.get(task.id, NO_DUTIES).counts_listeners
 
 
-def _last_tasks(state: ClusterState, service_id: str) -> list[Task]:
-    """Return the tasks that are being replaced, if the service has no other that runs."""
+def _while_vacant(state: ClusterState, service_id: str) -> list[Succession]:
+    """Return the service's successions if it has no running task that is wanted."""
     pairs = successions(state, state.services.get(service_id))
     if not pairs:
         return []
     tasks = state.tasks_of(service_id)
     if any(task.kept or task.desired is task.status.state is TaskState.RUNNING for task in tasks):
         return []
-    return [old for old, _ in pairs]
+    return pairs
+
+
+def _serves_early(state: ClusterState, task: Task) -> bool:
+    """Return whether a new task ends its gap before its first health check.
+
+    A checkpoint relies on no load balancer listing a task that is not running.
+    """
+    if task.status.state is not TaskState.STARTING or not task.status.listeners:
+        return False
+    checkpoint = checkpoints.of_service(state, task.service_name)
+    return checkpoint is None or checkpoint.phase != "trial"
 
 
 def gap_tasks(state: ClusterState, service_id: str) -> list[Task]:
     """Return the tasks for whose replacement the routes in front of the service hold their requests."""
+    pairs = _while_vacant(state, service_id)
+    if any(_serves_early(state, new) for _, new in pairs):
+        return []
     return [
         task
-        for task in _last_tasks(state, service_id)
+        for task, _ in pairs
         if task.status.listeners and task.status.state not in (TaskState.COMPLETE, TaskState.FAILED)
     ]
 
 
-def finishing_tasks(state: ClusterState, tasks: Iterable[Task]) -> frozenset[str]:
-    """Return the IDs of the retired tasks that stay in their stack's load balancers until withdrawn.
+def interim_backends(state: ClusterState, tasks: Iterable[Task]) -> frozenset[str]:
+    """Return the IDs of those of `tasks` that are in their stack's load balancers only at the ends of a gap.
 
-    A request that began before the hold may still have to connect to them.
+    The old task stays until it is withdrawn, because a request that began before the hold may still have to
+    connect to it. The new one may join before its first health check.
     """
-    retired = {
-        task.service_id
+    candidates = {
+        task.id: task.service_id
         for task in tasks
-        if task.desired is TaskState.SHUTDOWN and task.status.state is TaskState.RUNNING
+        if (task.desired is TaskState.SHUTDOWN and task.status.state is TaskState.RUNNING)
+        or _serves_early(state, task)
     }
-    last = (task for service_id in retired for task in _last_tasks(state, service_id))
-    return frozenset(task.id for task in last if needs_withdrawal(state, task))
+    pairs = [pair for service_id in set(candidates.values()) for pair in _while_vacant(state, service_id)]
+    found = {old.id for old, _ in pairs if _can_count(state, old) and _may_be_needed(old)}
+    return frozenset(candidates.keys() & found.union(new.id for _, new in pairs))
