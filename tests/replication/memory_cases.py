@@ -12,6 +12,7 @@ import re
 import shlex
 import sys
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -139,9 +140,15 @@ def site_is_unharmed(cluster):
     stopping = threading.Event()
     replies = []
 
+    def ask(node: Node) -> int:
+        status, _ = request(cluster, "/", address=node.control)
+        if status != 200:
+            print(time.strftime("%T"), f"{node.name}: {status or 'no answer'}", flush=True)
+        return status
+
     def visit() -> None:
         while not stopping.wait(1):
-            replies.extend(pool.submit(request, cluster, "/", address=node.control) for node in cluster.nodes)
+            replies.extend(pool.submit(ask, node) for node in cluster.nodes)
 
     def vitals() -> list:
         site = [task for name in ("db", "web", "redis") for task in tasks(first, f"shop_{name}")]
@@ -157,7 +164,7 @@ def site_is_unharmed(cluster):
         pool.submit(visit)
         yield
         stopping.set()
-    failed = sum(reply.result()[0] != 200 for reply in replies)
+    failed = sum(reply.result() != 200 for reply in replies)
     print(f"\n{failed} of {len(replies)} requests failed")
     assert vitals() == before
     assert failed < len(replies) / 100
