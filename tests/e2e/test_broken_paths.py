@@ -16,7 +16,7 @@ from swarmpy.lab import lab as labs
 from swarmpy.lab import nodes
 from swarmpy.lab.layout import CLIENT
 from swarmpy.model.specs import SECOND
-from swarmpy.plan.orchestrator.stranded import BACKOFF
+from swarmpy.plan.paths.stranded import BACKOFF
 from tests.e2e.cluster import Cluster, wait_until
 from tests.e2e.paths import BLOCK, UNBLOCK, floating_address, is_healthy, path_problems
 from tests.features.addresses.test_floating_lab import holders

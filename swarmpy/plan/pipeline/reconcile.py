@@ -18,7 +18,7 @@ from swarmpy.plan.allocator.address_queue import AddressQueue
 from swarmpy.plan.canary import tasks as canary
 from swarmpy.plan.cluster import ca_rotation, garbage
 from swarmpy.plan.cron import planner as cron
-from swarmpy.plan.network import key_rotation, paths
+from swarmpy.plan.network import key_rotation
 from swarmpy.plan.orchestrator import (
     drainer,
     enforcer,
@@ -29,7 +29,6 @@ from swarmpy.plan.orchestrator import (
     resumption,
     sick_nodes,
     stop_first,
-    stranded,
     update,
     update_pull,
 )
@@ -37,6 +36,7 @@ from swarmpy.plan.orchestrator.lost_nodes import check_node, expire_findings, or
 from swarmpy.plan.orchestrator.modes import global_, replicated
 from swarmpy.plan.orchestrator.slot_index import SlotIndex
 from swarmpy.plan.orchestrator.slots import Slot, SlotKey
+from swarmpy.plan.paths import stranded, verdicts
 from swarmpy.plan.pipeline.cache import PlannerCache, ServiceCache
 from swarmpy.plan.rebalance import mover, progress
 from swarmpy.plan.scheduler import placement
@@ -311,7 +311,7 @@ STEPS = (
     Step(service=_end_overlaps, applies_to=_is_changing),
     _slot_step(promotion.promote_ready_tasks, candidates=lambda slot_index: slot_index.preparing),
     Step(service=_run_canary, applies_to=_has_canary, volatile=_has_canary),
-    Step(cluster=paths.plan),
+    Step(cluster=verdicts.plan),
     Step(service=_review_resumable, applies_to=_has_resumable, volatile=_has_resumable),
     Step(services=addresses.allocate_vips, applies_to=_needs_vips),
     Step(nodes=addresses.allocate_nodes),

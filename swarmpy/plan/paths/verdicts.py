@@ -13,9 +13,9 @@ from msgspec.structs import replace
 
 from swarmpy.model.network.paths import BrokenPath, PathVerdict
 from swarmpy.model.objects import Node, Service
-from swarmpy.plan.network import sides
-from swarmpy.plan.network.reach import Lacks, Reach, Reports, by_network, probably_needs
 from swarmpy.plan.nodes import status
+from swarmpy.plan.paths import sides
+from swarmpy.plan.paths.reach import Lacks, Reach, Reports, by_network, probably_needs
 from swarmpy.plan.types import EMPTY_PLAN, Plan
 from swarmpy.state.changes import Put
 from swarmpy.state.cluster_state import ClusterState

@@ -12,8 +12,8 @@ from dataclasses import dataclass, field
 from functools import cache
 
 from swarmpy.model.objects import Service
-from swarmpy.plan.network.reach import Lacks, Reach, probably_needs
 from swarmpy.plan.nodes.status import is_usable
+from swarmpy.plan.paths.reach import Lacks, Reach, probably_needs
 from swarmpy.plan.rebalance import obstacles
 from swarmpy.state.cluster_state import ClusterState
 

@@ -1,4 +1,4 @@
-"""Moves a task across a broken overlay path when its site works on neither side; see `network.sides`."""
+"""Moves a task across a broken overlay path when its site works on neither side; see `sides`."""
 
 from __future__ import annotations
 
