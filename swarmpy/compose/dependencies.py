@@ -51,7 +51,7 @@ def resolve(services: Section, defined: Section, context: Context) -> None:
             elif target not in services:
                 advice = suggest(target, services, "define it, or set `required: false`")
                 if target in defined:
-                    advice = "select its profile with --profile, or set `required: false`"
+                    advice = "select its profile with --profile or COMPOSE_PROFILES, or set `required: false`"
                 raise ComposeError(
                     where, f"{quote(name)} depends on missing service {quote(target)}; {advice}"
                 )

@@ -122,7 +122,11 @@ def _select_services(
             _resolve_environment(name, service, environ, context)
             services[name] = service
     if not services:
-        advice = "select a profile with --profile" if model.get("services") else "add one under `services`"
+        advice = (
+            "select a profile with --profile or COMPOSE_PROFILES"
+            if model.get("services")
+            else "add one under `services`"
+        )
         raise ComposeError(services.where, f"there are no services to deploy; {advice}")
     dependencies.resolve(services, model["services"], context)
     return services

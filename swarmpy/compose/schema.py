@@ -319,7 +319,7 @@ SERVICE_FIELDS: dict[str, Reader] = {
     "platform": lenient(parsed(lambda text: text and platforms.parse(text), "use one such as linux/amd64")),
     **unused("attach develop"),  # they concern Compose's terminal, and its `watch`
     "external_links": _external_links,
-    **ignored("pull_policy", "images are resolved as --resolve-image says", "always missing if_not_present"),
+    **ignored("pull_policy", "a deployment resolves each tag to a digest", "always missing if_not_present"),
     **ignored("cgroup cgroupns_mode ipc", _UNSUPPORTED, "private"),
     **ignored("oom_kill_disable use_api_socket", _UNSUPPORTED, "false"),
     **ignored("volume_driver", _UNSUPPORTED, "local"),

@@ -32,7 +32,7 @@ class Stack:
     warnings: list[str] = field(default_factory=list)
     """The project's warnings, followed by those of the conversion."""
     locations: dict[str, str] = field(default_factory=dict)
-    """`KIND/NAME` to `FILE:LINE`, for external objects too."""
+    """`KIND/NAME` to `FILE:LINE`, for external objects too, and `service/NAME/KEY` for a service's keys."""
     applied: list[equivalents.Applied] = field(default_factory=list)
     optional: dict[str, dict[str, Any]] = field(default_factory=dict)
     """By service name, the settings that the daemon applies where it can."""
@@ -100,6 +100,8 @@ def _add_service(name: str, service: Section, scope: Scope, stack: Stack) -> dic
             service.where, f"service {quote(spec['Name'])} is also defined at {first}; rename one"
         )
     stack.locations[f"service/{spec['Name']}"] = service.where
+    for key in service:
+        stack.locations[f"service/{spec['Name']}/{key}"] = service.at(key)
     stack.services.append(spec)
     return spec
 

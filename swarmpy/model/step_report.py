@@ -8,6 +8,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any
 
+from swarmpy.model import compose_terms
+
 Step = dict[str, Any]
 _PUSHED_LABEL_PATH = "TaskTemplate.ContainerSpec.Labels[io.swarmpy.image"
 """Never shown: the label follows the image, and an image that is only planned is not pushed yet."""
@@ -21,8 +23,9 @@ def location_prefix(locations: Mapping[str, str], item: Step) -> str:
 
 
 def with_subject(step: Step, warning: str) -> str:
-    """Begin a warning with the step's object, unless it does already."""
+    """Return a warning in the terms of a Compose file, beginning with the step's object."""
     name = subject(step)
+    warning = compose_terms.reworded(warning)
     if warning.startswith((f"{name}:", f"{name} ")):
         return warning
     return f"{name} {warning}" if step.get("action") == "leave" else f"{name}: {warning}"
@@ -33,8 +36,8 @@ def actions(steps: list[Step]) -> Iterator[str]:
     for step in filter(is_change, steps):
         suffix = f" (id: {step['id']})" if (step["kind"], step["action"]) == ("service", "update") else ""
         yield f"{ACTION_LABELS[step['action']]} {subject(step)}{suffix}"
-        if paths := [change["path"] for change in changes(step)]:
-            yield f"    changed: {', '.join(paths)}"
+        if keys := [compose_terms.key_of(step["kind"], change["path"]) for change in changes(step)]:
+            yield f"    changed: {', '.join(dict.fromkeys(keys))}"
         for note in step.get("notes", ()):
             yield f"    {note}"
     yield from notes_of_unchanged(steps)

@@ -74,6 +74,8 @@ class Need(NamedTuple):
     """Whether a wildcard does not cover it, because another stack uses it."""
     objection: str = ""
     """The harm that the grant would do, and what to do instead. No suggested command has such a grant."""
+    preface: str = ""
+    """Advice that comes before the field in a message."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -78,7 +78,8 @@ def limited(lines: list[str]) -> list[str]:
 def describe(need: Need) -> str:
     """Say which grant a field needs, and what that would open."""
     effect = need.objection or f"lets the stack {effect_of(need.grant)}"
-    return f"{need.field[:400]} needs the grant {str(need.grant)[:MAX_LENGTH]}, which {effect}"
+    setting = (need.preface + need.field)[:400]
+    return f"{setting} needs the grant {str(need.grant)[:MAX_LENGTH]}, which {effect}"
 
 
 def grant_command(stack: str, needs: Sequence[Need]) -> str:

@@ -8,6 +8,7 @@ from contextlib import asynccontextmanager
 from types import SimpleNamespace
 
 import pytest
+from msgspec.structs import replace
 
 from swarmpy.features.git.adapter import loader, sources
 from swarmpy.features.git.leader.deployment import Deployment, Site
@@ -53,6 +54,7 @@ class Commits(Releases):
 
     def __init__(self, folder):
         super().__init__(level=5)
+        self.put(Put(replace(self.state.cluster, volume_affinity="auto")))
         self.folder = folder
         self.stored = {}
         self.head = "c0"

@@ -210,3 +210,16 @@ async def test_only_another_source_ends_a_rollback(rig, body, ends):
     reply = (await follow(rig, body))[1]
     assert rig.control.current.follows["shop"].redeploy == ends
     assert ("a rollback holds" in str(reply)) != ends
+
+
+async def test_routes_are_stored_and_removed_and_no_reply_has_their_passwords(rig):
+    rig.control.evolve([Put(replace(rig.control.current.cluster, feature_level=5))])
+    added = [f"web=shop.test,basic-auth=hidden:$5$a${'b' * 43}", "api=shop.test/api"]
+    await follow(rig, HTTPS | {"add_routes": added})
+    _, reply = await follow(rig, {"remove_routes": ["shop.test/api"]})
+    assert (reply["routes"], reply["deploys"]) == ({"shop.test": "web"}, True)
+    before = rig.control.current.follows["shop"]
+    for bad in ({"add_routes": ["shop.test"]}, {"remove_routes": ["a.test"]}, {"settings": {"routes": {}}}):
+        assert (await follow(rig, bad))[0] == 400
+    assert rig.control.current.follows["shop"] == before
+    assert "hidden" not in json.dumps(await rig.call("GET", "/swarmpy/v1/follows"))

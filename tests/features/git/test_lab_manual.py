@@ -52,7 +52,7 @@ def test_what_an_operator_did_stays_done(site: Site, tmp_path: Path) -> None:
     site.follow("shop", *variables(25))
     assert "next commit reverts" in site.run("service", "update", "-d", "--label-add", "a=b", "shop_db")
     log = site.ended("shop", site.project.push("Bad", compose("bad")), "succeeded")
-    assert "reverts the manual change of Labels[a]" in log
+    assert "reverts the manual change of deploy.labels[a]" in log
 
     said = site.run("service", "update", "-d", "--route-add", f"{ROUTE},maintenance=true", "shop_web")
     said += site.run("service", "update", "-d", "--schedule-suspend", "true", "shop_report")

@@ -36,6 +36,13 @@ CRASH = """
     entrypoint: [sh, -c, "echo last-words-$$((6*7)); exit 3"]
     deploy: {restart_policy: {condition: none}}
 """
+DEVELOPMENT = f"""
+services:
+  web:
+    image: {WEB_1}
+    ports: ["8000:80"]
+    stop_grace_period: 1s
+"""
 JOB = """
   migrate: {image: backend, entrypoint: [sleep, "%d"], stop_grace_period: 1s, deploy: {mode: replicated-job}}
 """
@@ -60,11 +67,33 @@ def _deploys_on_the_second_try(site: Site, stack: str) -> str:
 
 
 @pytest.mark.parametrize("site", [1], indirect=True)
+def test_a_developers_file_needs_only_a_route(site: Site) -> None:
+    def status(host: str, port: int = 80) -> str:
+        url = f"http://{site.cluster.lab.node('m1').address}:{port}/"
+        return site.curl("-o", "/dev/null", "-w", "%{http_code}", "-H", f"Host: {host}", url)
+
+    site.project.push("First", {"compose.yaml": DEVELOPMENT})
+    site.follow("shop", "--route", "web=shop.test,tls=off", "--interval", "1h")
+    assert (status("shop.test"), status("shop.test", 8000)) == ("200", "000")
+    assert "Nothing was stored" in site.run("stack", "follow", "--route", "wbe=shop.test", "shop", status=1)
+
+    move = ("--route", "web=new.test,tls=off", "--route-rm", "shop.test")
+    site.project.push("Crash", {"compose.yaml": DEVELOPMENT + CRASH.replace("backend", WEB_1)})
+    assert "is back at release 1" in site.run("stack", "follow", *move, "shop", status=1)
+    assert (status("shop.test"), status("new.test")) == ("200", "404")
+
+    site.project.push("Fixed", {"compose.yaml": DEVELOPMENT})
+    site.run("grant", "add", "shop", "port=8000")
+    site.run("stack", "follow", "shop")
+    assert (status("shop.test"), status("new.test"), status("any", 8000)) == ("404", "200", "200")
+
+
+@pytest.mark.parametrize("site", [1], indirect=True)
 def test_one_try_tells_everything(site: Site, subtests: pytest.Subtests) -> None:
     project = site.project
     project.push("First", {"compose.yaml": COMPOSE, "Dockerfile": f"FROM {WEB_1}\n"})
     with subtests.test("all that is missing"):
-        assert "PostgreSQL on the internet" in _deploys_on_the_second_try(site, "shop")
+        assert "port=5432" not in _deploys_on_the_second_try(site, "shop")
     with subtests.test("a second stack from the repository"):
         _deploys_on_the_second_try(site, "staging")
         assert "backend" not in site.run("image", "ls")

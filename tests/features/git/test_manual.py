@@ -198,9 +198,7 @@ def test_other_changes_warn_and_are_named_even_after_a_failed_commit(h):
     h.settle()
     for version in ("2-crash", 3):
         log = h.push(*files(version))
-        assert (
-            "s_worker: this commit reverts the manual change of Mode.Replicated.Replicas (by alice@m1)" in log
-        )
+        assert "s_worker: this commit reverts the manual change of deploy.replicas (by alice@m1)" in log
         assert "s_extra: this commit reverts its manual creation" in log
         assert "s_report: this commit reverts its manual removal" in log
     assert "reverts" not in h.push(*files(4))

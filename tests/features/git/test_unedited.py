@@ -184,3 +184,51 @@ def test_a_dockerfile_alone_gets_a_compose_file_that_loads(commits):
     site = project.model["services"]["site"]
     assert (site["expose"], site["volumes"][0]["target"]) == (["3000"], "/srv/db")
     assert compose.convert(project, "s").warnings == []
+
+
+def test_a_base_file_that_does_not_load_gets_the_names_of_the_others(commits):
+    (commits.folder / "compose.prod.yaml").write_text("services: {web: {image: app}}")
+    assert "(it has compose.prod.yaml)" in commits.push(expected="failed")
+    assert "by default: compose.prod.yaml" in commits.push("services: {web: {init: true}}", "failed")
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "cap_add: [NET_ADMIN]",
+        "devices: [/dev/fuse]",
+        "logging: {driver: syslog}",
+        "network_mode: host",
+        "oom_score_adj: -1",
+        "ports: ['81:81']",
+        "privileged: true",
+        "security_opt: ['seccomp:unconfined']",
+        "sysctls: {net.ipv4.ip_forward: 1}",
+        "ulimits: {memlock: -1}",
+        "volumes: ['/srv:/srv']",
+        "x-routes: [a.test]",
+    ],
+)
+def test_a_refusal_names_the_key_and_its_line(commits, line):
+    output = commits.push(f"services:\n  web:\n    image: app\n    {line}\n", "failed")
+    assert f"compose.yaml:2: service s_web: `{line.partition(':')[0]}` (line 4) needs the grant" in output
+
+
+def test_a_change_of_what_an_admin_gave_names_the_key_too(commits):
+    text = "services:\n  web:\n    image: app:1\n    cap_add: [NET_ADMIN]\n"
+    commits.grant("capability=NET_ADMIN")
+    commits.push(text)
+    commits.grant()
+    assert "from an admin, `cap_add` (line 4)" in commits.push(text.replace(":1", ":2"), "failed")
+
+
+def test_each_warning_is_under_its_own_service_once_and_names_keys(commits):
+    text = """services:
+      a: {image: app:1, command: a, volumes: ["files:/files"]}
+      b: {image: app:1, command: b, volumes: ["files:/files"]}
+      c: {image: app:1, command: c, volumes: ["files:/files"]}\nvolumes: {files: {}}"""
+    commits.follow("a=a.test,port=80")
+    warnings = [line for line in commits.push(text).splitlines() if "affinity" in line]
+    assert [line.partition(" gets ")[0] for line in warnings] == ["Warning: compose.yaml:2: service s_a"]
+    assert all(line.endswith("volume-affinity: required` under `deploy.labels`") for line in warnings)
+    assert "changed: image\n" in commits.push(text.replace(":1", ":2"))

@@ -99,7 +99,8 @@ def load(options: LoadOptions) -> tuple[Project, Contexts]:
         return Project(error=starter.advice(options), lacks_compose_file=True), []
     except _BAD_INPUT as error:
         problems.add(_as_compose_error(error))
-        return Project(error=_explain(problems), names=(*names, *env_files.missing)), []
+        unread = starter.unread_files(options)
+        return Project(error=_explain(problems), warnings=unread, names=(*names, *env_files.missing)), []
     loaded = Project(
         request=request,
         sections=checked,

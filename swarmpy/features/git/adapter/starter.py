@@ -1,4 +1,4 @@
-"""The advice for a commit without a Compose file at its root. It runs in the sandbox."""
+"""The advice for a commit without a usable Compose file at its root. It runs in the sandbox."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import re
 from pathlib import Path
 
 from swarmpy.compose.errors import message
+from swarmpy.compose.loader import DEFAULT_FILES
 from swarmpy.features.git.plan.instructions import MAX_LENGTH
 from swarmpy.features.git.port import LoadOptions
 
@@ -17,10 +18,10 @@ _VOLUME = re.compile(rb'^[ \t]*VOLUME[ \t\["]+(/[\w./-]{1,200})(?:["\s]|$)', re.
 def advice(options: LoadOptions) -> str:
     """Name the Compose files elsewhere in the commit, and write one for its Dockerfile."""
     text = "the commit has no compose.yaml or docker-compose.yml at its root"
-    others = [str(path) for folder in ("", "*/") for path in sorted(Path().glob(f"{folder}*compose*.y*ml"))]
+    others = _other_files()
     choice = "name another file with --compose-file"
     if others:
-        choice += message("", f" (it has {', '.join(others[:MAX_LISTED])})")
+        choice += f" (it has {others})"
     if not Path("Dockerfile").is_file():
         return f"{text}: commit one, or {choice}"
     with open("Dockerfile", "rb") as file:
@@ -28,6 +29,18 @@ def advice(options: LoadOptions) -> str:
     if others:
         return "\n".join([f"{text}: {choice}, or commit this as compose.yaml:", *lines])
     return "\n".join([f"{text}: for its Dockerfile, commit this as compose.yaml:", *lines])
+
+
+def unread_files(options: LoadOptions) -> tuple[str, ...]:
+    """Return a warning for a default file that does not load. It may be only the base of other files."""
+    if options.files or not (others := _other_files()):
+        return ()
+    return (f"these files are not read by default: {others}. To use several, give --compose-file for each",)
+
+
+def _other_files() -> str:
+    found = (str(path) for folder in ("", "*/") for path in sorted(Path().glob(f"{folder}*compose*.y*ml")))
+    return message("", ", ".join([name for name in found if name not in DEFAULT_FILES][:MAX_LISTED]))
 
 
 def _compose_file(dockerfile: bytes, options: LoadOptions) -> list[str]:

@@ -43,7 +43,7 @@ from swarmpy.features.stacks.streams import (
     with_route_check,
 )
 from swarmpy.manager.leader_loop import LeaderContext
-from swarmpy.model import decoding
+from swarmpy.model import compose_terms, decoding
 from swarmpy.model.audit import Caller
 from swarmpy.model.commands import RecordImage, ReviseFile, UpdateBuild
 from swarmpy.model.errors import ClusterError, FailedPrecondition, InvalidArgument, Unavailable
@@ -251,7 +251,8 @@ class Deployment:
             if error.kind == "stack":
                 raise error.error from None
             where = request.locations.get(f"{error.kind}/{error.name}")
-            raise type(error.error)(f"{where}: {error}" if where else str(error)) from None
+            text = compose_terms.reworded(str(error))
+            raise type(error.error)(f"{where}: {text}" if where else text) from None
 
     async def _build_images(self, user: User, checkout: Checkout, holds: AsyncExitStack) -> dict[str, Image]:
         """Return the images by name. The managers keep their blobs for as long as `holds` stays open."""

@@ -10,6 +10,7 @@ import msgspec
 from swarmpy.features.stacks.plan.deploy import Stack, Step
 from swarmpy.features.stacks.plan.deploy.diff import changed_paths
 from swarmpy.features.stacks.plan.releases import overrides, recording, run_once
+from swarmpy.model import compose_terms
 from swarmpy.model.audit import Caller
 from swarmpy.model.commands import AnyCommand
 from swarmpy.model.kinds import REGISTRY
@@ -104,7 +105,8 @@ def _reverted(state: ClusterState, stack: str, step: Step) -> Iterator[str]:
     if declared and actual:
         planned = {item.path for item in step.differences}
         if paths := sorted(planned & _departures(state, base, declared, actual)):
-            what = f"the manual change of {', '.join(paths)}"
+            keys = dict.fromkeys(compose_terms.key_of("service", path) for path in paths)
+            what = f"the manual change of {', '.join(keys)}"
     elif declared and step.action == "create":
         what = "its manual removal"
     elif actual and step.action == "remove":

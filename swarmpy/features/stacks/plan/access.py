@@ -36,6 +36,7 @@ from swarmpy.plan.lookup.routes import cluster_settings
 from swarmpy.state.cluster_state import ClusterState
 
 MAX_REPLANS = 10
+_FROM_ADMIN = "to change a service that has it from an admin, "
 
 
 def prepare(
@@ -79,7 +80,7 @@ def prepare(
                 obstacles.add_error("service", service.name, error)
             check_own_ports(state, service)
     obstacles.check()
-    return stack
+    return replace(stack, locations=obstacles.locations)
 
 
 def _check_objects(state: ClusterState, user: User, stack: Stack, obstacles: Obstacles) -> set[Grant]:
@@ -123,7 +124,7 @@ def _with_bind_advice(
 ) -> list[fields.Need]:
     container = service.task_template.container
     advice = {fields.bind_grant(container, mount): _about_project_paths(stack, [mount]) for mount in mounts}
-    return [need._replace(field=advice.get(need.grant, "") + need.field) for need in needs]
+    return [need._replace(preface=advice.get(need.grant, "")) for need in needs]
 
 
 def _about_project_paths(stack: Stack, mounts: Iterable[Mount]) -> str:
@@ -152,14 +153,14 @@ def _check_member(state: ClusterState, stack: str, kind: str, name: str, label: 
 def checked_plan(state: ClusterState, stack: Stack, plan: Callable[[Stack], list[Step]]) -> list[Step]:
     """Return the steps of `plan`. Raises one StackError for all the grants that only planning reveals."""
     owner = Owner(state, stack.name)
-    obstacles = Obstacles(stack.name, {})
+    obstacles = Obstacles(stack.name, stack.locations)
     try:
         steps = plan(stack)
     except StackError as error:
         refused = dict(_refused_changes(owner, stack, plan, error))
-        if len(refused) > 1:
+        if len(refused) > 1 or stack.locations:
             for name, needs in refused.items():
-                obstacles.add_needs("service", name, needs)
+                obstacles.add_needs("service", name, (need._replace(preface=_FROM_ADMIN) for need in needs))
             obstacles.check()
         raise
     for step in steps:  # creating a directory on a node is no command, so admission has not seen it

@@ -6,16 +6,18 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 
 from swarmpy.features.stacks.plan.deploy import StackError
-from swarmpy.model import stand_ins
+from swarmpy.model import compose_terms, stand_ins
 from swarmpy.model.errors import ClusterError, InvalidArgument, PermissionDenied
 from swarmpy.plan.access import specs
 from swarmpy.plan.access.fields import Need
 
 MAX_LINE_LENGTH = 700
+_SYNONYMS = {"networks": "network_mode", "x-routes": "deploy.labels", "deploy.replicas": "scale"}
+"""The other key by which a file can set the same field."""
 
 
 class Obstacles:
-    """Errors and missing grants. `locations` maps an object's `KIND/NAME` to `FILE:LINE`.
+    """Errors and missing grants. `locations` maps `KIND/NAME` and `service/NAME/KEY` to `FILE:LINE`.
 
     `mask` hides secrets in the errors. It spares refusals, which must name the host, port or path.
     """
@@ -23,7 +25,7 @@ class Obstacles:
     def __init__(self, stack: str, locations: Mapping[str, str], mask: Callable[[str], str] = str) -> None:
         self._mask = mask
         self._stack = stack
-        self._locations = locations
+        self.locations = locations
         self._errors: list[StackError] = []
         self._needs: dict[Need, tuple[str, str]] = {}
         """The needs, each with the kind and name of the first object that has it."""
@@ -34,6 +36,8 @@ class Obstacles:
         """Note what no grant would help with."""
         if not isinstance(error, PermissionDenied):
             error = type(error)(self._mask(error.message))
+        if f"{kind}/{name}" in self.locations:
+            error = type(error)(compose_terms.reworded(error.message))
         if self._is_known(f"{name} {error.message}"):
             self._errors.append(StackError(kind, name, error))
 
@@ -41,7 +45,22 @@ class Obstacles:
         """Note the grants that an object lacks."""
         for need in needs:
             if self._is_known(need.grant.value):
-                self._needs.setdefault(need, (kind, name))
+                self._needs.setdefault(need._replace(field=self._setting(kind, name, need)), (kind, name))
+
+    def _setting(self, kind: str, name: str, need: Need) -> str:
+        """Return the key and line of a need if its object comes from a Compose file, or else its field."""
+        own = self.locations.get(f"{kind}/{name}")
+        key = compose_terms.key_of(kind, need.field)
+        if own is None or key == need.field:
+            return need.field
+        for written in (key, _SYNONYMS.get(key, key)):
+            top = written.partition("[")[0].partition(".")[0]
+            if where := self.locations.get(f"{kind}/{name}/{top}"):
+                file, _, line = where.rpartition(":")
+                return (
+                    f"`{written}` (line {line})" if own.startswith(f"{file}:") else f"`{written}` ({where})"
+                )
+        return f"`{key}`"
 
     def _is_known(self, text: str) -> bool:
         return not (self.has_stand_ins and stand_ins.occurs_in(text))
@@ -84,5 +103,5 @@ class Obstacles:
 
     def _line(self, kind: str, name: str, text: str) -> str:
         subject = "" if kind == "stack" else f"{kind} {name}"
-        parts = (self._locations.get(f"{kind}/{name}"), subject, text)
+        parts = (self.locations.get(f"{kind}/{name}"), subject, text)
         return f"- {': '.join(filter(None, parts))}"[:MAX_LINE_LENGTH]

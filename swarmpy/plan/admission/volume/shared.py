@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 from msgspec.structs import replace
 
@@ -70,16 +70,32 @@ def sharing_warnings(state: ClusterState, old: Service | None, new: Service) -> 
         return
     changed = _effects(state, new)
     planned = state.with_changes([Put(service) for service in changed.values()])
-    for service in changed.values():
-        before = state.services.get(service.id)
-        for item in service.shared_volumes:
-            if item.reason != "label" and (before is None or item.name not in before.shared_names):
-                yield _announcement(planned, service, item)
+    yield from _announcements(state, planned, changed.values())
     yield from _obstacles(state, new)
     if old is not None and inference.stays_at_one(old) and protects_data(state, old):
         return  # single_writer.py refuses that, or warns
     known = inference.separate_volumes(state, old) if old is not None else set()
     yield from map(separate_copies, sorted(inference.separate_volumes(planned, new) - known))
+
+
+def announcements(state: ClusterState, new: Service) -> dict[str, tuple[str, str]]:
+    """Return the warnings about the volumes that `new` makes shared, each with its service and volume."""
+    if not _has_mounts(new):
+        return {}
+    changed = _effects(state, new).values()
+    return _announcements(state, state.with_changes([Put(service) for service in changed]), changed)
+
+
+def _announcements(
+    before: ClusterState, after: ClusterState, services: Iterable[Service]
+) -> dict[str, tuple[str, str]]:
+    found = {}
+    for service in services:
+        old = before.services.get(service.id)
+        for item in service.shared_volumes:
+            if item.reason != "label" and (old is None or item.name not in old.shared_names):
+                found[_announcement(after, service, item)] = (service.name, item.name)
+    return found
 
 
 def _announcement(state: ClusterState, service: Service, item: SharedVolume) -> str:

@@ -107,6 +107,8 @@ class Stack:
     """By service name."""
     replaced_sources: frozenset[str] = frozenset()
     """Bind sources that the stack no longer has, but that the survey must include."""
+    locations: Mapping[str, str] = field(default_factory=dict)
+    """Where a deployer's Compose files define the objects; see `Obstacles`."""
     skipped_jobs: frozenset[str] = frozenset()
     """The services that a rollback has left as they were. They do not run, and none waits for them."""
 

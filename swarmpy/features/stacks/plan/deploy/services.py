@@ -66,6 +66,7 @@ def deploy(draft: Draft, placements: Mapping[str, Placement]) -> None:
             pending.add(holder)  # again, if its update is held and so has kept the ports
         draft.stage += 1
     draft.withdraw_warnings(set(map(separate_copies, shared_by(draft.state.services))))
+    draft.assign_warnings()
 
 
 def _waits_to_start(draft: Draft, name: str) -> bool:
