@@ -15,6 +15,7 @@ from swarmpy.features.git.leader.deployment import Deployment, Site
 from swarmpy.features.git.plan import status, stored_routes
 from swarmpy.features.git.port import Checkout, GitPorts
 from swarmpy.model import commands as c
+from swarmpy.model.errors import Unavailable
 from swarmpy.model.objects import FollowSettings, GitRepository, StackGrants
 from swarmpy.sim.fakes.git import SimGit
 from swarmpy.state.changes import Put
@@ -27,7 +28,9 @@ class _Leader:
         self._harness = harness
         self.clock = self
         self.entropy = SimpleNamespace(token=os.urandom)
-        self.open_stream = None
+
+    def open_stream(self, *_):
+        raise Unavailable("the nodes have no agents")
 
     @property
     def state(self):
@@ -81,6 +84,9 @@ class Commits(Releases):
         site = Site(_Leader(self), "", ADMIT_STEP, GitPorts(_Folder(), SimGit()), None)
         asyncio.run(Deployment(site, status.last_build(self.state, stack)).run())
         self.settle()
+        for release in [item for item in self.state.releases if item.awaits_verdict]:
+            self.submit(c.JudgeRelease(id=release.id, state="passed"))
+            self.settle()
         self.submit(c.SettleBuilds())
         build = status.last_build(self.state, stack)
         output = status.log_of(build) + build.reason

@@ -231,4 +231,6 @@ def test_each_warning_is_under_its_own_service_once_and_names_keys(commits):
     warnings = [line for line in commits.push(text).splitlines() if "affinity" in line]
     assert [line.partition(" gets ")[0] for line in warnings] == ["Warning: compose.yaml:2: service s_a"]
     assert all(line.endswith("volume-affinity: required` under `deploy.labels`") for line in warnings)
-    assert "changed: image\n" in commits.push(text.replace(":1", ":2"))
+    output = commits.push(text.replace(":1", ":2"))
+    assert "changed: image\n" in output
+    assert output.count("cannot look up") == 1

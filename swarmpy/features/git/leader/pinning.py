@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from swarmpy.features.git.plan import deployment
 from swarmpy.features.git.plan.deployment import Json, image_of
@@ -25,6 +25,7 @@ class Pinning:
     registries: Registries
     logins: dict[str, str]
     say: Callable[[str], None]
+    _reported: set[str] = field(default_factory=set)
 
     async def pin_all(self, specs: list[Json]) -> dict[str, str]:
         """Pin the specs in place, and return each tag's digest. Raises Unavailable if a registry is down."""
@@ -63,9 +64,11 @@ class Pinning:
             )
         if known:
             deployment.pin(spec, known, None)
-        else:
+            return
+        if name not in self._reported:
+            self._reported.add(name)
             self.say(f"Warning: cannot look up {name} in its registry: {answer.error or 'no manifest'}")
-            deployment.keep_deployed(spec, old)
+        deployment.keep_deployed(spec, old)
 
 
 def _keep_running_image(spec: Json, old: Json | None) -> bool:
