@@ -65,6 +65,12 @@ class Application:
     extends: str = ""
     setup: tuple[Edit, ...] = ()
     """The project whose files it has as well, and the edits to those."""
+    front: BaseImage | None = None
+    """The base of another service that has the route, and serves /static/RELEASE and /uploads/KEY itself."""
+
+    @property
+    def bases(self) -> list[BaseImage]:
+        return [self.base] if self.front in (None, self.base) else [self.base, self.front]
 
     def copy_to(self, directory: Path) -> None:
         for name in filter(None, (self.extends, self.name)):
@@ -182,6 +188,7 @@ NGINX_GUNICORN = replace(
     DJANGO,
     name="nginx-gunicorn",
     has_worker=False,
+    front=base_images.PHP,  # for its nginx
     extends="django",
     setup=(Edit("app/settings.py", '"CONN_MAX_AGE": 60,\n', '        "CONN_HEALTH_CHECKS": True,\n'),),
 )
@@ -189,6 +196,7 @@ NGINX_GUNICORN = replace(
 NGINX_FPM = replace(
     PHP,
     name="nginx-fpm",
+    front=base_images.PHP,
     extends="php",
     setup=(
         Edit("index.php", "('php://input')]);\n", "        copy('php://input', \"/app/uploads/$key\");\n"),
@@ -196,7 +204,6 @@ NGINX_FPM = replace(
 )
 
 BEHIND_NGINX = (NGINX_GUNICORN, NGINX_FPM)
-"""Another service has the route. It serves /static/RELEASE and /uploads/KEY from the application's volumes."""
 ALL = (DJANGO, NODE, PHP)
 PACKAGED = (ISSO, VITE)
 """These are released by `git push`."""

@@ -239,8 +239,9 @@ def deployed(cluster: Cluster, application: Application, directory: Path) -> Ite
 
 
 def provide_images(cluster: Cluster, application: Application, directory: Path) -> None:
-    """Give the manager the base image, and the lab's mirror of Docker Hub the databases."""
-    cluster.engine("load", "-i", str(application.base.archive), node="m1", seconds=120)
+    """Give the manager the base images, and the lab's mirror of Docker Hub the databases."""
+    for base in application.bases:
+        cluster.engine("load", "-i", str(base.archive), node="m1", seconds=120)
     archives = {}
     if "redis" in application.databases:
         archives[base_images.REDIS.reference] = base_images.REDIS.archive

@@ -103,3 +103,26 @@ def test_no_bad_release_succeeds_after_a_paused_one(three_nodes: Cluster, tmp_pa
         deployment.assert_nothing_lost()
         history = deployment.swarmpy("stack", "history", "--format", "{{.State}}", STACK).split()
         assert history == ["succeeded", *["failed"] * (len(history) - 2), "succeeded"]
+
+
+def test_stack_deploy_is_judged_by_the_route_in_front(three_nodes: Cluster, tmp_path: Path) -> None:
+    """The application is rolled back. A database's new image stays until the advised command is run."""
+    application = catalog.NGINX_GUNICORN
+    with deployed(three_nodes, application, tmp_path) as deployment:
+        assert "rolled back because GET shop.test/ got status 500" in deployment.release_bad(
+            application.errors
+        )
+        wait_until(lambda: not any(one.failed for one in deployment.client.get("/")), 60, "the site is back")
+
+        three_nodes.engine("tag", "redis:7", "registry:5000/library/redis:7.2", node="m1")
+        three_nodes.engine("push", "-q", "registry:5000/library/redis:7.2", node="m1")
+        upgrade = catalog.Edit("compose.yaml", "redis:7", ".2\n    command: redis-server --requirepass new")
+        assert "leaves out" in deployment.release_bad(upgrade, "--atomic")
+        assert "redis:7.2" in deployment.swarmpy("service", "ls")
+        advice = f"stack rollback --to 1 {STACK}"
+        assert advice in deployment.swarmpy("service", "inspect", "--pretty", f"{STACK}_redis")
+        deployment.swarmpy(*advice.split())
+        deployment.collect()
+        with deployment.step("rolled back"):
+            deployment.assert_serves()
+        deployment.assert_nothing_lost()

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.applications import base_images, catalog, client
+from tests.applications import catalog, client
 from tests.applications.deployment import STACK, Deployment, Step, provide_images
 from tests.applications.steps import BEHIND_STEPS, STEPS
 from tests.e2e.cluster import Cluster, wait_until
@@ -51,13 +51,10 @@ class PushedDeployment(Deployment):
 def publish_images(cluster: Cluster, application: catalog.Application, directory: Path) -> None:
     """Put the images that the project's Dockerfile names into the lab's mirror of Docker Hub."""
     provide_images(cluster, application, directory)
-    references = {application.base.reference}
+    references = {base.reference for base in application.bases}
     if package := application.package:
         cluster.engine("build", "-q", "-t", package.reference, str(package.context()), node="m1", seconds=120)
         references.add(package.reference)
-    if application in catalog.BEHIND_NGINX:
-        cluster.engine("load", "-i", str(base_images.PHP.archive), node="m1", seconds=120)  # it has nginx
-        references.add(base_images.PHP.reference)
     for reference in sorted(references):
         cluster.engine("tag", reference, f"registry:5000/library/{reference}", node="m1")
         cluster.engine("push", "-q", f"registry:5000/library/{reference}", node="m1", seconds=120)
