@@ -216,6 +216,16 @@ def test_an_explicit_action_applies_and_repeating_the_release_is_no_success(name
     assert site.release(app(2)).state == "succeeded"
 
 
+@pytest.mark.parametrize("atomic", [False, True])
+def test_errors_that_outlast_a_rollback_are_not_held_against_the_next_release(atomic):
+    site = Site(rate=20)
+    site.start(app(2), atomic=atomic)
+    site.broken = 0.5
+    assert site.finish().state == "failed"
+    site.tick(60)
+    assert site.release(app(2), atomic=atomic).state == "succeeded"
+
+
 def test_a_rollback_skips_the_version_that_was_paused():
     site = Site()
     site.release(app(500, **action("pause")))

@@ -20,6 +20,7 @@ from swarmpy.model.streams.traffic import Outcomes, TaskTraffic
 from swarmpy.plan import levels
 from swarmpy.plan.lookup.behind import serves_routes
 from swarmpy.plan.lookup.stacks import owned
+from swarmpy.plan.orchestrator.update import ROLLBACK_COMPLETED
 from swarmpy.plan.releases import history
 from swarmpy.plan.traffic import trend
 from swarmpy.state.cluster_state import ClusterState
@@ -56,12 +57,15 @@ def _unmet(state: ClusterState, release: Release, changed: set[str]) -> tuple[Ro
     """Return the baselines of the last release, if that did not meet them and this one is another attempt.
 
     Otherwise deploying a broken version twice would make it a success, and the target of later rollbacks.
+    Failures that have outlasted a rollback have another cause.
     """
     last = history.latest(state, release.stack)
     if release.restores or last is None or last.route_check is None or last.route_check.state == "passed":
         return ()
     is_unrelated = changed and last.changed and changed.isdisjoint(last.changed)
-    return () if is_unrelated else last.route_check.baselines
+    updates = (one.update for one in map(state.service_named, last.changed) if one)
+    is_undone = any(update and update.state == ROLLBACK_COMPLETED for update in updates)
+    return () if is_unrelated or is_undone else last.route_check.baselines
 
 
 def _baseline(state: ClusterState, service: Service, sample: Sample) -> RouteBaseline:
