@@ -190,7 +190,8 @@ NGINX_GUNICORN = replace(
     has_worker=False,
     front=base_images.PHP,  # for its nginx
     extends="django",
-    setup=(Edit("app/settings.py", '"CONN_MAX_AGE": 60,\n', '        "CONN_HEALTH_CHECKS": True,\n'),),
+    # This is Django's default. A persistent connection fails one request before Django 3.2 replaces it.
+    setup=(Edit("app/settings.py", "    }\n}\n", 'DATABASES["default"]["CONN_MAX_AGE"] = 0\n'),),
 )
 
 NGINX_FPM = replace(
