@@ -34,8 +34,10 @@ def routed_in_front(state: ClusterState, service: Service) -> list[Service]:
 
 
 def affects_routes(state: ClusterState, service: Service) -> bool:
-    """Return whether the service has a route or is behind one."""
-    return bool(service.view.routes or routed_in_front(state, service))
+    """Return whether the service has a route, or is behind one of its stack."""
+    if service.view.routes:
+        return True
+    return NAMESPACE_LABEL in service.view.labels and bool(routed_in_front(state, service))
 
 
 def _reachable(start: Service, neighbours: Callable[[Service], Iterable[Service]]) -> list[Service]:

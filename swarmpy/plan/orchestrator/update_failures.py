@@ -18,7 +18,7 @@ from swarmpy.model.objects import Checkpoint, Release, Service, Task, UpdateStat
 from swarmpy.model.specs import Mount, UpdateConfig, service_view
 from swarmpy.model.status_text import MESSAGE_MAY_HAVE_MIGRATED, MESSAGE_ROLLED_BACK
 from swarmpy.plan.allocator import ports
-from swarmpy.plan.lookup.behind import affects_routes
+from swarmpy.plan.lookup.behind import affects_routes, routed_in_front
 from swarmpy.plan.orchestrator.autoscale_policy import adopt_spec
 from swarmpy.plan.orchestrator.update_index import UpdateIndex
 from swarmpy.plan.types import EMPTY_PLAN, Plan
@@ -131,12 +131,32 @@ def foreign_data(state: ClusterState, service: Service) -> str:
     """
     if BUILT_LABEL in service.view.labels or service.view.is_job:
         return ""
+    shared = frozenset[str]() if _is_database(service) else _shared_sources(state, service)
     for task in state.tasks_of(service.id):
-        if names := exclusive_volumes(state, service, task):
+        if names := exclusive_volumes(state, service, task) - shared:
             return f"volume {min(names)}"
-    is_database = databases.of_image(repository_of(service.view.task_template.container.image))
-    mounts = service.view.private_mounts(() if is_database else service.shared_names)
+    mounts = service.view.private_mounts(shared)
     return _describe_mount(mounts[0]) if mounts else ""
+
+
+def _is_database(service: Service) -> bool:
+    return bool(databases.of_image(repository_of(service.view.task_template.container.image)))
+
+
+def _shared_sources(state: ClusterState, service: Service) -> frozenset[str]:
+    """Return the service's shared volumes, and the mounts that a routed service in front writes to as well.
+
+    If the stack builds its image, it is enough that the routed one reads them: static files and uploads.
+    """
+    if service.view.routes or _is_database(service):
+        return service.shared_names
+    is_built = BUILT_LABEL in service.view.labels
+    return service.shared_names.union(
+        mount.source
+        for routed in routed_in_front(state, service)
+        for mount in routed.view.task_template.container.mounts
+        if is_built or not mount.read_only
+    )
 
 
 def _describe_mount(mount: Mount) -> str:
@@ -158,14 +178,15 @@ def _migrated_mount(state: ClusterState, service: Service) -> str:
     before = service_view(service.previous_spec or "{}").task_template.container
     if not service.previous_spec or container.image == before.image:
         return ""
+    shared = _shared_sources(state, service)
     for task in _tasks_since_previous(state, service):
         if task.view.container.image == before.image or not _may_have_run(service, task):
             continue
-        if names := exclusive_volumes(state, service, task):
+        if names := exclusive_volumes(state, service, task) - shared:
             return f"volume {min(names)}"
         # The affinity of an upgraded cluster protects no volume, and none protects a bind mount.
-        if service.view.may_write_alone(service.shared_names) and has_one_replica(service):
-            return _describe_mount(service.view.private_mounts(service.shared_names)[0])
+        if service.view.may_write_alone(shared) and has_one_replica(service):
+            return _describe_mount(service.view.private_mounts(shared)[0])
         if not service.view.routes:
             return foreign_data(state, service)
     return ""

@@ -27,14 +27,16 @@ from tests.plan.leader import admit
 ROUTE = "shop.test,port=80,tls=off"
 
 
-def member(name, tag, labels=None, volume="", **fields):
-    mounts = [{"Type": "volume", "Source": volume, "Target": "/data"}] if volume else []
+def member(name, tag, labels=None, volume="", *, read_only=False, **fields):
+    mounts = (
+        [{"Type": "volume", "Source": volume, "Target": "/data", "ReadOnly": read_only}] if volume else []
+    )
     image = "postgres" if name == "db" else name
     return service(name, container={"Image": f"{image}:{tag}"}, labels=labels, mounts=mounts, **fields)
 
 
-def front(tag=1, route=ROUTE, after="app"):
-    return member("front", tag, {ROUTES_LABEL: route, dependencies.ORDER_LABEL: after})
+def front(tag=1, route=ROUTE, after="app", **fields):
+    return member("front", tag, {ROUTES_LABEL: route, dependencies.ORDER_LABEL: after}, **fields)
 
 
 def app(tag, labels=None, **fields):
@@ -285,6 +287,17 @@ def test_the_rest_is_rolled_back_and_the_paused_database_does_not_block_the_fix(
 def test_a_built_writer_is_treated_as_a_routed_one(atomic, tag):
     site = Site(app(1, volume="uploads"))
     assert site.release(app(500, volume="uploads"), atomic=atomic).state == "failed"
+    assert site.tags("app") == {tag}
+
+
+@pytest.mark.parametrize(
+    ("is_built", "read_only", "tag"),
+    [(True, False, "1"), (True, True, "1"), (False, False, "1"), (False, True, "500")],
+)
+def test_files_that_the_routed_service_serves_prevent_no_rollback(is_built, read_only, tag):
+    labels = {BUILT_LABEL: "id"} if is_built else {}
+    site = Site(front(volume="static", read_only=read_only), member("app", 1, labels, "static"))
+    assert site.release(member("app", 500, labels, "static")).state == "failed"
     assert site.tags("app") == {tag}
 
 

@@ -36,6 +36,7 @@ from swarmpy.cli.parser.structured_values import mount_notes
 from swarmpy.cli.parser.values import parse_key_values
 from swarmpy.client.api import Client, path_segment
 from swarmpy.client.autoscale import refuse_manual_count
+from swarmpy.model.labels import NAMESPACE_LABEL, ROUTES_LABEL
 from swarmpy.model.syntax.grammar import normalize_capability
 
 _CONTAINER = "TaskTemplate.ContainerSpec"
@@ -113,7 +114,8 @@ def _wait(client: Client, reference: str, spec: Spec, parsed: ParsedArgs) -> Non
         client, reference, quiet=parsed.get_bool("quiet"), manual_rollback=parsed.get_bool("rollback")
     )
     # Docker exits with 0 after a rollback that the user has configured.
-    is_default = not get_field(spec, _FAILURE_ACTION)
+    may_affect_routes = not {ROUTES_LABEL, NAMESPACE_LABEL}.isdisjoint(spec.get("Labels") or ())
+    is_default = may_affect_routes and not get_field(spec, _FAILURE_ACTION)
     if rolled_back and (parsed.get_bool("fail-on-rollback") or is_default):
         raise CommandError(f"service update rolled back: {reference} keeps its previous spec")
 
