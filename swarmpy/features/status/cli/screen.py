@@ -20,7 +20,9 @@ MAX_DETAILED = 4
 MAX_PROBLEMS = 8
 """So that it stays one screen, later problems lose their details, and the rest are only counted."""
 _COUNTED = ("open", "unknown")
-_ONLY_A_POINTER = re.compile(r"see '[^']*'|run 'swarmpy doctor' on \S+|run '[^']*' to see why")
+_ONLY_A_POINTER = re.compile(
+    r"see (the causes with )?'[^']*'|run 'swarmpy doctor' on \S+|run '[^']*' to see why"
+)
 """A fix that only says where to look, as the next command does."""
 
 
@@ -124,7 +126,7 @@ def _quorum(quorum: Json) -> str:
 
 def _services(services: list[Json]) -> str:
     tones = Counter(service["tone"] for service in services)
-    counts = f"{tones['ok']} of {len(services)} healthy"
+    counts = f"{tones['ok']} of {len(services)} up"
     if tones["idle"]:
         counts += f", {tones['idle']} idle"
     others = [

@@ -73,7 +73,7 @@ STEPS = {
     "snapshot": Step("swarmpy snapshot ls", admin=True),
     "receiver": Step("swarmpy notify ls", admin=True),
     # Only the overview has these:
-    "proxy": HOST_DOCTOR,
+    "proxy": DAEMON_LOG,
     "unserved": EXPLAIN,
     "unchecked": HOST_DOCTOR,
     "versions": Step("swarmpy version"),
