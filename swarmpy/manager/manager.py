@@ -108,9 +108,8 @@ class Manager:
         self._reachability = ReachabilityChecker(member_id, log, transport)
         self._cut_nodes = CutNodes(log, self._state, self.leader.call, self._reachability)
         self._roles = RoleManager(member_id, log, store, self._reachability, submit)
-        self._certificates = CertificateService(
-            submit, self._state, clock, TokenRefusals(self._writer.counters)
-        )
+        refusals = TokenRefusals(self._writer.counters)
+        self._certificates = CertificateService(submit, self._state, clock, refusals)
         self._attachments = AttachmentService(submit, self._state)
         notifier = AgentNotifier(lambda: self._dispatcher.sessions)
         self._broker = LogBroker(store, entropy, address, self.leader.call, notifier)
