@@ -35,6 +35,9 @@ from swarmpy.ports import Disk, SnapshotData
 
 logger = logging.getLogger(__name__)
 
+_TIMER_MARGIN = 0.002
+"""Seconds by which the loop's timers may be early. The driver would spin until the deadline."""
+
 Event = Callable[[], None]
 """A call into the core, made at the start of the next iteration."""
 
@@ -197,10 +200,13 @@ class Driver:
         self._on_failed(reason)
 
     async def _wait_for_work(self) -> None:
-        """Wait for an event or the core's next deadline, for at most `tick_interval`."""
+        """Wait for an event or the core's next deadline. Unless it is idle, poll its other timeouts."""
         if not self._wake.is_set():
             remaining = self.core.next_deadline() - self.core.now
-            self._timer.set(min(max(remaining, 0.0005), self._settings.tick_interval))
+            if self.core.is_idle():
+                self._timer.set(max(remaining, 0.0) + _TIMER_MARGIN)
+            else:
+                self._timer.set(min(max(remaining, 0.0005), self._settings.tick_interval))
             await self._wake.wait()
         self._wake.clear()
 

@@ -32,7 +32,7 @@ class RaftSettings:
     stall_timeout: float = 15.0
     """A disk counts as failed once a write takes this long, until the write completes."""
     tick_interval: float = 0.1
-    """Maximum time between two driver iterations."""
+    """Maximum time between two driver iterations, unless the member is idle."""
     commit_announce_delay: float = 0.0005
     """Delay before a commit is announced, unless a later entry carries it first. The proposer gets its reply
     meanwhile.

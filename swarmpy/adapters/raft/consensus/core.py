@@ -172,6 +172,17 @@ class Core(ReadIndexing):
             return deadline
         return self.election_deadline
 
+    def is_idle(self) -> bool:
+        """Return whether nothing can become due before the next heartbeat or the election timeout."""
+        if self.leader is None or self.reads or self.forwarded_reads or self.applied_index < self.last_index:
+            return False
+        if self.raft_state != LEADER:
+            return True
+        if self.transfer_to is not None or self.announce_at < DISTANT_FUTURE:
+            return False
+        since = self.now - self.settings.election_min  # long before check-quorum can fail
+        return all(self.last_response_at[node] > since for node in self.voters)
+
     def _SyncObj__tryLogCompaction(self) -> None:  # noqa: N802  pysyncobj's name
         """Do nothing: the driver takes snapshots."""
 
