@@ -75,6 +75,7 @@ from swarmpy.features.disks.port import DiskPorts
 from swarmpy.features.git.adapter import make_ports as make_git_ports
 from swarmpy.features.git.feature import Git
 from swarmpy.features.history.adapter.records import SqliteRecords
+from swarmpy.features.history.adapter.usage import CgroupUsage
 from swarmpy.features.history.feature import Charts, History
 from swarmpy.features.history.port.logs import KeptLogs
 from swarmpy.features.images.adapter.engine import DockerImages
@@ -229,7 +230,7 @@ class SystemDependencies:
             OneOffs(EngineConsoles(self.task_access, self.engine.client)),
             Stacks(blobs),
             History(lambda: self._open_logs(proxies)),
-            Charts(records),
+            Charts(records, CgroupUsage()),
             Overview(records),
             Snapshots(self.snapshots.restic, self.snapshots.live_volumes, blobs),
             Replication(drbd),

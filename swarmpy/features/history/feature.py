@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from swarmpy.api.router import Handlers
     from swarmpy.features.history.port.logs import KeptLogs
     from swarmpy.features.history.port.records import RecordStore
+    from swarmpy.features.history.port.usage import KernelUsage
     from swarmpy.manager.parts import ManagerContext, ManagerPart
     from swarmpy.model.objects import Cluster, Node
     from swarmpy.plan.rules import Rules
@@ -72,8 +73,9 @@ class History(Feature):
 class Charts(Feature):
     """The history's figures and events, of which each manager has a copy in `store`."""
 
-    def __init__(self, store: RecordStore) -> None:
+    def __init__(self, store: RecordStore, kernel: KernelUsage | None = None) -> None:
         self._store = store
+        self._kernel = kernel
 
     def manager_part(self, manager: ManagerContext) -> ManagerPart:
         """Return the part that records events and, on the leader, collects the figures."""
@@ -85,7 +87,7 @@ class Charts(Feature):
         """Return the part that samples the node."""
         from swarmpy.features.history.agent.sampler import Sampler
 
-        return Sampler(agent, self._store)
+        return Sampler(agent, self._store, self._kernel)
 
     def api_handlers(self, api: ApiContext) -> Sequence[Handlers]:
         """Return the handlers for the figures and the timeline."""

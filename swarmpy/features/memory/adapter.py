@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import errno
 import mmap
 import re
 from collections.abc import Mapping
 from pathlib import Path
 
 from swarmpy.adapters.linux.cgroup_kill import kill_cgroup
+from swarmpy.adapters.linux.cgroups import find_cgroup, read_file
 from swarmpy.adapters.linux.meminfo import read_memory
 from swarmpy.features.memory.plan.pressure import Reading
 
@@ -53,8 +53,8 @@ class KernelMemory:
         pattern = _USE_V2 if self._is_v2 else _USE_V1
         found = {}
         for key, group in self._groups.items():
-            if sizes := pattern.findall(_read(f"{group}/memory.stat")):
-                found[key] = sum(map(int, sizes)) + int(_read(f"{group}/memory.swap.current") or 0)
+            if sizes := pattern.findall(read_file(f"{group}/memory.stat")):
+                found[key] = sum(map(int, sizes)) + int(read_file(f"{group}/memory.swap.current") or 0)
         return found
 
     def kill(self, container_id: str) -> None:
@@ -62,27 +62,7 @@ class KernelMemory:
         kill_cgroup(self._groups[container_id])
 
     def _figures(self, name: str, pattern: re.Pattern[str]) -> dict[str, int]:
-        return {key: int(value) for key, value in pattern.findall(_read(f"{self._proc}/{name}"))}
+        return {key: int(value) for key, value in pattern.findall(read_file(f"{self._proc}/{name}"))}
 
     def _find(self, container_id: str, pid: int) -> Path | None:
-        """Try both drivers' default places, which need no PID, and then the process's own cgroups.
-
-        The path must have the container's ID, so a PID that was reused leads nowhere.
-        """
-        paths = [f"docker/{container_id}", f"system.slice/docker-{container_id}.scope"]
-        for line in _read(f"{self._proc}/{pid}/cgroup").splitlines():
-            above, found, below = line.partition(":/")[2].partition(container_id)
-            if found:
-                paths.append(above + found + below.partition("/")[0])
-        return next(filter(Path.is_dir, (self._hierarchy / path for path in paths)), None)
-
-
-def _read(path: str) -> str:
-    """Return a file's text, or "" if it, its cgroup or its process is gone."""
-    try:
-        with open(path, "rb", buffering=0) as file:
-            return file.read().decode(errors="replace")
-    except OSError as error:
-        if error.errno in (errno.ENOENT, errno.ENODEV, errno.ESRCH):
-            return ""
-        raise
+        return find_cgroup(self._hierarchy, self._proc, container_id, pid)

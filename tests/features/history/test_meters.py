@@ -25,7 +25,7 @@ class Node:
         for name in NAMES:
             state.tasks[name] = SimpleNamespace(assigned=SimpleNamespace(service_id=name, template=b"{}"))
             container = SimpleNamespace(
-                id=name, labels={TASK_LABEL: name}, state="running", started_at=0, written_volumes=()
+                id=name, labels={TASK_LABEL: name}, state="running", pid=1, started_at=0, written_volumes=()
             )
             state.task_containers.append(container)
         clock = SimpleNamespace(monotonic=loop.time)
@@ -65,3 +65,12 @@ def test_one_hung_container_leaves_the_others_measured(node):
             assert measured == MAX_READS - 1
             asked.update(node.asked)
         assert asked == set(NAMES)
+
+
+def test_the_engine_is_asked_only_about_what_the_kernel_does_not_report(node):
+    async def read(pids):
+        return {key: Counters(at=1) for key in pids if key != NAMES[3]}
+
+    node.meter.kernel = SimpleNamespace(read=read)
+    assert node.tick() == (1, MAX_READS)
+    assert node.asked == [NAMES[3]]

@@ -88,6 +88,8 @@ class FileLogs:
         with suppress(ProxyError):  # the routes report that themselves
             async with self._reading_proxy:
                 ring = await proxy.log_lines()
+                if requests.skip_if_unchanged(self._clock.now(), ring):
+                    return
                 totals = None
                 if requests.needs_totals(ring):
                     counters = await proxy.counters()

@@ -78,6 +78,8 @@ class OutputRecorder:
     def record(self, engine_root: str, containers: Containers) -> None:
         """Do one pass over the containers, and over the removed ones that still have unread lines."""
         self.hold(engine_root, containers)
+        if self._is_caught_up(containers):
+            return
         can_store = self._store.files.has_room()
         self._limit_backlogs(containers, is_stalled=bool(self._unstored) or not can_store)
         if can_store:
@@ -85,6 +87,11 @@ class OutputRecorder:
             self._store.add([*self._unstored, *self.gaps], needs_copy=True)
             self._unstored = []
             self.gaps = []
+
+    def _is_caught_up(self, containers: Containers) -> bool:
+        if self._unstored or self.gaps or self._saved.keys() != containers.keys():
+            return False
+        return not any(reader.log.backlog for reader in self._readers.values())
 
     def _limit_backlogs(self, containers: Containers, *, is_stalled: bool) -> None:
         """Skip what is too far behind. A removed container's files take disk space while they are open, so

@@ -22,9 +22,17 @@ class RequestRecorder:
     def __init__(self) -> None:
         self._previous = Counter[str]()
         self._newest = ""
+        self._ring: list[str] | None = None
         self._read_at = 0
         self._accounted: Counter[str] | None = None
         """By service, what the proxy's counter would say if no request had been dropped since."""
+
+    def skip_if_unchanged(self, now: int, ring: list[str]) -> bool:
+        """Return whether this reading is already recorded. If so, no later gap begins before `now`."""
+        if ring != self._ring:
+            return False
+        self._read_at = now
+        return True
 
     def needs_totals(self, ring: list[str]) -> bool:
         """Return whether this is the first reading, or requests may have been missed since the last."""
@@ -53,6 +61,7 @@ class RequestRecorder:
             chunks += self._gaps(now, totals, routed)
         store.add(chunks, needs_copy=True)
         self._read_at = now
+        self._ring = ring
         if ring:
             self._previous = reading
             self._newest = ring[-1]

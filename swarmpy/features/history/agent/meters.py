@@ -8,6 +8,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 
 from swarmpy.agent.parts import AgentContext
+from swarmpy.features.history.port.usage import KernelUsage
 from swarmpy.model.messages import AssignedTask
 from swarmpy.model.specs import template_view
 from swarmpy.model.streams.disks import NodeUsage
@@ -53,12 +54,21 @@ class _Reading:
     is_current: bool = False
     tried_at: float = float("-inf")
 
+    def update(self, new: Counters) -> None:
+        old = self.counters
+        if new.at > old.at and new.cpu_time >= old.cpu_time:
+            self.cpu = 10**6 * (new.cpu_time - old.cpu_time) // (new.at - old.at)
+        self.counters = new
+        self.is_current = True
+
 
 class ServiceMeter:
     """Measures the services that have running tasks on this node."""
 
     def __init__(self, agent: AgentContext) -> None:
         self._agent = agent
+        self.kernel: KernelUsage | None = None
+        """The Engine is asked only about the containers that this does not report."""
         self._readings: dict[str, _Reading] = {}
         self._read_limit = MAX_READS
         self._sizes: dict[str, int] = {}
@@ -73,13 +83,14 @@ class ServiceMeter:
                 yield local.assigned, container
 
     async def measure(self) -> dict[str, Use]:
-        """Return the use by service ID. Tasks that the Engine does not report on are left out."""
+        """Return the use by service ID. Tasks that cannot be read are left out."""
         running = list(self.running())
         self._readings = {
             one.id: self._readings.get(one.id) or _Reading(Counters(at=one.started_at)) for _, one in running
         }
-        due = sorted(self._readings, key=lambda key: self._readings[key].tried_at)
-        answered = await asyncio.gather(*map(self._read, due[: self._read_limit]))
+        due = sorted((one for _, one in running), key=lambda one: self._readings[one.id].tried_at)
+        unread = await self._read_kernel(due[: self._read_limit])
+        answered = await asyncio.gather(*(self._read(one.id) for one in unread))
         if all(answered):
             self._read_limit = min(2 * self._read_limit, MAX_READS)
         else:  # a read that times out still takes CPU from an overloaded Engine
@@ -89,6 +100,16 @@ class ServiceMeter:
             if self._readings[container.id].is_current:
                 by_service.setdefault(task.service_id, []).append((task, container))
         return {key: self._add_up(tasks) for key, tasks in by_service.items()}
+
+    async def _read_kernel(self, due: list[ObservedContainer]) -> list[ObservedContainer]:
+        """Update the readings that the kernel has, and return the other containers."""
+        if self.kernel is None or not due:
+            return due
+        found = await self.kernel.read({one.id: one.pid for one in due})
+        for key, counters in found.items():
+            self._readings[key].tried_at = self._agent.clock.monotonic()
+            self._readings[key].update(counters)
+        return [one for one in due if one.id not in found]
 
     async def _read(self, container_id: str) -> bool:
         """Update a container's reading, and return whether the Engine answered in time."""
@@ -103,11 +124,7 @@ class ServiceMeter:
         except EngineError:
             return True
         if new is not None:
-            old = reading.counters
-            if new.at > old.at and new.cpu_time >= old.cpu_time:
-                reading.cpu = 10**6 * (new.cpu_time - old.cpu_time) // (new.at - old.at)
-            reading.counters = new
-            reading.is_current = True
+            reading.update(new)
         return True
 
     def _add_up(self, tasks: list[tuple[AssignedTask, ObservedContainer]]) -> Use:

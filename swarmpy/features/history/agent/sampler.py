@@ -14,6 +14,7 @@ from swarmpy.agent.parts import AgentContext, AgentPart
 from swarmpy.features.history.agent.meters import ServiceMeter, host_use, memory_limit
 from swarmpy.features.history.agent.records import RecordServer
 from swarmpy.features.history.port.records import RecordStore
+from swarmpy.features.history.port.usage import KernelUsage
 from swarmpy.model import decoding
 from swarmpy.model.calls import Empty
 from swarmpy.model.labels import NAMESPACE_LABEL
@@ -36,12 +37,15 @@ from swarmpy.streams.calls import Handler, handle
 
 EXIT_DELAY = 3 * SECOND
 """A task that still runs this long after a kill has survived it."""
+NATIVE_RUNTIMES = ("runc", "crun", "nvidia")
+"""Others, such as gVisor and Kata, may run a kernel of their own, whose figures only the Engine has."""
 
 
 class Sampler(AgentPart):
     """Samples from a leader's first request until none has listened for the length of the backlog."""
 
-    def __init__(self, agent: AgentContext, store: RecordStore) -> None:
+    def __init__(self, agent: AgentContext, store: RecordStore, kernel: KernelUsage | None) -> None:
+        self._kernel = kernel
         self._agent = agent
         self._server = RecordServer(store, agent.clock)
         self._meter = ServiceMeter(agent)
@@ -70,8 +74,9 @@ class Sampler(AgentPart):
         }
 
     def on_engine_info(self, info: Mapping[str, Any]) -> None:
-        """Note the number of cores."""
+        """Note the number of cores, and whether the host's cgroups account for the tasks."""
         self._cores = int(info.get("NCPU") or 1)
+        self._meter.kernel = self._kernel if info.get("DefaultRuntime") in NATIVE_RUNTIMES else None
 
     def on_engine_event(self, event: EngineEvent, /) -> None:
         """Note a kill for memory. For a child process, this event is all that the Engine reliably shows."""
