@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections import deque
 from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -24,11 +25,18 @@ class DrbdHost:
         self._client = client
         self._state_dir = state_dir
         self._engine_root: Path | None = None
+        self._missing_in = deque[object](maxlen=2)
+        """The installations in which the last checks found no module. One failure may be an accident."""
 
     async def check(self) -> str:
         """Return why this node cannot hold a copy, or ""."""
         with errors("check for DRBD"):
-            return await module.check(module.NAME)
+            installation = module.installation()
+            if self._missing_in.count(installation) == self._missing_in.maxlen:
+                return module.MISSING  # looking again would start a process
+            problem = await module.check(module.NAME)
+            self._missing_in.append(installation if problem is module.MISSING else None)
+            return problem
 
     async def check_storage(self) -> str:
         """Return why a copy on the Engine's disk could hang when it loses its peer, or ""."""

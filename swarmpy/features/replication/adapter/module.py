@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import shutil
 from pathlib import Path
 
@@ -11,6 +12,8 @@ from swarmpy.model.drbd import MODULE_ADVICE, PACKAGES
 
 NAME = "swarmpy"
 """The prefix of its resources."""
+MISSING = f"the kernel has no drbd module: {MODULE_ADVICE}"
+MODULES = Path("/lib/modules", os.uname().release)
 PROC = Path("/proc/drbd")
 _HELPER = Path("/sys/module/drbd/parameters/usermode_helper")
 _NO_HELPER = "/bin/true"
@@ -34,6 +37,12 @@ def _turn_handlers_off() -> None:
     _HELPER.write_text(_NO_HELPER)
 
 
+def installation() -> tuple[object, ...]:
+    """Return a value that changes when the module is loaded, or when modules or programs are installed."""
+    folders = [MODULES, *map(Path, programs.PATH.split(os.pathsep))]
+    return (PROC.exists(), *(folder.stat().st_mtime_ns for folder in folders if folder.exists()))
+
+
 async def check(prefix: str) -> str:
     """Return why DRBD cannot be used, or "". Resources whose names lack `prefix` are somebody else's."""
     missing = {package for name, package in PACKAGES.items() if not shutil.which(name, path=programs.PATH)}
@@ -42,7 +51,7 @@ async def check(prefix: str) -> str:
     try:
         version = _version() or await programs.run("modinfo", "--field=version", "drbd")
     except ReplicaError:
-        return f"the kernel has no drbd module: {MODULE_ADVICE}"
+        return MISSING
     if not version.startswith("8.4"):
         return "the drbd module is not the kernel's own 8.4: remove the package that replaces it"
     if _has_handlers():
