@@ -92,17 +92,21 @@ class HAProxy:
                 self._epoch = time.time() - asyncio.get_running_loop().time()
                 self._written = await _in_thread(lambda: self._write(config))
             _, generation, stored = self._written
-            if not running or await self._is_hung():
+            worker = await self._identify_unless_hung() if running else None
+            if worker is None:
                 await self._start(namespace, generation)
+                worker = await self._identify()
+            pid, loaded = worker
             try:
-                if (await self._identify())[1] != generation:
+                if loaded != generation:
                     await self._reload(generation)
             except ProxyError:
                 with suppress(ProxyError):  # a refused configuration must not keep stopped tasks in use
                     await self._sync_servers(config)
                 raise
             await self._follow_updates(generation)
-            await self._sync_servers(config)
+            if self._synced != (config, pid) or any(self._retired.values()):
+                await self._sync_servers(config)
             if just_lost := config.lost - self._lost:
                 await _in_thread(lambda: abort_connections(namespace, just_lost))
             self._lost = config.lost
@@ -157,23 +161,24 @@ class HAProxy:
 
     async def _identify(self) -> tuple[int, str]:
         """Return the current worker's PID and generation."""
-        info = dict(line.partition(": ")[::2] for line in await runtime.ask(self._worker_socket, "show info"))
+        lines = await runtime.ask(self._worker_socket, "show info")
+        info = dict(line.partition(": ")[::2] for line in lines if line.startswith(("Pid", "description")))
         if not info.get("Pid", "").isdigit():
             raise ProxyError("HAProxy closed the connection without an answer")
         return int(info["Pid"]), info.get("description", "")
 
-    async def _is_hung(self) -> bool:
-        """Return whether the worker has been silent for too long. Raises ProxyError until then."""
+    async def _identify_unless_hung(self) -> tuple[int, str] | None:
+        """Identify the worker, or return None after too long a silence. Raises ProxyError until then."""
         now = asyncio.get_running_loop().time()
         try:
-            await self._identify()
+            worker = await self._identify()
         except ProxyError:
             self._silent_since = self._silent_since or now
             if now - self._silent_since < MAX_SILENCE:
                 raise
-            return True
+            return None
         self._silent_since = None
-        return False
+        return worker
 
     async def _follow_updates(self, generation: str) -> None:
         """Reload once the worker runs replaced files, and no more of them than at the previous check.
@@ -206,6 +211,7 @@ class HAProxy:
         await self._count()
         await self._count_tasks()
         reloads, _ = runtime.parse_reloads(await runtime.ask(self._process.socket, "show proc"))
+        self._synced = None
         await _in_thread(self._process.reload)
         await self._wait_loaded(generation, reloads, old_worker)
         self._earlier_log += log
@@ -255,8 +261,6 @@ class HAProxy:
 
     async def _sync_servers(self, config: ProxyConfig) -> None:
         current, _ = await self._identify()
-        if self._synced == (config, current) and not any(self._retired.values()):
-            return
         self._synced = None
         wanted = {
             (pool, backends.server_name(server)): (backend, server)
