@@ -298,11 +298,28 @@ def _iptables_binaries(*, legacy_only: bool = False, all_families: bool = False)
 
     Each run is slow, so ip6tables is included only if the mesh uses IPv6 or `all_families` is set.
     """
+    if legacy_only and not _has_legacy_tables():
+        return []
     paths = [shutil.which(name, path=os.defpath + ":/usr/sbin:/sbin") for name in ("iptables", "ip6tables")]
     usable = [path for path in paths if path and not (legacy_only and "-nft-" in os.path.realpath(path))]
     if all_families or (paths[1] in usable and host_ipv6.is_mesh_enabled()):
         return usable
     return [item for item in usable if item != paths[1]]
+
+
+def _has_legacy_tables() -> bool:
+    """Return whether legacy iptables may have rules here. That is much faster than finding its programs."""
+    for family in ("ip", "ip6"):
+        path = f"/proc/thread-self/net/{family}_tables_names"
+        try:
+            with open(path, "rb", buffering=0) as names:
+                if names.read(1):
+                    return True
+        except FileNotFoundError:
+            continue  # the kernel's module is not loaded
+        except PermissionError:
+            return True
+    return False
 
 
 def _accept_rules(chain: str = _FORWARD) -> list[str]:

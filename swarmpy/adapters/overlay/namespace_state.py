@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Generator, Mapping
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from swarmpy.adapters.linux.ip_config import read_sysctl
 from swarmpy.adapters.linux.netlink import Netlink
 from swarmpy.adapters.linux.netns import NetnsManager
 from swarmpy.adapters.overlay import fdb, links, naming
@@ -39,12 +40,7 @@ _SYSCTL_ROOT = Path("/proc/sys/net")
 
 def drifted_sysctls() -> list[tuple[Path, str]]:
     """Return (path, desired value) for each drifted sysctl in the calling thread's namespace."""
-    found: list[tuple[Path, str]] = []
-    for name, value in SYSCTLS:
-        with suppress(FileNotFoundError):
-            if (_SYSCTL_ROOT / name).read_text().strip() != value:
-                found.append((_SYSCTL_ROOT / name, value))
-    return found
+    return [(_SYSCTL_ROOT / name, value) for name, value in SYSCTLS if read_sysctl(name) not in ("", value)]
 
 
 @dataclass(frozen=True, slots=True)

@@ -325,3 +325,12 @@ def test_probe_size_matches_largest_vxlan_packet() -> None:
     assert probes.probe_sizes({"n1": encrypted})["192.0.2.2"] + 28 == 1500
     assert "1500 bytes" in mtu_error_message("192.0.2.2", 1472)
     assert "1500 bytes" in mtu_error_message("fd00::2", 1452)
+
+
+@pytest.mark.parametrize("offset", [0.06, 0.1, 0.14])
+def test_a_peer_that_was_late_once_comes_to_share_the_others_tick(offset: float) -> None:
+    peers = dict.fromkeys(PEERS, Peer(last_reply=100.15, last_probe=100.0))
+    peers[PEERS[0]] = Peer(last_reply=100.15, last_probe=100.0 + offset)
+    result = tick(DetectorState(peers), 100.0 + PROBE_INTERVAL, PEERS)
+    assert sorted(result.keepalive) == list(PEERS)
+    assert result.wake_at == pytest.approx(100.0 + 2 * PROBE_INTERVAL)

@@ -145,6 +145,8 @@ def tick(
     due = sorted((peer.last_probe + _next_interval(peer, interval, at), key) for key, peer in states.items())
     horizon = at + (COALESCE_WINDOW if due and due[0][0] <= at + TIMER_SLACK else TIMER_SLACK)
     healthy = {key for key, peer in states.items() if _is_healthy(peer, interval, at)}
+    if groups == 1 and any(when <= at + TIMER_SLACK for when, key in due if key in healthy):
+        horizon = inf  # a peer that was late once would otherwise keep a wake-up of its own
     now_due = [key for when, key in due if when <= (horizon if key in healthy else at + TIMER_SLACK)][
         :MAX_BURST
     ]
