@@ -11,6 +11,7 @@ from swarmpy.model.network.host_usage import HostAddress, HostPort, HostRoute, H
 from swarmpy.plan.agent.tasks.container import TASK_LABEL
 from swarmpy.plan.network import host_usage
 from swarmpy.ports import ContainerPorts, Engine, EngineError, HostSocket, NetworkError, Sockets
+from swarmpy.streams.timers import coalesced
 
 logger = logging.getLogger(__name__)
 
@@ -91,7 +92,7 @@ class HostMonitor:
             if self.polled.is_set():  # the first poll also loads a library
                 self._poll_throttle.record_run(started, clock())
             self.polled.set()
-            await asyncio.sleep(max(POLL_INTERVAL, self._poll_throttle.delay(clock())))
+            await asyncio.sleep(coalesced(max(POLL_INTERVAL, self._poll_throttle.delay(clock()))))
 
     async def read(self) -> HostUsage:
         """Read everything now and return it, even if it cannot be reported yet."""

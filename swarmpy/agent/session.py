@@ -18,6 +18,7 @@ from swarmpy.model import messages as m
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import NodeDescription, TaskStatus
 from swarmpy.ports import Channel, Entropy, RemoteError, RpcTransport, TransportError
+from swarmpy.streams.timers import coalesced
 
 logger = logging.getLogger(__name__)
 
@@ -383,11 +384,11 @@ class Session:
         async with _close_on_exit(channel):
             # Wait for the period in the Welcome: the previous leader's may have been shorter.
             with suppress(TimeoutError):
-                async with asyncio.timeout(self._heartbeat_period):
+                async with asyncio.timeout(coalesced(self._heartbeat_period)):
                     await self._welcomed.wait()
             while True:
                 with suppress(TimeoutError):
-                    async with asyncio.timeout(self._heartbeat_period):
+                    async with asyncio.timeout(coalesced(self._heartbeat_period)):
                         await self._period_changed.wait()
                 self._period_changed.clear()
                 if (
@@ -414,7 +415,7 @@ class Session:
         stable_polls = 0
         async with _close_on_exit(channel):
             while stable_polls < ADDRESS_STABLE_POLLS:
-                await asyncio.sleep(ADDRESS_POLL_INTERVAL)
+                await asyncio.sleep(coalesced(ADDRESS_POLL_INTERVAL))
                 current = self._address()
                 if current in ("", self._advertised):
                     stable_polls = 0

@@ -8,6 +8,7 @@ from collections.abc import Callable
 from swarmpy.agent.health import NodeHealth
 from swarmpy.model.conditions import STALL
 from swarmpy.ports.system import MemoryCounters
+from swarmpy.streams.timers import coalesced
 
 INTERVAL = 1.0
 MIN_STALL = 3.0
@@ -21,7 +22,7 @@ async def report_stalls(health: NodeHealth, read_counters: Callable[[], MemoryCo
     clock = asyncio.get_running_loop().time
     last_run, before = clock(), read_counters()
     while True:
-        await asyncio.sleep(INTERVAL)
+        await asyncio.sleep(coalesced(INTERVAL))
         now, after = clock(), read_counters()
         if now - last_run >= INTERVAL + MIN_STALL:
             health.record(STALL, describe_stall(now - last_run, before, after))

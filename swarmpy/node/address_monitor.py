@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from swarmpy.node import addresses
 from swarmpy.node.dependencies import NodeDependencies
 from swarmpy.node.record import RecordStore
+from swarmpy.streams.timers import coalesced
 
 CHECK_INTERVAL = 5.0
 """Seconds between checks that the host still has its address."""
@@ -93,7 +94,7 @@ class AddressMonitor:
         """
         mismatches = 0
         while mismatches < MOVE_THRESHOLD:
-            await asyncio.sleep(CHECK_INTERVAL)
+            await asyncio.sleep(coalesced(CHECK_INTERVAL))
             detected = self.detect()
             mismatches = 0 if detected == self.current else mismatches + 1
             if mismatches and detected == self._original:

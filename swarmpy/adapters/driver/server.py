@@ -29,6 +29,7 @@ from aiohttp import web
 from swarmpy.adapters.driver import messages
 from swarmpy.model import decoding
 from swarmpy.ports.network import EndpointHandler, EndpointRequest, NetworkError
+from swarmpy.streams.timers import coalesced
 
 log = logging.getLogger(__name__)
 
@@ -101,7 +102,7 @@ class NetworkDriver:
         """
         last_error = ""
         while True:
-            await asyncio.sleep(SOCKET_CHECK_INTERVAL)
+            await asyncio.sleep(coalesced(SOCKET_CHECK_INTERVAL))
             listener = None
             try:
                 if self._path.exists():

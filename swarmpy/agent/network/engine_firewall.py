@@ -12,6 +12,7 @@ from swarmpy.model.conditions import ENGINE_FIREWALL, Condition
 from swarmpy.plan.network.diagnostics import engine_firewall_condition
 from swarmpy.ports import Engine, EngineError
 from swarmpy.ports.network import PathProber
+from swarmpy.streams.timers import coalesced
 
 POLL_INTERVAL = 5.0
 """Seconds between polls. Unless the host's network has changed, a poll only reads two empty sockets."""
@@ -50,4 +51,4 @@ class EngineFirewallMonitor:
                 if condition:
                     self._health.report(condition)
             was_missing = is_missing
-            await asyncio.sleep(POLL_INTERVAL)
+            await asyncio.sleep(coalesced(POLL_INTERVAL))

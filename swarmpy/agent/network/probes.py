@@ -16,6 +16,7 @@ from swarmpy.model.network.diagnostics import UnderlayPath, mtu_error_message
 from swarmpy.model.network.tables import PROBE_PORT, NetworkTable
 from swarmpy.plan.agent.network import probes as p
 from swarmpy.ports import Entropy, NetworkError, Prober
+from swarmpy.streams.timers import coalesced
 
 logger = logging.getLogger(__name__)
 
@@ -259,7 +260,7 @@ class PeerMonitor:
         """Probe each new path once, and failed paths periodically."""
         loop = asyncio.get_running_loop()
         while True:
-            await asyncio.sleep(1.0)
+            await asyncio.sleep(coalesced(1.0))
             sizes = p.probe_sizes(self._tables()) if self._bound else {}
             sizes.pop(self._local_address(), None)
             self._checked = {key: one for key, one in self._checked.items() if sizes.get(key) == one[0]}

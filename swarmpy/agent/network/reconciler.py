@@ -33,6 +33,7 @@ from swarmpy.plan.agent.network.endpoints import LocalNetwork, local_networks
 from swarmpy.plan.agent.network.paths import Findings, steer, unreachable_in
 from swarmpy.ports import Disk, NetworkError, NetworkPorts
 from swarmpy.streams.task_group import TaskGroup
+from swarmpy.streams.timers import RESOLUTION, coalesced
 
 logger = logging.getLogger(__name__)
 
@@ -317,16 +318,24 @@ class NetworkReconciler:
                 if not waiter.done():
                     waiter.set_result(None)
             await self._save()
+            skippable = max(0, LINK_POLL_TICKS - 1 - ticks) if self._is_unused() else 0
             with suppress(TimeoutError):
-                async with asyncio.timeout_at(min(verify_at, clock() + delay)):
+                async with asyncio.timeout_at(min(verify_at, clock() + delay) + skippable * VERIFY_INTERVAL):
                     await self._wake.wait()
-            if clock() >= verify_at:  # a deadline, so that frequent wake-ups cannot starve it
-                verify_at = clock() + VERIFY_INTERVAL
-                ticks += 1
+            overdue = clock() + RESOLUTION - verify_at
+            if overdue >= 0:  # a deadline, so that frequent wake-ups cannot starve it
+                verify_at = clock() + coalesced(VERIFY_INTERVAL)
+                ticks += 1 + min(skippable, int(overdue / VERIFY_INTERVAL))
                 await self._security.verify_firewall()
                 if ticks % RULES_VERIFY_TICKS == 0 and self._rule_checks.is_due():
                     with self._rule_checks.run():
                         await self._verify(full=False)
+
+    def _is_unused(self) -> bool:
+        """Return whether the node has no network and nothing left to do, so that no rule can drift."""
+        if self.tables or self.links.cached or self._unsaved or self._pacing.defer_additions:
+            return False
+        return self.complete and self._converged_state is not None
 
     async def _iterate(self, *, may_defer: bool) -> float:
         """Reconcile and acknowledge the tables. Return the seconds until postponed work may be due."""

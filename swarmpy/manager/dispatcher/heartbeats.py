@@ -19,6 +19,7 @@ from swarmpy.plan.nodes import liveness
 from swarmpy.ports import Clock, ReplicatedLog
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.streams.task_group import TaskGroup
+from swarmpy.streams.timers import coalesced
 
 logger = logging.getLogger(__name__)
 
@@ -77,7 +78,7 @@ class HeartbeatMonitor:
                 late_count = 0
             interval = self._check_interval()
             due = self._clock.monotonic() + interval
-            await asyncio.sleep(interval)
+            await asyncio.sleep(coalesced(interval))
             late_count = late_count + 1 if self._clock.monotonic() - due > interval else 0
 
     async def check_nodes(self) -> None:

@@ -14,6 +14,7 @@ from swarmpy.model.specs import SECOND
 from swarmpy.plan.nodes.liveness import LEADER_STALL, should_probe
 from swarmpy.ports import RpcTransport
 from swarmpy.state.cluster_state import ClusterState
+from swarmpy.streams.timers import coalesced
 
 logger = logging.getLogger(__name__)
 
@@ -55,7 +56,7 @@ class TcpProber:
                 for node in state.nodes:
                     if node.id not in in_flight and should_probe(now, state, node):
                         self.probe(node.id)
-                await asyncio.sleep(interval())
+                await asyncio.sleep(coalesced(interval()))
         finally:
             for task in self._in_flight:
                 task.cancel()

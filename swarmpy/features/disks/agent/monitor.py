@@ -19,6 +19,7 @@ from swarmpy.model.lifecycle import TERMINAL
 from swarmpy.model.specs import template_view
 from swarmpy.model.streams.disks import NodeUsage
 from swarmpy.ports import Clock, Disk, EngineError
+from swarmpy.streams.timers import coalesced
 
 logger = logging.getLogger(__name__)
 
@@ -75,7 +76,7 @@ class DiskMonitor:
             self._wake.clear()
             await self.poll()
             with suppress(TimeoutError):
-                async with asyncio.timeout(POLL_INTERVAL):
+                async with asyncio.timeout(coalesced(POLL_INTERVAL)):
                     await self._wake.wait()
 
     async def poll(self) -> NodeUsage:

@@ -25,6 +25,7 @@ from swarmpy.plan.agent.tasks.container import TASK_LABEL
 from swarmpy.plan.agent.tasks.model import Remove, Start
 from swarmpy.ports import Channel, RemoteError, TransportError
 from swarmpy.streams.calls import Handler, answer, handle
+from swarmpy.streams.timers import coalesced
 
 logger = logging.getLogger(__name__)
 
@@ -167,7 +168,7 @@ class LogRecorder(AgentPart):
 
     async def _run_output(self) -> None:
         for number in count(1):
-            await asyncio.sleep(INTERVAL)
+            await asyncio.sleep(coalesced(INTERVAL))
             with self._logging_errors("output"):
                 await self._record_output()
             if number % PASSES_PER_TIDY == 0:
@@ -176,7 +177,7 @@ class LogRecorder(AgentPart):
 
     async def _run_requests(self) -> None:
         while True:
-            await asyncio.sleep(INTERVAL)
+            await asyncio.sleep(coalesced(INTERVAL))
             with self._logging_errors("requests"):
                 await self._record_requests()
 

@@ -31,6 +31,7 @@ from swarmpy.model.objects import NodeDescription
 from swarmpy.model.streams import route_health, traffic
 from swarmpy.model.streams.access_log import READ as ACCESS_LOG
 from swarmpy.streams.calls import Handler, answer, handle
+from swarmpy.streams.timers import coalesced
 
 if TYPE_CHECKING:
     from swarmpy.features.routes.agent.health import HealthMonitor
@@ -153,7 +154,7 @@ class RouteProxy(AgentPart):
             delay = max(self._interval, self._throttle.delay(clock()))
             is_check = True
             with suppress(TimeoutError):
-                async with asyncio.timeout(delay if self.proxy else None):
+                async with asyncio.timeout(coalesced(delay) if self.proxy else None):
                     await self._wake.wait()
                     is_check = False
 
