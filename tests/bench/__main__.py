@@ -51,6 +51,8 @@ BENCHES = (
     Bench("overhead", 3, "CLI startup, log throughput and a worker's memory, compared with Docker Swarm",
           trial=("--lines", "1000", *ONCE)),
     Bench("beside_swarm", 42, "startup, scaling, updates, failover and idle cost, compared with Docker Swarm"),
+    Bench("idle", 5, "idle CPU with and without routes, compared with Docker Swarm",
+          trial=("--containers", "1", "--seconds", "2", *ONCE)),
     Bench("stacks", 10, "deploying 50 services, compared with Docker Swarm", trial=("--services", "3", *ONCE)),
     Bench("releases", 1, "memory for the release history of 100 stacks", trial=("--stacks", "2")),
     Bench("doctor", 1, "doctor --cluster with 50 nodes and 2,000 tasks", trial=("--nodes", "5", "--tasks", "100", *ONCE)),
