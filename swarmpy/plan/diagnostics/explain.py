@@ -25,8 +25,7 @@ from swarmpy.plan.lookup import references
 from swarmpy.plan.network import host_conflicts
 from swarmpy.plan.nodes import liveness
 from swarmpy.plan.nodes.eligibility import ineligible_reason
-from swarmpy.plan.orchestrator import moves, stop_first, update
-from swarmpy.plan.orchestrator.completion import completion_notes
+from swarmpy.plan.orchestrator import completion, moves, stop_first, update
 from swarmpy.plan.orchestrator.failures import Failing, find_failing, is_failure, log_task
 from swarmpy.plan.orchestrator.modes.registry import is_job_completion, mode_of
 from swarmpy.plan.orchestrator.progress import compute_progress
@@ -58,7 +57,6 @@ NOTES: tuple[Notes, ...] = (
     schedule_notes,
     rebalance_notes,
     hold_notes,
-    completion_notes,
     canary_notes,
     sharing_notes,
 )
@@ -198,6 +196,9 @@ def _slot_notes(state: ClusterState, service: Service, slots: list[Slot]) -> lis
             continue
         for last in occupants(slot):
             if is_job_completion(service, last):
+                continue
+            if completion.has_completed(last):
+                notes.append(f"{last.name}: {completion.NOTE}")
                 continue
             policy = last.view.restart_policy
             limit = f" with at most {policy.max_attempts} attempts" if policy.max_attempts else ""

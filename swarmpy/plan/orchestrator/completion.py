@@ -51,9 +51,3 @@ def is_expected_exit(service: Service, task: Task) -> bool:
     is_plain = not (spec.update_config or spec.routes or spec.is_global) and spec.replicas == 1
     stays_down = task.view.restart_policy.condition in ("none", "on-failure")
     return has_completed(task) or (stays_down and is_plain and NAMESPACE_LABEL in spec.labels)
-
-
-def completion_notes(_now: int, state: ClusterState, service: Service) -> list[str]:
-    """Return the lines of `swarmpy explain` for a service that has completed."""
-    newest = max(state.tasks_of(service.id), key=lambda task: task.created_at, default=None)
-    return [f"Not restarted: {NOTE}."] if newest is not None and has_completed(newest) else []

@@ -59,7 +59,7 @@ def test_a_seed_a_folder_for_uploads_and_volumes_over_the_build(
 
     files = {"Dockerfile": DOCKERFILE, "page": "one", "module": "one", "uploads/README.md": "Uploads\n"}
     site.project.push("First", files | {"compose.yaml": PROJECT})
-    site.follow("shop")
+    site.follow("shop", "--route", "web=shop.test,port=8080,tls=off")
     with subtests.test("a worker that is stopped from outside is restarted"):
         for node in ("m1", "w1"):
             for container in site.cluster.container_ids("shop_worker", node):
@@ -101,6 +101,7 @@ def test_answers_about_variables_and_a_renamed_stack(
         assert "; otherwise, " in site.run("stack", "env", "set", "--path", "api.env", "shop", "KEY=old")
     with subtests.test("a variable of a stored file"):
         said = site.run("stack", "env", "set", "shop", "KEY=new")
+        assert said.count("still runs") == 1
         [command] = re.findall("old value of KEY still runs in shop_web.*`swarmpy (.*)`", said)
         assert "still runs" not in site.run(*shlex.split(command.replace("VALUE", "new")))
         assert "KEY=new" in site.run("exec", "shop_web", "env")
