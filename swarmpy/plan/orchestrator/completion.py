@@ -51,3 +51,11 @@ def is_expected_exit(service: Service, task: Task) -> bool:
     is_plain = not (spec.update_config or spec.routes or spec.is_global) and spec.replicas == 1
     stays_down = task.view.restart_policy.condition in ("none", "on-failure")
     return has_completed(task) or (stays_down and is_plain and NAMESPACE_LABEL in spec.labels)
+
+
+def rollback_repeats_work(state: ClusterState, service: Service) -> bool:
+    """Return whether the service's previous version ran to completion, as a migration does."""
+    previous = (
+        one for one in state.tasks_of(service.id) if one.spec_version == service.previous_spec_version
+    )
+    return any(is_expected_exit(service, task) for task in previous)

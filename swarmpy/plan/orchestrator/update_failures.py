@@ -19,6 +19,7 @@ from swarmpy.model.specs import Mount, UpdateConfig, service_view
 from swarmpy.model.status_text import MESSAGE_MAY_HAVE_MIGRATED, MESSAGE_ROLLED_BACK
 from swarmpy.plan.allocator import ports
 from swarmpy.plan.lookup.behind import affects_routes, routed_in_front
+from swarmpy.plan.orchestrator import completion
 from swarmpy.plan.orchestrator.autoscale_policy import adopt_spec
 from swarmpy.plan.orchestrator.update_index import UpdateIndex
 from swarmpy.plan.types import EMPTY_PLAN, Plan
@@ -38,7 +39,8 @@ def is_updating(service: Service) -> bool:
 
 def failure_action(state: ClusterState, service: Service) -> str:
     """Return the effective failure action of the service's updates. The spec alone does not tell."""
-    if not service.view.sets_failure_action and affects_routes(state, service):
+    has_route_default = not service.view.sets_failure_action and affects_routes(state, service)
+    if has_route_default and not completion.rollback_repeats_work(state, service):
         return "rollback"
     return service.view.update.failure_action
 

@@ -8,12 +8,13 @@ from swarmpy import compose
 from swarmpy.features.stacks.plan.deploy import OptionalKeys, Stack
 from swarmpy.features.stacks.plan.releases.run_once import runs_once
 from swarmpy.model import decoding
-from swarmpy.model.commands import ReportTasks
+from swarmpy.model.commands import CreateService, ReportTasks
+from swarmpy.model.labels import ROUTES_LABEL, dependencies
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Follow, Release, TaskStatus
 from swarmpy.plan.diagnostics import release_outcome
 from swarmpy.state.changes import Put
-from tests.features.stacks.harness import StackHarness, node
+from tests.features.stacks.harness import StackHarness, node, service
 
 
 class Seed(StackHarness):
@@ -95,3 +96,16 @@ def test_a_service_that_has_stayed_up_once_is_always_restarted(tmp_path):
     assert h.run() > 1
     assert h.verdict.state == "failed"
     assert not runs_once(h.state, h.release, h.service.view)
+
+
+@pytest.mark.parametrize("keys", [{}, {"restart": "on-failure"}])
+def test_a_failure_behind_a_route_does_not_run_the_earlier_version_again(tmp_path, keys):
+    h = Seed(tmp_path).follow()
+    h.commit(command="migrate 1", **keys)
+    spec, _ = service("s_web", labels={ROUTES_LABEL: "shop.test,port=80", dependencies.ORDER_LABEL: "s_seed"})
+    h.submit(CreateService(id="web", spec=spec))
+    h.run()
+    h.commit(command="migrate 2", **keys)
+    h.run_agents()
+    h.report(h.running(h.service.id)[0], TaskState.FAILED, "task: non-zero exit (1)")
+    assert (h.service.update.state, h.verdict.state) == ("paused", "failed")
