@@ -5,7 +5,7 @@ A name can appear once for each node: as the volumes of replicas or of a global 
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 
 from msgspec.structs import replace
 
@@ -15,6 +15,7 @@ from swarmpy.model.objects import Volume, VolumeRestore, VolumeUser
 from swarmpy.model.snapshots import Manifest, SavedVolume
 from swarmpy.plan.nodes.status import is_active, is_reachable
 from swarmpy.plan.volume_lifecycle.moves import next_tasks, volumes_moving_with
+from swarmpy.plan.volumes import replicas
 from swarmpy.plan.volumes.mounts import mounts_volume, node_name, tasks_using, user_of
 from swarmpy.plan.volumes.restores import is_restoring, restore_of
 from swarmpy.plan.volumes.waits import listed
@@ -124,19 +125,32 @@ def request(
     target: str = "",
     new_name: str = "",
     overwrite: bool = False,
+    found_on: Collection[str] = (),
 ) -> RestoreVolumes:
     """Return the command that restores the entry, on the node with the ID `target` if that is given.
 
-    From a lost node, the other volumes of the same tasks come along. Raises ClusterError.
+    From a lost node, the other volumes of the same tasks come along. `found_on` are the IDs of the nodes
+    whose Engines have a volume `new_name`, which need not be on record. Raises ClusterError.
     """
     restore = replace(restore_from(entry, restore_id), overwrite=overwrite)
     node_id = _holder_id(state, entry)
     name = new_name or entry.name
     holder = state.volume_on(entry.name, node_id)
     is_up = is_reachable(state.nodes.get(node_id))
+    if name != entry.name:
+        restore = replace(restore, labels={})
+    # As from another cluster: nothing but its name says where the snapshot's only copy belongs.
+    is_untraced = holder is None and not is_up and sum(one.name == name for one in manifest.volumes) == 1
+    goes_by_name = name != entry.name or (is_untraced and overwrite)
+    if goes_by_name and (meant := _node_meant(state, name, found_on, source=node_id, target=target)):
+        if not overwrite and not is_reachable(state.nodes.get(meant)):
+            raise FailedPrecondition(
+                f"volume {name} exists on node {node_name(state, meant)}, which is down: use --overwrite to "
+                "take its place, or choose another name"
+            )
+        return _checked(state, RestoreVolumes(node_id=meant, restores={name: restore}, target=target))
     if name != entry.name or holder is None or (is_up and not holder.users):  # it takes no copy's place
         node_id = target or (node_id if is_up else _any_node(state, name))
-        restore = replace(restore, labels={} if name != entry.name else entry.labels)
         return _checked(state, RestoreVolumes(node_id=node_id, restores={name: restore}, target=node_id))
     restores = {name: restore}
     companions = () if is_up else volumes_moving_with(state, name, node_id)
@@ -147,6 +161,44 @@ def request(
         if found := entry_for(state, manifest, companion):
             restores[other] = replace(restore_from(found, restore_id), overwrite=overwrite)
     return _checked(state, RestoreVolumes(node_id=node_id, restores=restores, target=target))
+
+
+def _node_meant(
+    state: ClusterState, name: str, found_on: Collection[str], *, source: str, target: str
+) -> str:
+    """Return the ID of the node with the existing volume that `name` means, or "" if any node will do.
+
+    The copies in use come first, and old copies never count. Raises InvalidArgument if there are several.
+    """
+    if (replicated := replicas.active(state, name)) is not None:
+        return replicated.node_id
+    copies = [item for item in state.volumes_named(name) if not item.provisional]
+    nodes = {item.node_id for item in copies if _slots(item)}
+    if not nodes:
+        old = {item.node_id for item in copies if item.moved_to or item.left_by}
+        existing = {*found_on, *(item.node_id for item in copies if item.node_id in state.nodes)}
+        nodes = {item.node_id for item in copies if item.users} or existing - old
+        if target or not nodes:
+            return ""
+        if source in nodes:
+            return source
+    if target in nodes:
+        return target
+    if len(nodes) > 1:
+        names = listed(node_name(state, key) for key in nodes)
+        raise InvalidArgument(f"volume {name} exists on several nodes ({names}): choose one with --node")
+    return nodes.pop()
+
+
+def idle_warning(state: ClusterState, restored: Volume) -> str:
+    """Return a warning if the tasks that mount the name go on with another copy, or else ""."""
+    used = [item.node_name for item in state.volumes_named(restored.name) if _slots(item)]
+    if restored.users or not used:
+        return ""
+    return (
+        f"no task uses the restored copy, because they have volume {restored.name} on node {listed(used)}: "
+        f"switch with 'swarmpy volume use --node {restored.node_name} {restored.name}'"
+    )
 
 
 def with_remainder(state: ClusterState, manifest: Manifest, command: RestoreVolumes) -> list[RestoreVolumes]:

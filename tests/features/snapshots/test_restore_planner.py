@@ -275,6 +275,68 @@ def test_restore_in_place_stops_the_task_and_a_second_copy_does_not(cluster):
     assert cluster.slots()[0].id != before.id
 
 
+def deploy_staging(cluster):
+    """Return the nodes of production and of staging."""
+    home = deploy_database(cluster)
+    cluster.deploy(stateful("stage", mounts=[mount("staged")]))
+    [away] = cluster.where("stage")
+    assert away != home
+    return home, away
+
+
+@pytest.mark.parametrize("lost", [None, 0, 1])
+def test_restore_under_another_name_replaces_the_copy_that_its_task_uses(cluster, lost):
+    nodes = deploy_staging(cluster)
+    if lost is not None:
+        cluster.lose(nodes[lost])
+    production = [task.id for task in cluster.slots()]
+    cluster.request(new_name="staged", overwrite=True)
+    cluster.finish_restores()
+    assert cluster.data("stage") == [[f"data@{nodes[0]}"]]
+    assert [task.id for task in cluster.slots()] == production
+
+
+def test_restore_under_another_name_has_the_guards_of_an_overwrite(cluster):
+    home, away = deploy_staging(cluster)
+    with pytest.raises(FailedPrecondition, match=f"is on node {away}, which is up"):
+        cluster.request(new_name="staged", overwrite=True, node=home)
+    cluster.set_node(away, availability="pause")
+    with pytest.raises(FailedPrecondition, match="could not start again"):
+        cluster.request(new_name="staged", overwrite=True)
+    cluster.lose(away)
+    with pytest.raises(FailedPrecondition, match="which is down: use --overwrite"):
+        cluster.request(new_name="staged")
+    assert not cluster.state.restoring_volumes()
+
+
+def test_restore_under_another_name_does_not_guess_among_replicas(cluster):
+    home = deploy_database(cluster)
+    cluster.deploy(stateful("stage", replicas=3, mounts=[mount("staged")]))
+    with pytest.raises(InvalidArgument, match="choose one with --node"):
+        cluster.request(new_name="staged", overwrite=True)
+    cluster.request(new_name="staged", overwrite=True, node=other_than(home))
+    cluster.finish_restores()
+    assert list(cluster.content) == [(f"node-{other_than(home)}", "staged")]
+
+
+def test_restore_under_another_name_finds_a_volume_that_only_an_engine_knows(cluster):
+    away = f"node-{other_than(deploy_database(cluster))}"
+    cluster.request(new_name="staged", overwrite=True, found_on=[away])
+    cluster.finish_restores()
+    assert list(cluster.content) == [(away, "staged")]
+
+
+@pytest.mark.parametrize("overwrite", [True, False])
+def test_volume_of_another_cluster_replaces_its_namesake_or_is_reported_as_idle(cluster, overwrite):
+    cluster.snapshot(("data", "foreign"))
+    cluster.deploy(stateful())
+    cluster.request(overwrite=overwrite)
+    cluster.finish_restores()
+    assert cluster.data() == [["data@foreign" if overwrite else None]]
+    [restored] = [item for item in cluster.state.volumes if item.restored_by]
+    assert ("volume use --node" in sources.idle_warning(cluster.state, restored)) is not overwrite
+
+
 def test_bad_requests(cluster):
     cluster.deploy(stateful(replicas=3))
     cluster.snapshot()

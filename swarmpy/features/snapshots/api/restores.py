@@ -16,6 +16,7 @@ from swarmpy.api.errors import HttpError, plain_errors
 from swarmpy.api.resources import backup
 from swarmpy.api.resources.volumes import EVENTS, Output, check_name, natural_number
 from swarmpy.api.router import Route
+from swarmpy.api.volumes import catalog
 from swarmpy.api.volumes.moves import Emit
 from swarmpy.api.volumes.operations import PROGRESS_INTERVAL
 from swarmpy.features.images.port import BlobStore
@@ -82,7 +83,8 @@ class RestoresApi:
         output = Output(request, EVENTS)
         at = _time(request)
         overwrite = body.strict_flag(request, "overwrite")
-        check_name(query.get("as") or name)
+        new_name = query.get("as") or name
+        check_name(new_name)
         async with output.reporting():
             control = self._context.control()
             state = await control.read_state()
@@ -94,6 +96,9 @@ class RestoresApi:
                 repository = cluster.snapshots.repository
                 cluster_id = query.get("cluster") or cluster.id
                 manifest = await find_manifest(self._restic(), repository, cluster_id, at)
+            existing = catalog.Listing()
+            if new_name != name:
+                existing = await catalog.list_nodes(control, state.nodes, new_name)
             state = await control.read_state()
             entry = sources.choose_entry(state, manifest, name, source=query.get("from", ""), target=target)
             command = sources.request(
@@ -102,13 +107,16 @@ class RestoresApi:
                 entry,
                 self._context.new_id(),
                 target=target,
-                new_name=query.get("as", ""),
+                new_name=new_name,
                 overwrite=overwrite,
+                found_on=[copy.node.id for copy in existing.copies],
             )
-            commands = sources.with_remainder(state, manifest, command)
+            commands = sources.with_remainder(state, manifest, command) if new_name == name else [command]
             for warning in _warnings(manifest, entry, commands, chosen=bool(query.get("from"))):
                 await output.emit({"warning": warning})
             fields = {"volume": name, "snapshot": entry.snapshot_id, "overwrite": overwrite}
+            if new_name != name:
+                fields["as"] = new_name
             await audit(request, **fields)
             await run_request(control, commands, output.emit)
         return output.response

@@ -16,6 +16,7 @@ from swarmpy.model.objects import Repository, Volume
 from swarmpy.model.snapshots import Manifest, ResticSnapshot, host_of
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.volume_lifecycle.moves import next_tasks
+from swarmpy.plan.volume_lifecycle.sources import idle_warning
 from swarmpy.plan.volumes.mounts import node_name, user_of
 from swarmpy.plan.volumes.restores import restore_of
 from swarmpy.ports import ControlPlane
@@ -101,6 +102,9 @@ async def run_request(control: ControlPlane, commands: Sequence[RestoreVolumes],
     node_id = restored[0].node_id
     node = node_name(state, node_id)
     await emit({"message": f"Restored volume {', '.join(names)} on {node}"})
+    for volume in restored:
+        if warning := idle_warning(state, volume):
+            await emit({"warning": warning})
     if slots := _live_slots(state, names, node_id):
         await emit({"message": f"Starting the tasks on {node}"})
         if not await wait_running(control, names, node_id, slots):

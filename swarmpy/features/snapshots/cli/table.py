@@ -103,7 +103,7 @@ GROUP = CommandGroup(
             completes="volume",
             flags=(
                 *SNAPSHOT_CHOICE,
-                Flag("as", STRING, "Restore a second copy under this name"),
+                Flag("as", STRING, "Restore into the volume with this name, which is created if necessary"),
                 Flag("cancel", BOOL, "Cancel the volume's restore, instead of starting one"),
                 Flag("from", STRING, "Node that had the volume, if the name existed on several"),
                 Flag("list", BOOL, "List the restores that are running or waiting"),
