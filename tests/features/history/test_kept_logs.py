@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import random
 import shutil
+import subprocess
 from pathlib import Path
 
 import pytest
@@ -18,8 +19,11 @@ from swarmpy.features.history.adapter.log_store import LogStore
 from swarmpy.features.history.adapter.logs import FileLogs
 from swarmpy.features.history.adapter.periods import PeriodFiles
 from swarmpy.features.history.adapter.request_recorder import RequestRecorder
+from swarmpy.features.history.streams.log_search import EngineLines
 from swarmpy.model.objects import HistoryPurge
 from swarmpy.model.streams.kept_logs import DROPPED, EVICTED, REQUESTS, Query, Source
+from swarmpy.ports import TaskLogFrame
+from swarmpy.state.cluster_state import ClusterState
 from tests.api.fakes import FakeClock
 
 HOUR = 3600 * 10**9
@@ -141,6 +145,48 @@ async def test_times_text_and_tail_select(node):
     await node.logs.tidy()
     assert (await node.search())[0] in ("a.*", "b5")
     assert node.survey.complete == []
+
+
+@pytest.mark.parametrize(
+    ("line", "text", "is_found"),
+    [
+        ("\x1b[31merror\x1b[0m: card declined", b"error: card", True),
+        ("\x1b[01;31m\x1b[Kerror\x1b[m\x1b[K: card", b"error: card", True),
+        ("error: \x1b[38:5:196mcard", b"error: card", True),
+        ("\x1b[31merror", b"31m", False),
+        ("\x1b[31merror", b"\x1b[31m", True),
+        ("[main] is 27 bytes long...", b"[main]", True),  # MessagePack writes that length as ESC
+    ],
+)
+async def test_text_is_matched_as_shown_in_kept_and_present_lines(node, line, text, is_found):
+    node.print("web", line)
+    await node.record()
+    assert await node.search(text=text) == ([line] if is_found else [])
+    frame = TaskLogFrame(
+        task_id="t", service_id="s", node_id="n", stream="stdout", time=timestamp(HOUR), data=line.encode()
+    )
+    assert bool(EngineLines(Query(text=text), {}).add(ClusterState(), [frame])) is is_found
+
+
+@pytest.fixture
+def small_disk(tmp_path):
+    path = tmp_path / "history"
+    path.mkdir()
+    subprocess.run(["mount", "-t", "tmpfs", "-o", "size=1m", "tmpfs", path], check=True)
+    yield path
+    subprocess.run(["umount", "--lazy", path], check=True)
+
+
+@pytest.mark.root
+@pytest.mark.parametrize("before", ["tidy", "close"])
+async def test_the_history_is_read_from_a_full_disk(small_disk, node, before):
+    node.print("web", *"abcde", step=HOUR)
+    await node.record()
+    await getattr(node.logs, before)()
+    with pytest.raises(OSError, match="No space"):
+        (small_disk / "filler").write_bytes(bytes(2 << 20))
+    assert (await node.search(), node.survey.is_disk_full) == (list("abcde"), True)
+    (small_disk / "filler").unlink()
 
 
 async def test_a_noisy_crash_loop_evicts_only_its_own_lines(node):

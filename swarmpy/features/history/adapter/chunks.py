@@ -9,6 +9,7 @@ from typing import Literal
 
 import msgspec
 
+from swarmpy.features.history.plan.log_lines import ESCAPE, contains
 from swarmpy.model import compression, decoding
 from swarmpy.model.streams.kept_logs import END_OF_TIME, Chunk, Line, Source
 
@@ -37,7 +38,8 @@ def unpack(chunk: Chunk, text: bytes = b"") -> list[Line]:
         columns = decompressor.decompress(chunk.data, MAX_BYTES)
         if not decompressor.eof:
             raise ValueError("the chunk is truncated or too large")
-        if text not in columns:
+        has_colors = ESCAPE in columns
+        if text not in columns and not has_colors:
             return []
         times, positions, streams, texts = decoding.from_msgpack(columns, _Columns)
     except (_zstd.ZstdError, msgspec.MsgspecError) as error:
@@ -49,4 +51,6 @@ def unpack(chunk: Chunk, text: bytes = b"") -> list[Line]:
     if min(positions) < 0 or max(positions) > END_OF_TIME:
         raise ValueError("the chunk has an invalid position")
     lines = zip(times, repeat(chunk.source.key, len(times)), positions, streams, texts, strict=True)
+    if has_colors:
+        return [line for line in lines if contains(line[4], text)]
     return [line for line in lines if text in line[4]]

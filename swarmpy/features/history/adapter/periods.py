@@ -34,7 +34,7 @@ PRAGMA secure_delete = ON;
 """A commit does not flush the disk, which Raft shares. A power cut undoes the last commits and no more.
 
 The exclusive lock keeps the WAL's index on the heap. In a mapped file, a page fault on a disk that hangs
-would hold a kernel lock for which the daemon's other threads wait too.
+would hold a kernel lock for which the daemon's other threads wait too, and a full disk would prevent reading.
 """
 
 

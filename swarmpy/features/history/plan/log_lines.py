@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections import defaultdict, deque
 from collections.abc import Iterable
 from itertools import chain
@@ -15,6 +16,16 @@ MAX_HELD_LINES = 200_000
 MAX_HELD_BYTES = 32 << 20
 FIRST_ENGINE_POSITION = -(1 << 62)
 """Lines from the Engine's API are numbered from here, so they sort before the kept lines of the same time."""
+ESCAPE = b"\x1b["
+_COLOR = re.compile(rb"\x1b\[[0-9;:]*[mK]")
+"""GCC and grep follow each colour with K, which extends it to the end of the line."""
+
+
+def contains(line: bytes, text: bytes) -> bool:
+    """Return whether the line shows `text`. Colour codes count only if `text` has an escape character too."""
+    if text and ESCAPE in line and b"\x1b" not in text:
+        line = _COLOR.sub(b"", line)
+    return text in line
 
 
 class Joiner:

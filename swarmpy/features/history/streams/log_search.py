@@ -11,7 +11,7 @@ from typing import Self
 from msgspec.structs import replace
 
 from swarmpy.features.history.plan import log_warnings, settings
-from swarmpy.features.history.plan.log_lines import FIRST_ENGINE_POSITION, Joiner, Overlap, Tail
+from swarmpy.features.history.plan.log_lines import FIRST_ENGINE_POSITION, Joiner, Overlap, Tail, contains
 from swarmpy.features.history.plan.log_retention import is_own
 from swarmpy.features.history.plan.rights import Rights
 from swarmpy.model.errors import ClusterError
@@ -253,7 +253,9 @@ class EngineLines:
         return self._selected(sorted(self._joiner.unfinished.values()))
 
     def _selected(self, lines: list[Line]) -> list[Line]:
-        return [line for line in lines if line[0] <= self._query.until and self._query.text in line[4]]
+        return [
+            line for line in lines if line[0] <= self._query.until and contains(line[4], self._query.text)
+        ]
 
 
 def _source_of(state: ClusterState, frame: TaskLogFrame) -> Source:
