@@ -78,13 +78,7 @@ class Machine(Namespace):
             tables={"ingress": self.table}, is_mesh_failing=False, is_unavailable=False
         )
         self._thread: threading.Thread | None = None
-        peer = f"peer name eth0 address {self.mac} netns {self.pid}"
-        lan.sh(f"ip link add {self.name} up master br0 type veth {peer}")
-        self.sh(
-            "ip link set lo up; ip link set eth0 addrgenmode none; ip link set eth0 up;"
-            f"ip address add {self.source(V4)}/24 dev eth0; ip address add {self.source(V6)}/64 dev eth0 nodad;"
-            f"ip address add 2001:db8::{number}/64 dev eth0 nodad; echo 1 >/proc/sys/net/ipv4/ip_forward"
-        )
+        self.create_interface(lan)
         self.proxy = lan.stack.enter_context(run_in_netns(self.path, _Proxy, ("::", 80), None))
         self.proxy.name = self.name
         threading.Thread(target=self.proxy.serve_forever, args=(0.1,)).start()
@@ -93,6 +87,15 @@ class Machine(Namespace):
 
     def __repr__(self) -> str:
         return self.name
+
+    def create_interface(self, lan: Lan) -> None:
+        peer = f"peer name eth0 address {self.mac} netns {self.pid}"
+        lan.sh(f"ip link add {self.name} up master br0 type veth {peer}")
+        self.sh(
+            "ip link set lo up; ip link set eth0 addrgenmode none; ip link set eth0 up;"
+            f"ip address add {self.source(V4)}/24 dev eth0; ip address add {self.source(V6)}/64 dev eth0 nodad;"
+            f"ip address add 2001:db8::{self.number}/64 dev eth0 nodad; echo 1 >/proc/sys/net/ipv4/ip_forward"
+        )
 
     def source(self, address: str) -> str:
         return f"fe80::{self.number}" if ":" in address else f"192.0.2.{self.number}"

@@ -10,6 +10,7 @@ import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
+from pathlib import Path
 
 import pytest
 
@@ -299,3 +300,25 @@ def test_an_operators_keepalived_is_left_alone(lan, tmp_path):
     node.send(f.FloatingAssignments())
     wait_until(lambda: not any(one.reports for one in lan.nodes), 30, "all instances have ended")
     assert (own.poll(), lan.holders(OTHER), lan.holders(V4)) == (None, [node], [])
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("daemon", ["running", "restarted", "upgraded"])
+def test_a_standby_takes_over_after_its_interface_was_recreated(lan, daemon):
+    pair = lan.nodes[:2]
+    holder = lan.share(V4, pair)
+    [standby] = set(pair) - {holder}
+    before = standby.pids()
+    if daemon != "running":
+        standby.stop_daemon()
+    standby.sh("ip link delete eth0")
+    standby.create_interface(lan)
+    if daemon == "upgraded":  # 0.5.0 did not record the index
+        (standby.directory / "run" / V4 / "ifindex").unlink(missing_ok=True)
+    standby.assign(V4, pair)
+    if daemon != "upgraded":
+        wait_until(lambda: not Path(f"/proc/{before[0]}/exe").exists(), 20, "keepalived is restarted")
+        assert lan.settled(V4, pair) is holder
+    holder.power_off()
+    wait_until(lambda: standby.has(V4), 70, "the standby takes over")
+    assert lan.settled(V4, [standby]) is standby

@@ -26,6 +26,8 @@ HANDOVER_TIMEOUT = 6.0
 """Seconds after which a leaving holder concludes that no other node will take the address."""
 LEADER_TIMEOUT = 10.0
 """Seconds without a leader after which no other member is relied on, since nobody would report it as down."""
+MIN_VACANCY, MAX_VACANCY = 10.0, 300.0
+"""Seconds without any holder after which the instance is restarted. They double while that does not help."""
 OFF_NETWORK = "no interface that is up is on the address's network"
 
 
@@ -67,6 +69,9 @@ class Member:
         self._has_heard_holder = False
         self._fault = ""
         self._health_status: int | None = None
+        self._vacant = Streak()
+        self._vacancy_limit = MIN_VACANCY
+        self._is_stuck = False
         self._isolated = Streak()
         self._failing = Streak()
         self._with_leader = Streak()
@@ -92,6 +97,11 @@ class Member:
         if self._link is None or self._now() >= self._locate_at:
             self._link = await self._instance.locate()
             self._locate_at = self._now() + LOCATE_INTERVAL
+            if self._link is not None and not self._instance.is_bound_to(self._link):
+                await self._stop_for_restart("its interface was replaced")
+        if self._is_stuck:
+            self._vacancy_limit = min(2 * self._vacancy_limit, MAX_VACANCY)
+            await self._stop_for_restart("no node takes the address")
         if self._link is None:
             await self._instance.remove()
             raise VrrpError(OFF_NETWORK)
@@ -118,6 +128,11 @@ class Member:
         await self._renew(contacts, cut_off=is_isolated and self._health_status != 200)
         await self._relay(self._link, assignment.drained_holder)
 
+    async def _stop_for_restart(self, reason: str) -> None:
+        logger.warning("restarting keepalived: address=%s reason=%s", self._address, reason)
+        await self._instance.remove()
+        self._is_stuck = False
+
     def _gives_way(self, assignment: f.Assignment) -> bool:
         """Return whether to stay out for a member that is out of reach, but that a leader knows to be up."""
         if self._has_lost_leader() or assignment.suspended:
@@ -143,6 +158,7 @@ class Member:
             self._publish(f.STARTING)
         self._has_heard_holder = False
         self._fault = ""
+        self._vacant = Streak()
         survey = await self._instance.survey()
         if self.assignment and (reason := election.why_not_start(self.assignment, survey)):
             raise VrrpError(reason)
@@ -209,12 +225,20 @@ class Member:
                 continue
             with suppress(VrrpError):  # the link is gone, which `_reconcile` reports
                 survey = await self._instance.survey()
+                self._note_vacancy(survey)
                 found = election.network_fault(survey)
                 if found in ("", suspected):
                     self._fault = found
                     self._has_heard_holder = survey.is_local or bool(survey.advertised_by)
                 suspected = found
                 due = self._now() + SURVEY_INTERVAL
+
+    def _note_vacancy(self, survey: f.Survey) -> None:
+        """A working instance takes a vacant address within four seconds, however low its priority."""
+        is_vacant = not (survey.is_local or survey.advertised_by or survey.answered_by)
+        self._is_stuck = self._vacant.lasts(is_vacant, self._vacancy_limit)
+        if not is_vacant:
+            self._vacancy_limit = MIN_VACANCY
 
     async def _leave(self) -> None:
         """Let another node take the address before stopping, so that it is never without a holder."""

@@ -17,6 +17,7 @@ class Link(NamedTuple):
     interface: str
     source: str
     subnet: str
+    ifindex: int = 0
 
 
 class Instance(Protocol):
@@ -33,6 +34,9 @@ class Instance(Protocol):
 
     def is_running(self) -> bool:
         """Return whether the instance takes part in elections."""
+
+    def is_bound_to(self, link: Link) -> bool:
+        """Return False if the instance was started on another interface, even one with the same name."""
 
     async def holds(self) -> bool:
         """Return whether the node has the address now."""

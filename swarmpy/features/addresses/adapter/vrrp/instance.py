@@ -23,6 +23,7 @@ from swarmpy.ports import NetworkError
 T = TypeVar("T")
 
 HEALTH_TIMEOUT = 2.0
+_IFINDEX_FILE = "ifindex"
 _SHELL = Path("/bin/sh").resolve()
 """keepalived 2.3 disables a script whose path has a symbolic link."""
 _HEALTH_REQUEST = f"GET {HEALTH_PATH} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n".encode()
@@ -74,6 +75,13 @@ class Keepalived:
         """Return whether keepalived is running."""
         return self._process.is_running()
 
+    def is_bound_to(self, link: Link) -> bool:
+        """Compare the index. Before 2.3.3, keepalived opens no sockets on an interface that was recreated."""
+        try:
+            return (self._directory / _IFINDEX_FILE).read_text() == str(link.ifindex)
+        except OSError:  # it is not running, or 0.5.0 started it
+            return True
+
     async def holds(self) -> bool:
         """Ask the kernel whether the node has the address."""
         return await _in_thread("read the addresses", lambda: links.is_local(self._address))
@@ -82,12 +90,13 @@ class Keepalived:
         """Start keepalived, or reload it if its configuration has changed."""
         if self._applied != (assignment, link, insists):
             text = config.render(assignment, link, self._directory, _SHELL, insists=insists)
-            await _in_thread("configure keepalived", lambda: self._configure(text))
+            await _in_thread("configure keepalived", lambda: self._configure(text, link))
             self._applied = (assignment, link, insists)
 
-    def _configure(self, text: str) -> None:
+    def _configure(self, text: str, link: Link) -> None:
         self._directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         self._write(config.SCRIPT_FILE, config.SCRIPT)
+        self._write(_IFINDEX_FILE, str(link.ifindex))
         has_changed = self._write(config.MAIN_FILE, text)
         self._process.protect()
         if not self._process.is_running():

@@ -40,7 +40,7 @@ def locate(address: str) -> Link | None:
         own = [item for item in ip_config.addresses() if item.link == route.link]
         for item in sorted(own, key=lambda item: item.prefix):  # floating addresses have the longest
             if interface and ipaddress.ip_address(item.address) in sources:
-                return Link(interface, item.address, str(subnet))
+                return Link(interface, item.address, str(subnet), route.link)
     return None
 
 
