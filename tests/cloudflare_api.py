@@ -36,6 +36,7 @@ async def authenticate(request, handler):
 class Cloudflare:
     def __init__(self):
         self.records = {}
+        self.filters_zones = False
         self.before_batch = lambda: None
         self.was_emptied = False
         self._ids = map(str, count())
@@ -54,7 +55,8 @@ class Cloudflare:
         return [record for record in self.records.values() if record["name"] == name]
 
     async def _zones(self, request):
-        return page(request, ZONES)
+        named = [zone for zone in ZONES if zone["name"] == request.query["name"]]
+        return page(request, named if self.filters_zones else ZONES)
 
     async def _zone(self, request):
         return reply(ZONES[int(request.match_info["number"])])

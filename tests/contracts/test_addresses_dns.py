@@ -23,7 +23,7 @@ from swarmpy.model.labels.routes import HEALTH_PATH
 from swarmpy.model.specs.dns_provider import DnsProvider
 from swarmpy.sim.fakes.dns_records import SimDns
 from tests import dns_servers
-from tests.cloudflare_api import Cloudflare
+from tests.cloudflare_api import ZONES, Cloudflare
 from tests.dns_servers import SECRET, ZONE
 from tests.restic_servers import free_ports
 
@@ -276,6 +276,19 @@ async def test_cloudflare_takes_a_global_key_and_only_the_right_zone_id(cloudfla
     cloudflare.configure(zone_id="z0")
     with pytest.raises(DnsError, match="zone_id is not that of"):
         await cloudflare.read()
+
+
+@pytest.mark.parametrize("options", [{}, {"zone_id": "z1"}])
+@pytest.mark.parametrize(
+    ("shown", "encoded"), [("bücher.test", "xn--bcher-kva.test"), ("faß.test", "xn--fa-hia.test")]
+)
+async def test_cloudflare_lists_a_zone_in_unicode(cloudflare, monkeypatch, shown, encoded, options):
+    monkeypatch.setitem(ZONES[1], "name", shown)
+    cloudflare.api.filters_zones = True
+    cloudflare.provider = replace(cloudflare.provider, zones=(encoded,))
+    cloudflare.configure(**options)
+    await cloudflare.replace(NONE, records(ONE), name=encoded)
+    assert (await cloudflare.read(encoded))["A"] == records(ONE)
 
 
 def answering(path, status, text, delay=0):

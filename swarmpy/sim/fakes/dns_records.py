@@ -50,6 +50,10 @@ class SimDns:
         self._apply(name, kind, old, new)
         await self._travel()
 
+    async def why_unpropagated(self, provider: DnsProvider, name: str) -> str:
+        """Return "", since there is only one server."""
+        return ""
+
     async def probe(self, address: str, http_port: int, https_port: int) -> bool | None:
         """Return what `answer` says."""
         return self.answer(address)

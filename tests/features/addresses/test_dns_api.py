@@ -2,6 +2,8 @@
 
 import asyncio
 import json
+import re
+import subprocess
 from contextlib import suppress
 
 import pytest
@@ -13,10 +15,10 @@ from swarmpy.features.addresses.leader import dns as loop
 from swarmpy.features.addresses.plan.public_addresses import LABEL
 from swarmpy.manager.leader_loop import LeaderContext
 from swarmpy.state.changes import Put
-from tests.contracts.test_addresses_dns import NAME, ONE, THREE, TWO, bind, records
+from tests.contracts.test_addresses_dns import NAME, ONE, THREE, TWO, bind, powerdns, records
 from tests.dns_servers import SECRET, ZONE
 
-__all__ = ["bind"]
+__all__ = ["bind", "powerdns"]
 pytestmark = [pytest.mark.slow, pytest.mark.bind, pytest.mark.root]
 
 
@@ -114,3 +116,30 @@ async def test_add_suspend_resume_and_remove(rig, run, configure, bind):
     await run(f"address resume {NAME}")
     assert "stay as they are" in await run(f"address rm {NAME}")
     assert bind.look_up(NAME, "A") == records(TWO, THREE)
+
+
+@pytest.mark.powerdns
+async def test_a_zone_whose_serial_stays_fails_until_the_advice_is_followed(run, powerdns, tmp_path):
+    def pdnsutil(line):
+        subprocess.run(["pdnsutil", f"--config-dir={tmp_path}", *line.split()], check=True)
+
+    def serial():
+        return powerdns.call("GET").json()["serial"]
+
+    (tmp_path / "pdns.conf").write_text(f"launch=gsqlite3\ngsqlite3-database={tmp_path}/zones\n")
+    pdnsutil(f"set-meta {ZONE} SOA-EDIT-API")
+    secret = {"provider": "powerdns", "zones": [ZONE], "options": powerdns.provider.options}
+    (tmp_path / "secret").write_text(json.dumps(secret))
+    await run(f"secret create dns {tmp_path / 'secret'}")
+    await run("swarm update --acme-dns-secret dns")
+    await run(f"node update --label-add {LABEL}={ONE} host1")
+    first = serial()
+    error = await run(f"address add --dns {NAME}", 1)
+    assert (powerdns.look_up(NAME, "A"), serial()) == (records(ONE), first)
+    await run(f"address rm {NAME}")
+    for advice in re.findall(r"'pdnsutil (.*?)'", error):
+        pdnsutil(advice)
+    repaired = serial()
+    await run(f"node update --label-add {LABEL}={TWO} host2")
+    await run(f"address add --dns {NAME}")
+    assert first < repaired < serial()

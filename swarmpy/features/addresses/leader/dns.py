@@ -129,11 +129,13 @@ class _Reconciler:
     async def _attempt(self, name: Address) -> bool:
         """Reconcile a name, store the outcome, and return whether it succeeded. Raises ClusterError."""
         try:
-            records = replace(await self._reconcile(name), error="")
+            records = await self._reconcile(name)
+            provider = require_provider(self._leader.state, name.name)
+            records = replace(records, error=await self._dns.why_unpropagated(provider, name.name))
         except (DnsError, FailedPrecondition) as error:
-            if str(error) != self._stored(name).error:
-                logger.warning("DNS records not maintained: name=%s error=%s", name.name, error)
             records = replace(self._stored(name), error=str(error))
+        if records.error not in ("", self._stored(name).error):
+            logger.warning("DNS records not maintained: name=%s error=%s", name.name, records.error)
         records = self._with_health(name, records)
         if records != self._stored(name):
             await self._leader.submit(RecordDns(id=name.id, records=records))

@@ -38,5 +38,8 @@ class Dns(Protocol):
     ) -> None:
         """Change a set that still has the addresses `old`. It is empty at no moment. Raises DnsError."""
 
+    async def why_unpropagated(self, provider: DnsProvider, name: str) -> str:
+        """Return why changes may not reach all of the zone's servers, or "". Raises DnsError."""
+
     async def probe(self, address: str, http_port: int, https_port: int) -> bool | None:
         """Return whether the health path says that the node serves, or None if no node answers there."""

@@ -41,6 +41,11 @@ class DnsClient:
         async with self._call(provider, f"change {name}"):
             await _records(provider, name).replace(kind, old, new)
 
+    async def why_unpropagated(self, provider: DnsProvider, name: str) -> str:
+        """Check the settings of the name's zone."""
+        async with self._call(provider, f"read the zone of {name}"):
+            return await _records(provider, name).why_unpropagated()
+
     async def probe(self, address: str, http_port: int, https_port: int) -> bool | None:
         """Request a node's health path."""
         from swarmpy.features.addresses.adapter.dns.health import probe

@@ -39,6 +39,10 @@ class Records(ABC):
     async def replace(self, kind: str, old: RecordSet, new: RecordSet) -> None:
         """Change one set, as `Dns.replace` does."""
 
+    async def why_unpropagated(self) -> str:
+        """Answer `Dns.why_unpropagated`. Most providers have no setting that could be wrong."""
+        return ""
+
 
 def canonical(address: str) -> str:
     """Return the spelling by which addresses are compared. Providers keep IPv6 addresses as typed."""

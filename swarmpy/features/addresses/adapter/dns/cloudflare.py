@@ -63,10 +63,12 @@ class CloudflareRecords(Records):
     async def _path(self) -> str:
         if zone_id := self.options.get("zone_id"):
             # In another zone, Cloudflare would take the name as relative, and create records under it.
-            if (await self._request("GET", f"/zones/{zone_id}"))["result"]["name"] != self.zone:
+            if _to_ascii((await self._request("GET", f"/zones/{zone_id}"))["result"]["name"]) != self.zone:
                 raise DnsError(f"the option zone_id is not that of {self.zone}: correct or remove it")
             return f"/zones/{zone_id}/dns_records"
         zones = await self._list("/zones", "name", self.zone)
+        if not zones and _to_unicode(self.zone) != self.zone:
+            zones = await self._list("/zones", "name", _to_unicode(self.zone))
         if len(zones) != 1:
             raise DnsError(f"the token sees {len(zones)} zones named {self.zone}: set the option zone_id")
         return f"/zones/{zones[0]['id']}/dns_records"
@@ -80,7 +82,7 @@ class CloudflareRecords(Records):
         for page in count(1):
             query = urlencode({parameter: name, "page": page, "per_page": 50})
             reply = await self._request("GET", f"{path}?{query}")
-            found += [item for item in reply["result"] if item["name"].lower() == name]
+            found += [item for item in reply["result"] if _to_ascii(item["name"]) == _to_ascii(name)]
             if page >= reply["result_info"]["total_pages"]:
                 break
         return found
@@ -94,6 +96,17 @@ class CloudflareRecords(Records):
         if not reply["success"]:
             raise DnsError(f"the request was refused: {reply['errors']}")
         return reply
+
+
+def _to_ascii(name: str) -> str:
+    """Encode a name, since Cloudflare lists zones in Unicode. Python's `idna` codec would turn ß into ss."""
+    labels = name.lower().split(".")
+    return ".".join(one if one.isascii() else f"xn--{one.encode('punycode').decode()}" for one in labels)
+
+
+def _to_unicode(name: str) -> str:
+    labels = name.split(".")
+    return ".".join(one[4:].encode().decode("punycode") if one.startswith("xn--") else one for one in labels)
 
 
 def _is_proxied(records: list[Any]) -> bool:

@@ -39,6 +39,17 @@ class PowerDnsRecords(Records):
             with suppress(DnsError):  # this only hastens what the server does when it sees the new serial
                 await self._request("PUT", "/notify")
 
+    async def why_unpropagated(self) -> str:
+        """Report a primary zone without SOA-EDIT-API, which is how pdnsutil creates one before 5.0."""
+        zone = await self._request("GET", "?rrsets=false")
+        if zone["kind"] != "Master" or zone["soa_edit_api"]:
+            return ""
+        return (
+            f"PowerDNS does not raise the serial of {self.zone}, so its secondaries keep the old records: "
+            f"run 'pdnsutil set-meta {self.zone} SOA-EDIT-API DEFAULT' and "
+            f"'pdnsutil increase-serial {self.zone}' there"
+        )
+
     def _find(self, zone: Any, kind: str) -> Any:
         for found in zone["rrsets"]:
             if found["name"].lower() == f"{self.name}." and found["type"] == kind:
