@@ -264,6 +264,24 @@ print(lock.read_text() if lock.exists() else "")' "$work"/source/*.whl
 # Removes the hashes from a lock file. The markers stay: a package may have one version for each Python.
 constraints() { sed -nE 's/^([a-z0-9._-]+==[^\\]+).*/\1/p'; }
 
+had_module() { compgen -G "$RELEASES/*/lib/*/site-packages/$1" >/dev/null; }
+
+pip_install() {
+    "$release/bin/python" -m pip install --use-pep517 --no-cache-dir --no-input --disable-pip-version-check \
+        --progress-bar off --constraint "$work/constraints" "$@" |
+        sed -un -E 's/^(Collecting|Processing|Successfully installed) /    &/p'
+}
+
+# The libraries of these DNS providers are not in the lock file and may conflict with it, which must not stop an upgrade.
+keep_dns_providers() {
+    local pair extra
+    for pair in gransy:zeep localzone:localzone oci:oci qcloud:tencentcloud softlayer:SoftLayer; do
+        had_module "${pair#*:}" || continue
+        extra="dns-lexicon[${pair%:*}]"
+        pip_install "$extra" || say "Going on without $extra: install it, or its certificates will not be renewed"
+    done
+}
+
 # Each version gets a virtual environment of its own, so the running daemon's files are never replaced.
 build_release() {
     local requirements=("$work"/source/*.whl)
@@ -273,17 +291,15 @@ build_release() {
     fi
     [ "$kind" = wheel ] || requirements=("$work/source")
     # An upgrade keeps the extra `dns`, without which wildcard certificates would not be renewed.
-    if compgen -G "$RELEASES/*/lib/*/site-packages/lexicon" >/dev/null; then requirements+=(dns-lexicon); fi
+    if had_module lexicon; then requirements+=('dns-lexicon[route53]'); fi
     lock_file | constraints >"$work/constraints" || fail "cannot read $source."
     say "Installing swarmpy in $release"
     rm -rf "$release"
-    if ! "$python" -m venv "$release" ||
-        ! "$release/bin/python" -m pip install --use-pep517 --no-cache-dir --no-input --disable-pip-version-check \
-            --progress-bar off --constraint "$work/constraints" "${requirements[@]}" |
-            sed -un -E 's/^(Collecting|Processing|Successfully installed) /    &/p'; then
+    if ! "$python" -m venv "$release" || ! pip_install "${requirements[@]}"; then
         rm -rf "$release"
         fail "pip could not install swarmpy; its message is above. A daemon that was running still is."
     fi
+    keep_dns_providers
     touch "$release/complete"
 }
 

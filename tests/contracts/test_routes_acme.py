@@ -279,7 +279,7 @@ async def test_dns_provider_errors_hide_the_credentials(real, monkeypatch):
         await real.acme.set_record(wrong, HOST, "x", present=True)
     with pytest.raises(AcmeError, match="unknown DNS provider nosuch"):
         await real.acme.set_record(replace(wrong, provider="nosuch"), HOST, "x", present=True)
-    monkeypatch.setitem(sys.modules, "lexicon.config", None)
+    monkeypatch.setitem(sys.modules, "lexicon._private.discovery", None)
     with pytest.raises(AcmeError, match=r"swarmpy\[dns\]"):
         await real.acme.set_record(real.provider, HOST, "x", present=True)
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+from importlib.metadata import Distribution
 from types import SimpleNamespace
 
 import pytest
@@ -48,20 +49,23 @@ class Cluster(Routed):
         self.submit(UpdateAcme(key=key, thumbprint=server_certs.thumbprint(key), **settings))
 
     def use_dns(self):
-        provider = {"provider": "any", "zones": ["example.test"], "propagation_seconds": 0}
+        provider = {"provider": "route53", "zones": ["example.test"], "propagation_seconds": 0}
         self.secret("dns", json.dumps(provider).encode())
         self.configure(dns_secret="dns")
 
     async def attempt(self):
         """Let a new leader place an order, or continue the open one. Return the certificate."""
+        if not self.item().order:
+            self.next_order()
+        return await self.take_step()
+
+    async def take_step(self):
+        """Let a new leader take the next step at its time. Return the certificate."""
 
         async def submit(command):
             self.submit(command)
 
-        if self.item().order:
-            self.now = max(self.now, orders.next_step(self.now, self.state, self.item()).at)
-        else:
-            self.next_order()
+        self.now = max(self.now, orders.next_step(self.now, self.state, self.item()).at)
         clock = SimpleNamespace(now=lambda: self.now)
         context = LeaderContext(self, submit, open_stream=None, now=None, clock=clock, entropy=None)
         leader = issuer.CertificateIssuer(context, None, Client(self))
@@ -152,3 +156,16 @@ async def test_a_failed_validation_names_the_dead_addresses(cluster):
     cluster.dead, cluster.ca.failure = ["192.0.2.7"], "During secondary validation: Timeout during connect"
     message = (await cluster.attempt()).failure.message
     assert ("no answer from 192.0.2.7" in message, cluster.ca.failure in message) == (True, True)
+
+
+async def test_a_missing_package_of_the_provider_shows_before_the_renewal_is_due(cluster, monkeypatch):
+    issued = await cluster.attempt()
+    cluster.use_dns()
+    find = Distribution.from_name
+    with monkeypatch.context() as patch:
+        patch.setattr(Distribution, "from_name", lambda name: find(name.replace("boto3", "absent")))
+        for _ in range(3):
+            assert "needs dns-lexicon[route53]" in (await cluster.take_step()).failure.message
+    assert (await cluster.take_step()).failure is None
+    assert cluster.now < issued.received_at + orders.HOUR
+    assert len(cluster.ca.orders) == 1

@@ -213,3 +213,29 @@ def test_the_installer_pins_each_package_to_one_version(python: str) -> None:
     ]
     assert {"aiohttp", "soupsieve"} <= set(names)
     assert len(names) == len(set(names))
+
+
+@pytest.mark.parametrize(
+    ("modules", "extras"),
+    [
+        ([], []),
+        (["lexicon"], ["route53"]),
+        (["lexicon", "oci", "SoftLayer"], ["route53", "oci", "softlayer"]),
+    ],
+)
+def test_an_upgrade_keeps_what_dns_providers_need(tmp_path: Path, modules, extras) -> None:
+    """The interpreter is a script that notes pip's arguments, and cannot install `oci`."""
+    for module in modules:
+        (tmp_path / "old/lib/python3/site-packages" / module).mkdir(parents=True)
+    (tmp_path / "source").symlink_to(ROOT)
+    python = tmp_path / "python"
+    python.write_text(
+        '#!/bin/sh\ncase "$*" in "-m venv "*) install -D "$0" "$3/bin/python" ;;\n'
+        '*) echo "$*" >>asked; case "$*" in *"[oci]") exit 1 ;; esac ;; esac\n'
+    )
+    python.chmod(0o755)
+    script = f"source {INSTALL}; RELEASES=. release=new work=. kind=checkout python=./python; build_release"
+    subprocess.run(["bash", "-c", script, "test"], cwd=tmp_path, check=True)
+    asked = [word for word in (tmp_path / "asked").read_text().split() if word.startswith("dns-lexicon")]
+    assert asked == [f"dns-lexicon[{extra}]" for extra in extras]
+    assert (tmp_path / "new/complete").exists()

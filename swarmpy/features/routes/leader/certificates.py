@@ -105,7 +105,19 @@ class CertificateIssuer:
             case "ask" if account:
                 with suppress(AcmeError):  # the last suggestion, or the usual time, stays in force
                     item = replace(item, suggested_renewal=await self._acme.renewal_time(account, item.chain))
-                await self._record(replace(item, suggested_at=self._clock.now()))
+                await self._check_provider(state, replace(item, suggested_at=self._clock.now()))
+            case "check":
+                await self._check_provider(state, item)
+
+    async def _check_provider(self, state: ClusterState, item: Certificate) -> None:
+        """Record the certificate, with a failure if this node could not answer its next DNS-01 challenge."""
+        try:
+            if provider := certificates.dns_provider(state, item.host):
+                await self._acme.check_provider(provider)
+        except AcmeError as error:
+            await self._record(orders.failed(self._clock.now(), state, item, str(error), check=True))
+        else:
+            await self._record(replace(item, failure=None))
 
     async def _import(self, state: ClusterState, item: Certificate) -> None:
         secret = certificates.secret_of(state, item)

@@ -34,9 +34,9 @@ UNCHECKED_DELAY = 10 * SECOND
 """How long proxies get to start before a first order without the self-check."""
 MAX_ERROR_LENGTH = 600
 
-Action = Literal["record", "forget", "import", "sign", "order", "continue", "ask"]
+Action = Literal["record", "forget", "import", "sign", "order", "continue", "ask", "check"]
 """Store or delete the object; read its secret; sign with the internal CA; place an ACME order or continue
-the open one; ask the CA when to renew.
+the open one; ask the CA when to renew, and check the DNS provider; repeat that check after a failure.
 """
 
 
@@ -74,7 +74,10 @@ def next_step(now: int, state: ClusterState, item: Certificate) -> Step | None:
         return Step("record", item)
     if item.order:
         return Step("continue", item, _retry_time(now, state, item))
-    at = max(renewal_time(now, item), _retry_time(now, state, item))
+    retry_at = _retry_time(now, state, item)
+    if item.failure and item.failure.checks and max(now, retry_at) < renewal_time(now, item):
+        return Step("check", item, retry_at)
+    at = max(renewal_time(now, item), retry_at)
     if at <= now or item.failure or not item.chain:  # the limits take a pass over all certificates
         at = max(at, _first_time(now, state, item), allowed_time(now, state, item))
     ask_at = item.suggested_at + SUGGESTION_INTERVAL if item.suggested_at <= now else now

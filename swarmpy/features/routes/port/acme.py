@@ -67,5 +67,8 @@ class Acme(Protocol):
         Return the addresses that did not answer, if others did.
         """
 
+    async def check_provider(self, provider: DnsProvider) -> None:
+        """Check that this node has the packages that the provider needs, without contacting it."""
+
     async def set_record(self, provider: DnsProvider, host: str, value: str, *, present: bool) -> None:
         """Create or remove the DNS-01 TXT record for `host`. Idempotent."""

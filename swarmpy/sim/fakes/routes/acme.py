@@ -117,6 +117,9 @@ class SimAcme:
             raise AcmeError(f"{host} does not point to this cluster")
         return self.dead_addresses
 
+    async def check_provider(self, provider: DnsProvider) -> None:
+        """Pass, since `records` needs no package."""
+
     async def set_record(self, provider: DnsProvider, host: str, value: str, *, present: bool) -> None:
         """Change `records`."""
         await asyncio.sleep(LATENCY)

@@ -58,6 +58,12 @@ class AcmeClient:
 
         return await self_check.run(host, self._http_port, account.thumbprint)
 
+    async def check_provider(self, provider: DnsProvider) -> None:
+        """Ask Lexicon whether the provider can be loaded."""
+        from swarmpy.features.routes.adapter.acme import dns_records
+
+        await _in_thread(lambda: dns_records.check_installed(provider.provider))
+
     async def set_record(self, provider: DnsProvider, host: str, value: str, *, present: bool) -> None:
         """Create or remove a TXT record. One at a time, because many providers rewrite the whole set."""
         from swarmpy.features.routes.adapter.acme import dns_records

@@ -11,21 +11,28 @@ _NEEDS_ARGUMENTS = "auto"
 """Lexicon's provider that guesses another from the command line's arguments."""
 
 
-def set_record(provider: DnsProvider, host: str, value: str, *, present: bool) -> None:
-    """Create or remove the TXT record for `host`. Blocks. Raises AcmeError."""
+def check_installed(name: str) -> None:
+    """Raise AcmeError unless this node has Lexicon and what the provider needs. Blocks."""
     try:
-        # Lexicon's public client would download the public suffix list to guess the zone, which we know.
-        from lexicon._private.discovery import find_providers, load_provider_module
-        from lexicon.config import ConfigResolver
+        from lexicon._private.discovery import find_providers
     except ImportError:
         raise AcmeError("DNS-01 needs the extra swarmpy[dns]: install it on every manager") from None
-    silence_lexicon()
-    name = provider.provider
     available = None if name == _NEEDS_ARGUMENTS else find_providers().get(name)
     if available is None:
         raise AcmeError(f"unknown DNS provider {name}: use a name that `lexicon --help` lists")
     if not available:
         raise AcmeError(f"DNS provider {name} needs dns-lexicon[{name}]: install it on every manager")
+
+
+def set_record(provider: DnsProvider, host: str, value: str, *, present: bool) -> None:
+    """Create or remove the TXT record for `host`. Blocks. Raises AcmeError."""
+    name = provider.provider
+    check_installed(name)
+    # Lexicon's public client would download the public suffix list to guess the zone, which we know.
+    from lexicon._private.discovery import load_provider_module
+    from lexicon.config import ConfigResolver
+
+    silence_lexicon()
     zone = provider.zone_of(host)
     settings = {"provider_name": name, "domain": zone, name: {**provider.options, "domain": zone}}
     record = f"_acme-challenge.{host.removeprefix('*.')}."
