@@ -34,16 +34,35 @@ class EngineRegistries:
 
     async def describe(self, reference: str, auth: str) -> tuple[str, list[dict[str, str]]] | None:
         """Have the Engine fetch the manifest, as `stack deploy` does."""
-        headers = {"X-Registry-Auth": auth} if auth else None
-        path = f"/distribution/{reference}/json"
         with suppress(EngineError, *_FAILURES):
-            async with self._client.stream("GET", path, headers=headers, read_timeout=TIMEOUT) as response:
-                found = json.loads(await response.read())
-            return found["Descriptor"]["digest"], found.get("Platforms") or []
+            return await self._ask_engine(reference, auth)
         return None
 
     async def look_up(self, name: str, auth: str) -> TagLookup:
-        """Ask with HEAD, which Docker Hub does not count as a pull."""
+        """Ask with HEAD, which Docker Hub does not count as a pull.
+
+        If another registry seems down, the Engine is asked too. It may have a CA or a client certificate in
+        certs.d, a proxy, or a setting by which the registry is insecure.
+        """
+        answer = await self._ask_directly(name, auth)
+        if not answer.is_down or not registry_of(name):
+            return answer
+        try:
+            digest, _ = await self._ask_engine(name, auth)
+        except EngineError as error:
+            return _refusal(404, has_login=bool(auth)) if error.missing else answer
+        except _FAILURES:
+            return answer
+        return TagLookup(digest)
+
+    async def _ask_engine(self, reference: str, auth: str) -> tuple[str, list[dict[str, str]]]:
+        headers = {"X-Registry-Auth": auth} if auth else None
+        path = f"/distribution/{reference}/json"
+        async with self._client.stream("GET", path, headers=headers, read_timeout=TIMEOUT) as response:
+            found = json.loads(await response.read())
+        return found["Descriptor"]["digest"], found.get("Platforms") or []
+
+    async def _ask_directly(self, name: str, auth: str) -> TagLookup:
         try:
             config = (await self._client.request("GET", "/info")).get("RegistryConfig") or {}
         except EngineError as error:
