@@ -182,10 +182,13 @@ async def output(repository: Repository, directory: str, *arguments: str) -> byt
 
 
 async def _flush(path: str) -> None:
-    """Have a file or directory written to disk. On a dead mount, a thread would be lost to the daemon."""
+    """Have a file or directory written to disk. On a dead mount, a thread would be lost to the daemon.
+
+    Without --data, the sync of uutils, which Ubuntu 26.04 has, flushes every disk and reports no error.
+    """
     try:
         process = await children.start(
-            children.BRIEF, "sync", "--", path, stderr=asyncio.subprocess.PIPE, env={"PATH": PATH}
+            children.BRIEF, "sync", "--data", "--", path, stderr=asyncio.subprocess.PIPE, env={"PATH": PATH}
         )
     except OSError as error:
         raise ResticError(f"cannot start sync: {error}") from error
