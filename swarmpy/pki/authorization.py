@@ -108,6 +108,7 @@ _ALL_RULES = (
     Rule("stream.attach", "channel", _NODES, own_node=True, max_pings=13),
     Rule("image.request", "call", _NODES, own_node=True, max_body=1 * KIB, max_reply=1 * KIB),
     Rule("history.copy", "call", _NODES, own_node=True, max_reply=1 * KIB),
+    Rule("history.copied", "call", _NODES, own_node=True, max_body=1 * KIB, max_reply=16 * KIB),
     Rule("net.report", "call", _NODES, own_node=True, max_body=1 * MIB, max_reply=1 * KIB),
     # Managers only.
     Rule("raft", "channel", _MANAGERS, max_body=16 * MIB, max_reply=16 * MIB),

@@ -14,11 +14,13 @@ if TYPE_CHECKING:
     from swarmpy.agent.parts import AgentContext, AgentPart
     from swarmpy.api.context import ApiContext
     from swarmpy.api.router import Handlers
+    from swarmpy.features.history.agent.logs import LogRecorder
     from swarmpy.features.history.port.logs import KeptLogs
     from swarmpy.features.history.port.records import RecordStore
     from swarmpy.features.history.port.usage import KernelUsage
     from swarmpy.manager.parts import ManagerContext, ManagerPart
     from swarmpy.model.objects import Cluster, Node
+    from swarmpy.model.streams.kept_logs import Holding
     from swarmpy.plan.rules import Rules
     from swarmpy.ports import InitRequest
 
@@ -31,6 +33,7 @@ class History(Feature):
 
     def __init__(self, open_logs: Callable[[], KeptLogs] | None = None) -> None:
         self._open_logs = open_logs
+        self._recorder: LogRecorder | None = None
 
     @cached_property
     def _logs(self) -> KeptLogs | None:
@@ -54,13 +57,18 @@ class History(Feature):
         """Return the part that records the node's logs."""
         from swarmpy.features.history.agent.logs import LogRecorder
 
-        return LogRecorder(agent, self._logs) if self._logs else None
+        self._recorder = LogRecorder(agent, self._logs) if self._logs else None
+        return self._recorder
 
     def api_handlers(self, api: ApiContext) -> Sequence[Handlers]:
-        """Return the handlers that search and purge logs."""
+        """Return the handlers that search and purge logs, and that say which depend on a node."""
+        from swarmpy.features.history.api.log_loss import LogLossApi
         from swarmpy.features.history.api.logs import KeptLogsApi
 
-        return [KeptLogsApi(api)]
+        return [KeptLogsApi(api), LogLossApi(api, self._own_holdings)]
+
+    async def _own_holdings(self) -> list[Holding]:
+        return (await self._recorder.holdings()).holdings if self._recorder else []
 
     def configure_cluster(self, cluster: Cluster, first: Node, request: InitRequest) -> Cluster:
         """Turn the history on in a new cluster, unless its spec says otherwise."""

@@ -9,7 +9,7 @@ from typing import Annotated
 
 import msgspec
 
-from swarmpy.model.calls import Done, NodeCall
+from swarmpy.model.calls import Done, Empty, NodeCall
 from swarmpy.model.objects import HistoryPurge
 
 OUTPUT, REQUESTS = "output", "requests"
@@ -122,5 +122,31 @@ class Purges(msgspec.Struct, frozen=True):
     purges: tuple[HistoryPurge, ...]
 
 
+class Holding(msgspec.Struct, frozen=True, kw_only=True):
+    """A summary of lines that were recorded on `node`."""
+
+    node: Name
+    node_name: Name
+    lines: Natural
+    first: Natural
+    last: Natural
+    services: frozenset[Name] = frozenset()
+    """The services whose output is among them."""
+    has_requests: bool = False
+
+
+class Holdings(msgspec.Struct, frozen=True):
+    """A node's own lines of which no manager that stays has a copy, and its copies of other nodes' lines."""
+
+    holdings: list[Holding]
+
+
+class Copied(msgspec.Struct, frozen=True):
+    """The reply to the RPC `history.copied`: each hour, and the caller's lines of it that a manager has."""
+
+    hours: list[tuple[Natural, Natural]]
+
+
+HOLDINGS = NodeCall("history.holdings", Empty, Holdings, level=5, timeout=8.0)
 SEARCH = NodeCall("history.search", Query, SearchReply, level=4, timeout=None)
 PURGE = NodeCall("history.purge", Purges, Done, level=4, timeout=120.0)

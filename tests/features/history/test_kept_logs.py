@@ -309,3 +309,12 @@ async def test_requests_are_stored_once_and_those_that_the_ring_lost_are_counted
     )
     assert [gap.count for gap in scan.survey(now, [], []).gaps] == [3]
     store.files.close()
+
+
+async def test_the_inventory_leaves_out_what_is_about_to_be_copied_or_to_expire(node):
+    for texts, later in ((["expiring"], 7 * 24 * HOUR - HOUR), (["one", "two"], HOUR), (["new"], 0)):
+        node.print("web", *texts)
+        await node.record()
+        node.clock.time += later
+    holdings = [one for hour in (await node.logs.inventory()).values() for one in hour]
+    assert [(one.node, one.lines, one.services) for one in holdings] == [("n", 2, {"web"})]

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import hashlib
 import json
+import os
 import re
 import time
 
 import pytest
 
+from swarmpy.lab import lab as labs
 from tests.e2e.cluster import Cluster, wait_until
 from tests.e2e.test_restore import pair
 from tests.e2e.test_users import Outsider
@@ -198,3 +201,55 @@ def test_lines_outlast_a_lost_node_and_a_change_of_leader(cluster: Cluster) -> N
     wait_until(lambda: cluster.nodes(other)[leader]["Status"] == "Ready", 60, "the manager is back")
     assert logs(cluster, "--since", "1h", "on-worker", node=other) == before
     assert cluster.swarmpy("service", "logs", "--since", "1h", "on-leader", check=False).stdout == ""
+
+
+@pytest.fixture
+def managers():
+    lab = labs.up(f"history-{os.getpid()}", print, managers=3, workers=0, owned=True)
+    try:
+        yield Cluster(lab)
+    finally:
+        labs.down(lab.name, print)
+
+
+@pytest.mark.full
+@pytest.mark.timeout(400)
+def test_removing_two_of_three_managers_names_the_history_that_is_lost(managers: Cluster) -> None:
+    cluster = managers
+    ids = {name: row["ID"] for name, row in cluster.nodes().items()}
+    holder, last = sorted(
+        ("m1", "m3"), key=lambda one: hashlib.sha256((ids["m2"] + ids[one]).encode()).digest()
+    )
+    leaving = ("m2", holder)
+
+    def said(*args: str, node: str = last) -> str:
+        text = cluster.swarmpy(*args, node=node).stderr
+        print("$", *args, "\n", text)
+        return text
+
+    def is_kept(name: str) -> bool:
+        search = ("service", "logs", "-t", "--since", "7d", "--grep", "error: card", f"on-{name}")
+        return "card" in cluster.swarmpy(*search, node=last, check=False).stdout
+
+    for name in leaving:
+        start(cluster, f"on-{name}", r"printf '\033[31merror\033[0m: card\n'; exec sleep 1000", node=name)
+    for name in leaving:
+        cluster.wait_running(f"on-{name}", 1)
+    drain = ("node", "update", "--availability", "drain")
+    assert "log line" not in said(*drain, "m2")
+    wait_until(lambda: "1 log line of node m2 (on-m2; " in said(*drain, holder), 20, "the copy is named")
+    demoted = said("node", "demote", *leaving)
+    assert "service logs -t --since 7d" in demoted
+    wait_until(
+        lambda: not any(cluster.nodes(last)[name]["ManagerStatus"] for name in leaving),
+        60,
+        "they are workers",
+    )
+    assert all(map(is_kept, leaving))
+    for name in leaving:
+        left = said("leave", "--force", node=name)
+        wait_until(lambda name=name: cluster.nodes(last)[name]["Status"] == "Down", 60, "it is down")
+        removed = said("node", "rm", name)
+        loss = f"loses 1 log line (on-{name}; "
+        assert {loss in demoted, loss in left, "copies of none" in removed} == {not is_kept(name)}
+    assert not is_kept("m2")

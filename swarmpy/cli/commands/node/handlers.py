@@ -6,6 +6,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
+from swarmpy.cli.commands.node.log_loss import warn_of_log_loss
 from swarmpy.cli.commands.node.usage import USAGE_HEADERS, usage_columns
 from swarmpy.cli.format.human import capitalize, escape_control, natural_sort_key
 from swarmpy.cli.format.output import echo, print_inspect, print_list, remove_each, warn
@@ -213,8 +214,13 @@ def update(parsed: ParsedArgs) -> int:
             raise CommandError("--move-volumes applies only to a drain: add --availability drain")
         # Drain afterwards: a drain would start the tasks elsewhere before their data is there.
         move_all(parsed.host, node["ID"])
+    is_demotion = parsed.get_str("role").lower() == "worker"
+    if is_demotion:  # beforehand, because this may be the manager that answers
+        warn_of_log_loss(parsed.host, parsed.args[0])
     node = _update_node(client, partial(_updated_node, client, parsed))
     echo(parsed.args[0])
+    if parsed.get_str("availability").lower() == "drain" and not is_demotion:
+        warn_of_log_loss(parsed.host, node["ID"], is_drain=True)
     if parsed.get_bool("wait"):
         from swarmpy.cli.commands.node.progress import wait_for_node
 
@@ -248,6 +254,8 @@ def _set_role(parsed: ParsedArgs, role: str, success_message: str) -> int:
         if node["Spec"].get("Role") == role:
             echo(f"Node {node['ID']} is already a {role}.")
             continue
+        if role == "worker":
+            warn_of_log_loss(parsed.host, node["ID"])
         _update_node(client, partial(_with_role, client, node["ID"], role))
         echo(success_message.format(reference))
     return 0
@@ -267,6 +275,10 @@ def remove(parsed: ParsedArgs) -> int:
     """Remove nodes, continuing after failures."""
     client = Client(parsed.host)
     query = {"force": "1"} if parsed.get_bool("force") else None
-    return remove_each(
-        parsed.args, lambda item: client.call("DELETE", f"/nodes/{path_segment(item)}", query=query)
-    )
+
+    def remove_one(reference: str) -> None:
+        path = f"/nodes/{path_segment(reference)}"
+        warn_of_log_loss(parsed.host, reference, is_final=parsed.get_bool("force"))
+        client.call("DELETE", path, query=query)
+
+    return remove_each(parsed.args, remove_one)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from typing import Any
 
+from swarmpy.cli.commands.node.log_loss import warn_of_log_loss
 from swarmpy.cli.commands.service.routes import apply_route_settings
 from swarmpy.cli.commands.service.spec import apply_fields, apply_volume_affinity, ensure_section
 from swarmpy.cli.commands.swarm import acme, listener, underlay
@@ -234,6 +235,7 @@ def leave(parsed: ParsedArgs) -> int:
     client = Client(parsed.host, timeout=LEAVE_TIMEOUT)
     if is_tcp(client.host) and "," in client.host:
         raise CommandError("the address lists several managers: name the one that should leave with -H")
+    warn_of_log_loss(parsed.host, is_final=True)
     try:
         client.call("POST", "/swarm/leave", query={"force": "1"} if parsed.get_bool("force") else None)
     except KeyboardInterrupt:

@@ -17,7 +17,7 @@ from swarmpy.features.history.adapter.periods import DamagedError, PeriodFiles
 from swarmpy.features.history.plan.log_retention import RETENTION, account_of, evictions, fold_gaps
 from swarmpy.model import decoding
 from swarmpy.model.objects import HistoryPurge
-from swarmpy.model.streams.kept_logs import EVICTED, Chunk, Line, Source
+from swarmpy.model.streams.kept_logs import EVICTED, OUTPUT, Chunk, Holding, Line, Source
 from swarmpy.ports import Clock
 
 PERIOD_SECONDS = 3600
@@ -180,6 +180,17 @@ class LogStore:
             self._with_uncopied.discard(period)
         return found
 
+    def holdings(self, period: int, settled: int) -> list[Holding]:
+        """Sum up each source's lines, except chunks newer than `settled` that still await their copy."""
+        select = (
+            "SELECT source, SUM(count), MIN(first), MAX(last) FROM chunks "
+            "WHERE missing = '' AND NOT (last > ? AND id IN uncopied) GROUP BY source"
+        )
+        sources = self.sources(period)
+        with suppress(DamagedError), self.files.open(period) as db:
+            return [_holding(sources[key], *totals) for key, *totals in db.execute(select, (settled,))]
+        return []
+
     def mark_copied(self, rows: Sequence[Row]) -> None:
         """Note that a manager has stored the result of `uncopied`."""
         period = rows[0].period
@@ -295,6 +306,18 @@ def _insert(db: sqlite3.Connection, chunk: Chunk) -> int | None:
         "INSERT INTO chunks SELECT NULL, id, ?, ?, ?, ?, ?, ? FROM sources WHERE source = ?",
         (chunk.first, chunk.last, chunk.count, chunk.missing, len(chunk.data), chunk.data, source),
     ).lastrowid
+
+
+def _holding(source: Source, lines: int, first: int, last: int) -> Holding:
+    return Holding(
+        node=source.node,
+        node_name=source.node_name,
+        lines=lines,
+        first=first,
+        last=last,
+        services=frozenset([source.service_name] if source.kind == OUTPUT else []),
+        has_requests=source.kind != OUTPUT,
+    )
 
 
 def _source(data: bytes) -> Source:

@@ -7,6 +7,7 @@ import errno
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
@@ -15,10 +16,11 @@ from msgspec.structs import replace
 from swarmpy.features.history.adapter.log_scan import Scan
 from swarmpy.features.history.adapter.log_store import LogStore
 from swarmpy.features.history.adapter.output_recorder import OutputRecorder
+from swarmpy.features.history.plan.log_retention import RETENTION
 from swarmpy.features.history.port.logs import Containers, Routed
 from swarmpy.features.routes.port.proxy import ProxyError
 from swarmpy.model.objects import HistoryPurge
-from swarmpy.model.streams.kept_logs import Chunk, Query, SearchReply
+from swarmpy.model.streams.kept_logs import Chunk, Holding, Query, SearchReply
 from swarmpy.ports import Clock
 
 if TYPE_CHECKING:
@@ -26,6 +28,9 @@ if TYPE_CHECKING:
     from swarmpy.features.routes.adapter.proxy.proxy import HAProxy
 
 T = TypeVar("T")
+
+COPY_DELAY = 3 * 10**9
+"""How long (ns) a new line may be on its way to a manager."""
 
 
 class _Open(NamedTuple):
@@ -119,6 +124,17 @@ class FileLogs:
             logs.store.add(chunks, needs_copy=False)
 
         await self._run(add)
+
+    async def inventory(self) -> dict[int, list[Holding]]:
+        """See `KeptLogs.inventory`."""
+        from swarmpy.features.history.plan.log_loss import by_node
+
+        def count(period: int, logs: _Open) -> list[Holding]:
+            return by_node(logs.store.holdings(period, now - COPY_DELAY))
+
+        now = self._clock.now()
+        periods = await self._run(lambda logs: logs.store.files.periods())
+        return {one: await self._run(partial(count, one)) for one in periods if one > now - RETENTION}
 
     async def search(self, query: Query) -> AsyncGenerator[SearchReply]:
         """See `KeptLogs.search`."""

@@ -14,13 +14,26 @@ import msgspec
 
 from swarmpy.agent.parts import AgentContext, AgentPart
 from swarmpy.features.history.port.logs import Containers, KeptLogs
+from swarmpy.model import decoding
 from swarmpy.model.calls import DONE, Done
 from swarmpy.model.errors import Unavailable
 from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.labels.history import opts_out
 from swarmpy.model.messages import LeaderMessage, LogSettings
 from swarmpy.model.specs import template_view
-from swarmpy.model.streams.kept_logs import PURGE, REQUESTS, SEARCH, Chunk, Copies, Purges, Query, Source
+from swarmpy.model.streams.kept_logs import (
+    HOLDINGS,
+    PURGE,
+    REQUESTS,
+    SEARCH,
+    Chunk,
+    Copied,
+    Copies,
+    Holdings,
+    Purges,
+    Query,
+    Source,
+)
 from swarmpy.plan.agent.tasks.container import TASK_LABEL
 from swarmpy.plan.agent.tasks.model import Remove, Start
 from swarmpy.ports import Channel, RemoteError, TransportError
@@ -35,6 +48,7 @@ PASSES_PER_TIDY = 120
 COPY_PAUSE = 0.1
 """Seconds between the messages of a backlog of copies, which limits them to a few megabytes a second."""
 RETRY_INTERVAL = 5.0
+COUNT_TIMEOUT = 4.0
 MAX_WAIT = 1.0
 """Seconds for which the history may delay the removal of a container, or the shutdown of the host."""
 
@@ -57,8 +71,12 @@ class LogRecorder(AgentPart):
         self._errors: dict[str, str] = {}
 
     def handlers(self) -> Iterable[Handler]:
-        """Return the handlers of searches and purges."""
-        return [handle(SEARCH, self._search), answer(PURGE, self._purge)]
+        """Return the handlers of searches, purges and the check before a node leaves."""
+        return [
+            handle(SEARCH, self._search),
+            answer(PURGE, self._purge),
+            answer(HOLDINGS, lambda _: self.holdings()),
+        ]
 
     def loops(self) -> Mapping[str, Callable[[], Awaitable[None]]]:
         """Return separate loops, so that neither a slow proxy nor a slow manager holds up the rest."""
@@ -224,6 +242,26 @@ class LogRecorder(AgentPart):
                 self._holder = node_id
                 return
         raise TransportError(f"no other manager takes copies: {'; '.join(problems)}")
+
+    async def holdings(self) -> Holdings:
+        """Compare the kept lines with the other managers' copies. Raises Unavailable."""
+        from swarmpy.features.history.plan.log_loss import without_copied
+
+        try:
+            inventory = await self._logs.inventory()
+        except OSError as error:
+            raise Unavailable(f"cannot read the history: {error}") from None
+        replies = await asyncio.gather(*(self._copied_to(address) for _, address in self._other_managers()))
+        return Holdings(without_copied(inventory, self._agent.node_id, replies))
+
+    async def _copied_to(self, address: str) -> Copied:
+        try:
+            async with asyncio.timeout(COUNT_TIMEOUT):
+                return decoding.convert(
+                    await self._agent.transport.call(address, "history.copied", {}), Copied
+                )
+        except (TimeoutError, TransportError, RemoteError, msgspec.ValidationError):
+            return Copied([])
 
     # ------------------------------------------------------------ calls
 

@@ -16,7 +16,7 @@ from swarmpy.manager.dispatcher.session import Session
 from swarmpy.manager.parts import ManagerContext, ManagerPart
 from swarmpy.model import decoding
 from swarmpy.model.messages import LeaderMessage, LogSettings
-from swarmpy.model.streams.kept_logs import SEARCH, Copies
+from swarmpy.model.streams.kept_logs import SEARCH, Copied, Copies
 from swarmpy.ports import Body, CallHandler, Peer, RemoteError
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.state.table import changed_ids
@@ -59,14 +59,15 @@ class LogCopies(ManagerPart):
 
     def __init__(self, manager: ManagerContext, logs: KeptLogs) -> None:
         super().__init__()
+        self._node_id = manager.node_id
         self._store = manager.store
         self._logs = logs
         self._senders: set[str] = set()
         self._next_turn = 0.0
 
     def calls(self) -> Mapping[str, CallHandler]:
-        """Return the handler of copies."""
-        return {"history.copy": self._receive}
+        """Return the handlers that store copies and count them."""
+        return {"history.copy": self._receive, "history.copied": self._count}
 
     def feeds(self) -> Sequence[SessionFeed]:
         """Return the feed of the settings."""
@@ -95,6 +96,20 @@ class LogCopies(ManagerPart):
         finally:
             self._senders.discard(node.id)
         return {}
+
+    async def _count(self, peer: Peer, _body: Body) -> Body:
+        from swarmpy.features.history.plan.log_loss import keeps_copies
+
+        is_reliable = keeps_copies(self._store.state.nodes.get(self._node_id))
+        try:
+            inventory = await self._logs.inventory() if is_reliable else {}
+        except OSError as error:
+            raise RemoteError("Unavailable", f"cannot read the history: {error.strerror}") from None
+        hours = [
+            (hour, one.lines) for hour in inventory for one in inventory[hour] if one.node == peer.node_id
+        ]
+        reply: Body = msgspec.to_builtins(Copied(hours))
+        return reply
 
     async def _wait_for_turn(self, size: int) -> None:
         now = asyncio.get_running_loop().time()

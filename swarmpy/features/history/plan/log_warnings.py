@@ -16,7 +16,8 @@ _MINUTE = 60 * 10**9
 TAIL_TOO_LARGE = "--tail asks for more than a manager can hold back, so earlier lines may be shown too"
 
 
-def _time(at: int) -> str:
+def format_time(at: int) -> str:
+    """Format a time (ns) as --since accepts it."""
     return f"{datetime.fromtimestamp(at // 10**9, UTC):%Y-%m-%dT%H:%M:%SZ}"
 
 
@@ -26,7 +27,7 @@ def of_settings(now: int, state: ClusterState, query: Query, services: Sequence[
         yield "the history is off, so older lines are missing: see 'swarmpy swarm update --history on'"
         return
     if 0 < query.since < now - RETENTION - _MINUTE:
-        yield f"the history keeps seven days, so lines before {_time(now - RETENTION)} may be missing"
+        yield f"the history keeps seven days, so lines before {format_time(now - RETENTION)} may be missing"
     for service in services:
         if is_excluded(service):
             yield f"service {service.name} has --log-history false, so its older lines are not kept"
@@ -41,7 +42,7 @@ def of_gap(holder: str, gap: Chunk) -> str:
     """Describe a gap in the history that the node named `holder` has."""
     service = gap.source.service_name or "no service"
     what = f"lines of {service}" if gap.source.kind == OUTPUT else f"requests to {service}"
-    when = f"between {_time(gap.first)} and {_time(gap.last)}"
+    when = f"between {format_time(gap.first)} and {format_time(gap.last)}"
     if gap.missing == EVICTED:
         return (
             f"node {holder} deleted {gap.count} {what} from {when}, to stay under its size limit: raise "
@@ -53,4 +54,5 @@ def of_gap(holder: str, gap: Chunk) -> str:
 
 def of_damage(holder: str, hour: int) -> str:
     """Describe a damaged file."""
-    return f"the history on node {holder} is damaged for the hour from {_time(hour)}: lines may be missing"
+    start = format_time(hour)
+    return f"the history on node {holder} is damaged for the hour from {start}: lines may be missing"

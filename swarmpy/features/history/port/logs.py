@@ -6,7 +6,7 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequen
 from typing import Protocol
 
 from swarmpy.model.objects import HistoryPurge
-from swarmpy.model.streams.kept_logs import Chunk, Query, SearchReply, Source
+from swarmpy.model.streams.kept_logs import Chunk, Holding, Query, SearchReply, Source
 
 Containers = Mapping[str, Source | None]
 """By container ID, the task to record. None excludes a container for the rest of its life."""
@@ -34,6 +34,9 @@ class KeptLogs(Protocol):
 
     async def add_copies(self, chunks: Sequence[Chunk]) -> None:
         """Store another node's chunks."""
+
+    async def inventory(self) -> Mapping[int, Sequence[Holding]]:
+        """Sum up each hour's lines by node, except those that are about to be copied or to expire."""
 
     def search(self, query: Query) -> AsyncGenerator[SearchReply]:
         """Yield the replies to a search."""

@@ -1,0 +1,98 @@
+"""Which kept logs would be lost with a node, and the warnings that say so."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+
+from msgspec.structs import replace
+
+from swarmpy.features.history.plan.log_warnings import format_time
+from swarmpy.model.lifecycle import Availability, Role
+from swarmpy.model.objects import Node
+from swarmpy.model.streams.kept_logs import Copied, Holding
+from swarmpy.plan.nodes.status import is_reachable
+from swarmpy.state.cluster_state import ClusterState
+
+Inventory = Mapping[int, Sequence[Holding]]
+"""For each hour, what a node keeps of each node's lines."""
+
+
+def stays(node: Node | None) -> bool:
+    """Return whether the node is up, and is not drained as one that is about to leave would be."""
+    return node is not None and is_reachable(node) and node.view.availability != Availability.DRAIN.api_name
+
+
+def keeps_copies(node: Node | None) -> bool:
+    """Return whether the copies on this node can be relied on. Searches ignore those on a worker."""
+    return node is not None and stays(node) and node.view.role == Role.MANAGER.api_name
+
+
+def by_node(holdings: Iterable[Holding]) -> list[Holding]:
+    """Add up the holdings of each node."""
+    totals: dict[str, Holding] = {}
+    for holding in holdings:
+        total = totals.get(holding.node, replace(holding, lines=0))
+        totals[holding.node] = replace(
+            total,
+            lines=total.lines + holding.lines,
+            first=min(total.first, holding.first),
+            last=max(total.last, holding.last),
+            services=total.services | holding.services,
+            has_requests=total.has_requests or holding.has_requests,
+        )
+    return sorted(totals.values(), key=lambda total: total.node_name)
+
+
+def without_copied(inventory: Inventory, node_id: str, replies: Iterable[Copied]) -> list[Holding]:
+    """Return a node's holdings, less its own lines that managers have. Each line goes to only one of them."""
+    copied = Counter[tuple[str, int]]()
+    for reply in replies:
+        copied.update({(node_id, hour): lines for hour, lines in reply.hours})
+    return by_node(
+        replace(holding, lines=holding.lines - copied[holding.node, hour])
+        for hour, holdings in inventory.items()
+        for holding in holdings
+        if holding.lines > copied[holding.node, hour]
+    )
+
+
+def at_stake_in_drain(state: ClusterState, node_id: str, holdings: Iterable[Holding]) -> list[Holding]:
+    """Leave out the copies whose originals stay, since most drains are for maintenance."""
+    return [one for one in holdings if one.node == node_id or not stays(state.nodes.get(one.node))]
+
+
+def warnings(node_id: str, subject: str, holdings: Sequence[Holding]) -> Iterator[str]:
+    """Yield what would be lost with the node that `subject` names, and how to save it."""
+    for holding in holdings:
+        lines = "1 log line" if holding.lines == 1 else f"{holding.lines:,} log lines"
+        sources = sorted(holding.services)
+        if holding.has_requests:
+            sources.append("requests to routes")
+        what = f"({', '.join(sources)}; {format_time(holding.first)} to {format_time(holding.last)})"
+        if holding.node == node_id:
+            yield (
+                f"when {subject} leaves or is removed, the history loses {lines} {what}, because no "
+                "remaining manager reports a copy"
+            )
+        else:
+            yield (
+                f"only {subject} has a copy of {lines} of node {holding.node_name} {what}: once it is no "
+                f"manager, the history has them only while {holding.node_name} is in the cluster"
+            )
+    commands = []
+    if any(holding.services for holding in holdings):
+        commands.append("'swarmpy service logs -t --since 7d SERVICE >SERVICE.log 2>&1'")
+    if any(holding.has_requests for holding in holdings):
+        commands.append("'swarmpy route logs --since 7d >requests.log'")
+    if commands:
+        yield f"to save them first, run {' and '.join(commands)} on a manager"
+
+
+def of_absent(node: Node, copied_services: Collection[str]) -> str:
+    """Describe the history of a node that cannot be asked."""
+    kept = f"logs of {', '.join(sorted(copied_services))}" if copied_services else "none of its tasks' logs"
+    return (
+        f"node {node.hostname} is down, and the managers have copies of {kept}. Any other log history of it "
+        "is lost: 'swarmpy service logs --since 7d' can save that only while a node is up and in the cluster"
+    )
