@@ -1,6 +1,6 @@
 """A lab image of real PostgreSQL, assembled from Debian's installed files. Tests that use it are marked `postgres`.
 
-It has the server, psql, pg_isready, pg_amcheck and busybox, and follows the conventions of the official image: it
+It has the server, psql, pg_dump, pg_isready, pg_amcheck and busybox, and follows the conventions of the official image: it
 initializes an empty $PGDATA from POSTGRES_PASSWORD, POSTGRES_USER and POSTGRES_DB, trusts local connections, stops on
 SIGINT, and declares its volume and port.
 """
@@ -8,6 +8,7 @@ SIGINT, and declares its volume and port.
 from __future__ import annotations
 
 import io
+import os
 import subprocess
 import tarfile
 import tempfile
@@ -22,7 +23,7 @@ if TYPE_CHECKING:
 IMAGE = "registry:5000/postgres:1"
 DATA = "/var/lib/postgresql/data"
 
-_PROGRAMS = ("postgres", "initdb", "pg_ctl", "psql", "pg_isready", "pg_amcheck")
+_PROGRAMS = ("postgres", "initdb", "pg_ctl", "psql", "pg_dump", "pg_isready", "pg_amcheck")
 _MODULES = ("plpgsql", "dict_snowball", "amcheck")
 _USER_ID = 999
 
@@ -57,18 +58,18 @@ def installation() -> Path | None:
     return max(found, key=lambda path: float(path.name), default=None)
 
 
-def push(cluster: Cluster, node: str = "m1") -> str:
+def push(cluster: Cluster, node: str = "m1", reference: str = IMAGE, home: Path | None = None) -> str:
     """Build the image in a node's Engine, push it to the lab's registry, and return its reference."""
     with tempfile.NamedTemporaryFile(suffix=".tar") as file:
-        Path(file.name).write_bytes(archive(IMAGE))
+        Path(file.name).write_bytes(archive(reference, home))
         cluster.engine("load", "-i", file.name, node=node, seconds=300)
-    cluster.engine("push", "-q", IMAGE, node=node, seconds=300)
-    return IMAGE
+    cluster.engine("push", "-q", reference, node=node, seconds=300)
+    return reference
 
 
-def archive(reference: str) -> bytes:
-    """Return the image as input for `docker load`."""
-    home = installation()
+def archive(reference: str, home: Path | None = None) -> bytes:
+    """Return the image as input for `docker load`. `home` is a conda environment with another version."""
+    home = home or installation()
     assert home, "PostgreSQL is not installed: mark the test `postgres`"
     layer = io.BytesIO()
     with tarfile.open(fileobj=layer, mode="w", dereference=True) as tar:
@@ -87,8 +88,9 @@ def archive(reference: str) -> bytes:
 def _add_postgres(tar: tarfile.TarFile, home: Path) -> None:
     binaries = [home / "bin" / name for name in _PROGRAMS] + [home / f"lib/{name}.so" for name in _MODULES]
     linked = subprocess.check_output(["ldd", *binaries], text=True).split()
-    libraries = {word for word in linked if word.startswith("/") and not word.endswith(":")}
-    for path in (*binaries, *sorted(libraries), f"/usr/share/postgresql/{home.name}"):
+    libraries = {os.path.normpath(word) for word in linked if word.startswith("/") and not word.endswith(":")}
+    share = home / "share" if (home / "share").exists() else f"/usr/share/postgresql/{home.name}"
+    for path in (*binaries, *sorted(libraries), share):
         tar.add(path)
     for zone in ("UTC", "GMT"):
         tar.add(f"/usr/share/zoneinfo/{zone}")
