@@ -146,7 +146,7 @@ class Registries(Protocol):
     """Image registries. `auth` is an X-Registry-Auth value or ""."""
 
     async def look_up(self, name: str, auth: str) -> TagLookup:
-        """Ask about NAME:TAG with a HEAD request."""
+        """Ask about NAME:TAG, in a way that Docker Hub does not count as a pull."""
 
     async def describe(self, reference: str, auth: str) -> tuple[str, list[dict[str, str]]] | None:
         """Return an image's digest and platforms, or None if there is no answer."""

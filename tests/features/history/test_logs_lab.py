@@ -235,6 +235,7 @@ def test_removing_two_of_three_managers_names_the_history_that_is_lost(managers:
         start(cluster, f"on-{name}", r"printf '\033[31merror\033[0m: card\n'; exec sleep 1000", node=name)
     for name in leaving:
         cluster.wait_running(f"on-{name}", 1)
+    wait_until(lambda: all(map(is_kept, leaving)), 20, "the lines are recorded")
     drain = ("node", "update", "--availability", "drain")
     assert "log line" not in said(*drain, "m2")
     wait_until(lambda: "1 log line of node m2 (on-m2; " in said(*drain, holder), 20, "the copy is named")
@@ -251,5 +252,5 @@ def test_removing_two_of_three_managers_names_the_history_that_is_lost(managers:
         wait_until(lambda name=name: cluster.nodes(last)[name]["Status"] == "Down", 60, "it is down")
         removed = said("node", "rm", name)
         loss = f"loses 1 log line (on-{name}; "
-        assert {loss in demoted, loss in left, "copies of none" in removed} == {not is_kept(name)}
+        assert {loss in demoted, loss in left, "services: none" in removed} == {not is_kept(name)}
     assert not is_kept("m2")

@@ -91,8 +91,8 @@ def warnings(node_id: str, subject: str, holdings: Sequence[Holding]) -> Iterato
 
 def of_absent(node: Node, copied_services: Collection[str]) -> str:
     """Describe the history of a node that cannot be asked."""
-    kept = f"logs of {', '.join(sorted(copied_services))}" if copied_services else "none of its tasks' logs"
     return (
-        f"node {node.hostname} is down, and the managers have copies of {kept}. Any other log history of it "
-        "is lost: 'swarmpy service logs --since 7d' can save that only while a node is up and in the cluster"
+        f"node {node.hostname} is down, so only the managers' copies of its log history remain (services: "
+        f"{', '.join(sorted(copied_services)) or 'none'}). If it has not left or been removed yet, start it "
+        "to save the rest with 'swarmpy service logs --since 7d SERVICE'"
     )
