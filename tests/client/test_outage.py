@@ -72,6 +72,7 @@ WAITS = {
 }
 """Each command's wait, and the replies that end it."""
 OTHER_SLEEPS = {
+    "cli/commands/node/log_loss.py": "pauses once, so that a person can interrupt",
     "cli/commands/swarm/start_daemon.py": "waits for a daemon that it has started",
     "cli/commands/system/install.py": "waits for a daemon that it has started",
     "cli/commands/system/stats.py": "refreshes a display",
