@@ -11,10 +11,16 @@ from swarmpy.cli.parser.definitions import Command, CommandGroup, Flag
 from swarmpy.cli.parser.values import BOOL, STRING
 
 GROUPS = {
-    "address": ("Keep the address that visitors use on a live node", "swarmpy.features.addresses.cli.table"),
+    "address": (
+        "Keep a floating IP or DNS name pointing to live nodes",
+        "swarmpy.features.addresses.cli.table",
+    ),
     "config": ("Manage configs", "swarmpy.cli.commands.secrets_configs.table:CONFIG"),
     "context": ("Remember clusters and switch between them", "swarmpy.cli.commands.contexts.table"),
-    "grant": ("Manage what the deployers of a stack may use", "swarmpy.features.users.cli.grants_table"),
+    "grant": (
+        "Manage what a stack's deployers may use, such as ports",
+        "swarmpy.features.users.cli.grants_table",
+    ),
     "image": ("Distribute images without a registry", "swarmpy.features.images.cli.table"),
     "network": ("Manage networks", "swarmpy.cli.commands.network.table"),
     "net": ("Troubleshoot overlay networks", "swarmpy.cli.commands.network.doctor_table"),
@@ -58,7 +64,7 @@ TOP_LEVEL = {
     "events": ("Stream the events of the whole cluster", "swarmpy.cli.commands.system.table"),
     "version": ("Show the versions of the client, daemon and nodes", "swarmpy.cli.commands.system.table"),
     "explain": (
-        "Explain the state of a service, or what has happened",
+        "Explain the state of a service, or show a timeline of events",
         "swarmpy.cli.commands.system.table",
     ),
     "stats": ("Display live or past resource usage on all nodes", "swarmpy.cli.commands.system.table"),
@@ -81,7 +87,7 @@ TOP_LEVEL = {
     "uninstall": ("Remove the systemd service; volumes are kept", "swarmpy.cli.commands.system.table"),
     "daemon": ("Run the node daemon", "swarmpy.cli.commands.system.table"),
     "lab": ("Run a test cluster on this host", "swarmpy.cli.commands.system.table"),
-    "sim": ("Run the simulator", "swarmpy.cli.commands.system.table"),
+    "sim": ("Simulate a cluster and inject faults", "swarmpy.cli.commands.system.table"),
     "ssh-relay": (
         "Connect an ssh session to the daemon (run by -H ssh://)",
         "swarmpy.cli.commands.system.table",

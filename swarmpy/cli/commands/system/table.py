@@ -147,7 +147,7 @@ GROUP = CommandGroup(
         ),
         Command(
             "sim",
-            "Run the simulator",
+            "Simulate a cluster and inject faults",
             "swarmpy.cli.commands.system.delegate:sim",
             args="[OPTIONS]",
             count=(0, -1),

@@ -11,7 +11,7 @@ _DETACH = Flag("detach", BOOL, "Exit without waiting for the address to lead to 
 
 GROUP = CommandGroup(
     "address",
-    "Keep the address that visitors use on a live node",
+    "Keep a floating IP or DNS name pointing to live nodes",
     (
         Command(
             "add",

@@ -10,7 +10,7 @@ _ARGS = "STACK GRANT [GRANT...]"
 
 GROUP = CommandGroup(
     "grant",
-    "Manage what the deployers of a stack may use",
+    "Manage what a stack's deployers may use, such as ports",
     (
         Command(
             "add",
