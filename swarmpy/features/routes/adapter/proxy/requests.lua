@@ -57,7 +57,7 @@ local function read_peers(peers)
     if file then
       local text = file:read(MAX_SOCKET_LIST)
       file:close()
-      if not text or #text == MAX_SOCKET_LIST then
+      if not text or text:len() == MAX_SOCKET_LIST then
         return false
       end
       text:gsub("\n *%d+: %x+:%x+ (%x%x%x%x%x%x%x%x)%x*:(%x+) 01 ", function(word, port)
