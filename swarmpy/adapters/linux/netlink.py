@@ -44,6 +44,8 @@ _NLMSGERR_ATTR_MSG = 1
 _BATCH_SIZE = 200
 """Messages per `send`. Their ACKs fit the receive buffer even if it could not be enlarged."""
 _RECEIVE_BUFFER = 4 << 20
+_READ_SIZE = 120 << 10
+"""The kernel splits a dump into datagrams of 32 KiB. From 128 KiB, malloc would map memory for each read."""
 _TIMEOUT = 10.0
 """Seconds. Replies are already queued when `send` returns, so this expires only if something is broken."""
 _DUMP_ATTEMPTS = 20
@@ -161,9 +163,8 @@ class Netlink:
     """
 
     def __init__(self, family: int = ROUTE) -> None:
-        self._socket = open_socket(family)
+        self._socket = open_socket(family, socket.SOCK_NONBLOCK)
         self._sequence = 0
-        self._socket.settimeout(_TIMEOUT)
         self._socket.setsockopt(SOL_NETLINK, _CAP_ACK, 1)
         self._socket.setsockopt(SOL_NETLINK, _EXT_ACK, 1)
         try:
@@ -282,6 +283,10 @@ class Netlink:
 
     def _receive(self) -> Iterator[tuple[int, int, int, bytes]]:
         try:
-            return iter_messages(self._socket.recv(1 << 20))
+            try:
+                return iter_messages(self._socket.recv(_READ_SIZE))
+            except BlockingIOError:
+                self._socket.settimeout(_TIMEOUT)  # only now, because it adds a poll to every call
+                return iter_messages(self._socket.recv(_READ_SIZE))
         except OSError as error:  # ENOBUFS if a reply was dropped; a socket timeout has no errno
             raise NetlinkError(error.errno or errno.ETIMEDOUT, "read a netlink reply") from None

@@ -10,7 +10,6 @@ import ipaddress
 import logging
 import os
 from collections.abc import Callable, Mapping
-from dataclasses import replace
 from weakref import WeakValueDictionary
 
 from swarmpy.adapters.linux import conntrack
@@ -29,7 +28,6 @@ from swarmpy.ports import MeshPort, MeshTable, NetworkError, Return, SandboxTabl
 _KnownServices = Mapping[str, VirtualService | None]
 """The installed services by VIP. The value is None if only the VIP is known."""
 _TABLE = balancer_rules.TABLE.split()[1]
-_MAX_CACHED = 4096
 _PROBE_TABLE = SandboxTable(
     services=(
         VirtualService("192.0.2.1", ("192.0.2.2", "192.0.2.3")),
@@ -65,8 +63,7 @@ class NftBalancer:
     def __init__(self, run: Callable[[str], object] = libnftables.run) -> None:
         self._run = run
         self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
-        self._fingerprints: dict[str, fingerprint.Fingerprint] = {}
-        """By sandbox. Avoids reading an unchanged ruleset; checked against the kernel before use."""
+        self._fingerprints = fingerprint.FingerprintCache(_TABLE, balancer_rules.MAPS)
         self._cache = ObservationCache()
 
     async def probe(self) -> bool:
@@ -117,14 +114,15 @@ class NftBalancer:
         async with self._locks.setdefault(sandbox, asyncio.Lock()):
             if await asyncio.to_thread(os.path.exists, sandbox):
                 await worker_thread.run(f"the load balancer in {sandbox}", run_in_netns, sandbox, self._clear)
-            self._fingerprints.pop(sandbox, None)
+            self._fingerprints.forget(sandbox)
 
     def _apply(self, sandbox: str, table: SandboxTable, before: SandboxTable | None) -> str:
         policy_routing.validate_returns(table.returns, balancer_rules.MAX_ZONE)
         label = balancer_rules.digest(table)
-        current = self._read_fingerprint(sandbox)
-        known = _known_services(current, before)
-        if known is not None and _only_services_changed(current, table, before):
+        current = self._fingerprints.read(sandbox)
+        installed = before if before and balancer_rules.digest(before) == current.label else None
+        known = _known_services(current, installed)
+        if known is not None and installed and installed != table and installed.has_settings_of(table):
             written = self._update_services(sandbox, table, current, known)
         else:
             conntrack.keep_half_closed()
@@ -133,9 +131,7 @@ class NftBalancer:
                     _delete_stale_flows(table, None)
                 return label
             written = self._update_all(sandbox, table, current, known)
-        if len(self._fingerprints) >= _MAX_CACHED:
-            self._fingerprints.clear()  # most entries are for sandboxes that ended without `clear`
-        self._fingerprints[sandbox] = written
+        self._fingerprints.store(sandbox, written)
         return label
 
     def _update_services(
@@ -144,9 +140,11 @@ class NftBalancer:
         """Update only the services' chains. `observe` still finds any drift of the return path."""
         commands = current.delete_commands(balancer_rules.TABLE)
         commands += balancer_rules.render_diff(table, None, sandbox, known, rewrite_returns=False)
-        chains = [chain for chain in current.chains if not balancer_rules.vip_of(chain)]
-        chains += [balancer_rules.chain_of(service.vip) for service in table.services]
-        result = fingerprint.Fingerprint(tuple(chains), balancer_rules.digest(table), current.env_digest)
+        chains = current.chains
+        if known.keys() != {service.vip for service in table.services}:
+            chains = tuple(chain for chain in chains if not balancer_rules.vip_of(chain))
+            chains += tuple(balancer_rules.chain_of(service.vip) for service in table.services)
+        result = fingerprint.Fingerprint(chains, balancer_rules.digest(table), current.env_digest)
         written = fingerprint.update(_TABLE, commands, result, self._run)
         _delete_stale_flows(table, known)
         return written
@@ -174,15 +172,9 @@ class NftBalancer:
         _delete_stale_flows(table, known)
         return written
 
-    def _read_fingerprint(self, sandbox: str) -> fingerprint.Fingerprint:
-        return fingerprint.read(_TABLE, balancer_rules.MAPS, self._fingerprints.get(sandbox))
-
     def _observe(self, sandbox: str) -> str:
         checkpoints = self._cache.checkpoints(sandbox)
-        current = self._read_fingerprint(sandbox)
-        if current.provisional:
-            current = fingerprint.finalize(_TABLE, balancer_rules.MAPS, current)
-            self._fingerprints[sandbox] = current
+        current = self._fingerprints.read(sandbox, final=True)
         label = current.label if current.env_digest == _routing_digest() else ""
         self._cache.store(sandbox, checkpoints, label)
         return label
@@ -197,22 +189,13 @@ def _routing_digest() -> str:
     return fingerprint.digest(policy_routing.environment())
 
 
-def _known_services(current: fingerprint.Fingerprint, before: SandboxTable | None) -> _KnownServices | None:
-    """Return the installed services, or None if the ruleset must be replaced."""
+def _known_services(current: fingerprint.Fingerprint, table: SandboxTable | None) -> _KnownServices | None:
+    """Return the installed services, or None if the ruleset must be replaced. `table` is its source."""
     if not current.label or balancer_rules.IPVS_MARK_CHAIN in current.chains:
         return None
-    if before is not None and balancer_rules.digest(before) == current.label:
-        return {service.vip: service for service in before.services}
+    if table is not None:
+        return {service.vip: service for service in table.services}
     return {vip: None for vip in map(balancer_rules.vip_of, current.chains) if vip}
-
-
-def _only_services_changed(
-    current: fingerprint.Fingerprint, table: SandboxTable, before: SandboxTable | None
-) -> bool:
-    """Return whether `before` is installed, and differs from `table` in its services and nothing else."""
-    if before is None or before == table or balancer_rules.digest(before) != current.label:
-        return False
-    return replace(before, services=table.services) == table
 
 
 def _has_return_rules(current: fingerprint.Fingerprint, table: SandboxTable) -> bool:
@@ -222,15 +205,16 @@ def _has_return_rules(current: fingerprint.Fingerprint, table: SandboxTable) -> 
 
 
 def _delete_stale_flows(table: SandboxTable, known: _KnownServices | None) -> None:
-    """Delete flows that go to no current backend, for services that are new, removed or have lost
-    backends.
+    """Delete flows that go to no current backend, for services that are new, removed or have lost backends.
+
+    That scans the flows of all namespaces. A service's first backend needs no scan: rejections leave no flow.
     """
     desired: dict[str, tuple[str, ...]] = {service.vip: service.backends for service in table.services}
     current = {vip: service.backends for vip, service in (known or {}).items() if service}
     changed = {
         vip: backends
         for vip, backends in desired.items()
-        if current.get(vip) != backends and not set(current.get(vip) or ("",)) <= set(backends)
+        if vip not in current or (current[vip] != backends and not set(current[vip]) <= set(backends))
     }
     changed.update({vip: () for vip in known or () if vip not in desired})
     if changed:
@@ -245,4 +229,4 @@ def _delete_stale_flows(table: SandboxTable, known: _KnownServices | None) -> No
 
 def _normalize(address: str) -> str:
     """Return the canonical form of an address, as in `Flow`. An IPv6 address has many spellings."""
-    return str(ipaddress.ip_address(address))
+    return str(ipaddress.ip_address(address)) if ":" in address else address

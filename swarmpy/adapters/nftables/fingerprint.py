@@ -6,7 +6,7 @@ so any removal, addition or replacement changes the structure. Each transaction 
 update interrupted by a crash leaves none. Nothing is stored outside the kernel.
 
 Netlink replies are hashed unparsed, because parsing a thousand services would take 100 ms. While the ruleset
-generation is still the one that the marker created, the table is not read at all. An incremental update,
+generation is the one at which the marker last matched, the table is not read at all. An incremental update,
 which every container repeats, includes a provisional marker in its own transaction. That records the
 generation instead of the structure, so any ruleset change in the namespace invalidates it until it is
 finalized.
@@ -34,6 +34,7 @@ _INET = struct.pack("=BBH", 1, 0, 0)
 _MISSING = (errno.ENOENT,)
 _MARKER_PREFIX, _PROVISIONAL_TAG = "seal_", "now"
 _HEADER_SIZE = len(_INET)
+_MAX_CACHED = 4096
 _CHAIN_PADDING, _RULE_PADDING = netlink.attribute(9, b""), netlink.attribute(8, b"")
 """Where unaligned access is slow, the kernel inserts these, depending on a reply's position in the dump."""
 
@@ -52,7 +53,7 @@ class Fingerprint:
     markers: tuple[str, ...] = ()
     """Names of the marker chains, oldest first."""
     generation: int = 0
-    """Ruleset generation right after the marker was written; 0 if unknown."""
+    """A ruleset generation at which the marker matched; 0 if unknown."""
     provisional: bool = False
     """Whether the marker is provisional and still has to be followed by a full one."""
 
@@ -69,7 +70,7 @@ def digest(value: object) -> str:
 def read(table: str, maps: Sequence[str], cached: Fingerprint | None = None) -> Fingerprint:
     """Read the fingerprint of an inet table in the calling thread's namespace.
 
-    `maps` names the table's maps and sets. `cached` is the last result of `write` or `update`. It
+    `maps` names the table's maps and sets. `cached` is the last result of `read`, `write` or `update`. It
     is reused if the ruleset generation is unchanged and its marker exists.
     """
     with Netlink(netlink.NETFILTER) as nl:
@@ -82,7 +83,7 @@ def read(table: str, maps: Sequence[str], cached: Fingerprint | None = None) -> 
     for marker in markers:
         match marker.split("_"):
             case [_, label, stored, env_digest] if stored == structure:
-                return Fingerprint(chains, label, env_digest, markers)
+                return Fingerprint(chains, label, env_digest, markers, generation)
             case [_, label, stored, env_digest] if stored == f"{_PROVISIONAL_TAG}{generation}":
                 return Fingerprint(chains, label, env_digest, markers, generation, provisional=True)
     return Fingerprint(chains, markers=markers)
@@ -123,6 +124,33 @@ def update(
 def finalize(table: str, maps: Sequence[str], current: Fingerprint) -> Fingerprint:
     """Follow a provisional marker with a full one, unless the ruleset has changed since it was read."""
     return write(table, maps, current.label, current.env_digest, expected_generation=current.generation)
+
+
+class FingerprintCache:
+    """The last fingerprint of one table in each sandbox, so that an unchanged ruleset is read only once."""
+
+    def __init__(self, table: str, maps: Sequence[str]) -> None:
+        self._table = table
+        self._maps = maps
+        self._entries: dict[str, Fingerprint] = {}
+
+    def read(self, sandbox: str, *, final: bool = False) -> Fingerprint:
+        """Read the fingerprint, in the sandbox's namespace. With `final`, finalize a provisional one."""
+        found = read(self._table, self._maps, self._entries.get(sandbox))
+        if final and found.provisional:
+            found = finalize(self._table, self._maps, found)
+        self.store(sandbox, found)
+        return found
+
+    def store(self, sandbox: str, found: Fingerprint) -> None:
+        """Remember the result of `write` or `update`."""
+        if len(self._entries) >= _MAX_CACHED:
+            self._entries.clear()  # most entries are for sandboxes that have ended
+        self._entries[sandbox] = found
+
+    def forget(self, sandbox: str) -> None:
+        """Drop the sandbox's entry, if it has one."""
+        self._entries.pop(sandbox, None)
 
 
 def _generation(nl: Netlink) -> int:

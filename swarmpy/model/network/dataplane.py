@@ -7,7 +7,7 @@ strings without a prefix length unless described as CIDR. A *sandbox* is the pat
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 
 @dataclass(frozen=True, slots=True)
@@ -140,6 +140,10 @@ class SandboxTable:
     ingress_address6: str = ""
     ingress_peers: tuple[str, ...] = ()
     dns: DnsPath | None = None
+
+    def has_settings_of(self, other: SandboxTable) -> bool:
+        """Return whether the two differ in nothing but their services."""
+        return replace(self, services=other.services) == other
 
 
 @dataclass(frozen=True, slots=True)

@@ -120,7 +120,7 @@ def on_link_subnets(table: NetworkTable, addresses: Collection[str]) -> tuple[st
 class _Backends(NamedTuple):
     """The endpoints that get a service's new connections. Those that are not `serving` get `percent`."""
 
-    endpoints: Sequence[Endpoint] = ()
+    endpoints: tuple[Endpoint, ...] = ()
     percent: int = 0
 
     def split(self, addresses: Callable[[Endpoint], Iterable[str]]) -> _Split:
@@ -146,7 +146,7 @@ def _backends(services: Iterable[ServiceEntry], endpoints: Iterable[Endpoint]) -
     for endpoint in endpoints:
         if endpoint.serving or (endpoint.canary and shares.get(endpoint.service_id)):
             found.setdefault(endpoint.service_id, []).append(endpoint)
-    return {key: _Backends(items, shares.get(key, 0)) for key, items in found.items()}
+    return {key: _Backends(tuple(items), shares.get(key, 0)) for key, items in found.items()}
 
 
 def _same_family(address: str, others: Iterable[str]) -> tuple[str, ...]:
@@ -158,12 +158,22 @@ def _services(
     services: tuple[ServiceEntry, ...], endpoints: tuple[Endpoint, ...]
 ) -> tuple[VirtualService, ...]:
     backends = _backends(services, endpoints)
-
-    def virtual_service(entry: ServiceEntry, vip: str) -> VirtualService:
+    result: list[VirtualService] = []
+    for entry in services:
         found = backends.get(entry.id, _Backends())
-        return VirtualService(vip, *found.split(lambda one: _same_family(vip, one.addresses)))
+        build = _cached_service if len(found.endpoints) <= _MAX_CACHED_BACKENDS else _virtual_service
+        result += (build(vip, found) for vip in entry.vips)
+    return tuple(result)
 
-    return tuple(virtual_service(entry, vip) for entry in services for vip in entry.vips)
+
+def _virtual_service(vip: str, backends: _Backends) -> VirtualService:
+    return VirtualService(vip, *backends.split(lambda one: _same_family(vip, one.addresses)))
+
+
+_cached_service = lru_cache(maxsize=512)(_virtual_service)
+"""Most services outlast a version of their table, and identical objects compare quickly."""
+_MAX_CACHED_BACKENDS = 32
+"""Bounds the memory of outdated entries."""
 
 
 class Difference(Enum):
@@ -190,6 +200,16 @@ def _backends_by_port(mesh: MeshTable) -> dict[Hashable, Collection[Hashable]]:
         backends: Collection[Hashable] = port.backend_ports().items() if port.elsewhere else port.backends
         found[replace(port, backends=(), elsewhere=())] = backends
     return found
+
+
+def _compare_services(current: Sequence[VirtualService], desired: Sequence[VirtualService]) -> Difference:
+    if len(current) != len(desired):
+        return Difference.OTHER
+    pairs = [(old, new) for old, new in zip(current, desired, strict=True) if old is not new]
+    return _compare(
+        {(old.vip, old.canaries, old.percent): old.backends for old, _ in pairs},
+        {(new.vip, new.canaries, new.percent): new.backends for _, new in pairs},
+    )
 
 
 def _compare(
@@ -271,14 +291,11 @@ class SandboxTables:
 
     def difference(self, current: SandboxTable | None, desired: SandboxTable) -> Difference:
         """Compare a sandbox's table with the desired one, which must come from this instance."""
-        if current is None or replace(current, services=desired.services) != desired:
+        if current is None or not current.has_settings_of(desired):
             return Difference.OTHER
         cache_key = id(current.services), id(desired.services)  # many containers share these tuples
         if cache_key not in self._differences:
-            self._differences[cache_key] = _compare(
-                {(one.vip, one.canaries, one.percent): one.backends for one in current.services},
-                {(one.vip, one.canaries, one.percent): one.backends for one in desired.services},
-            )
+            self._differences[cache_key] = _compare_services(current.services, desired.services)
         return self._differences[cache_key]
 
     def _cached_services(self, tables: Sequence[NetworkTable]) -> tuple[VirtualService, ...]:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Set
 from dataclasses import dataclass, field
+from functools import cached_property
 
 from swarmpy.model.network.dataplane import Link, MeshTable, Neighbor, ObservedLink, SandboxTable
 from swarmpy.model.network.tables import NetworkTable
@@ -24,7 +25,7 @@ from swarmpy.plan.agent.network.local_tables import (
 )
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class NetworkState:
     """The planner's input.
 
@@ -59,6 +60,11 @@ class NetworkState:
     defer_additions: bool = False
     defer_first_backends: bool = False
     ready: frozenset[str] = frozenset()
+
+    @cached_property
+    def comparisons(self) -> tuple[tuple[str, SandboxTable, Difference], ...]:
+        """Each sandbox's path and desired table, and how its programmed table differs."""
+        return tuple(_compare_sandboxes(self))
 
 
 # ---- actions
@@ -170,14 +176,12 @@ def plan(state: NetworkState) -> tuple[Action, ...]:
 
 def ready_sandboxes(state: NetworkState) -> frozenset[str]:
     """Return the paths of the sandboxes that are programmed sufficiently for their containers."""
-    return frozenset(
-        path for path, _, difference in _compare_sandboxes(state) if difference is not Difference.OTHER
-    )
+    return frozenset(path for path, _, difference in state.comparisons if difference is not Difference.OTHER)
 
 
 def lacks_first_backends(state: NetworkState) -> bool:
     """Return whether some sandbox needs an update that `defer_first_backends` postpones."""
-    return any(difference is Difference.FIRST_BACKENDS for _, _, difference in _compare_sandboxes(state))
+    return any(difference is Difference.FIRST_BACKENDS for _, _, difference in state.comparisons)
 
 
 # ---------------------------------------------------------------- diffing
@@ -208,7 +212,6 @@ def _diff_forwarding(
 
 
 def _compare_sandboxes(state: NetworkState) -> Iterable[tuple[str, SandboxTable, Difference]]:
-    """Yield each sandbox's path and desired table, and how its programmed table differs."""
     desired = SandboxTables(state.tables)
     for task_id, path in sorted(state.sandboxes.items()):
         table = desired.table(task_id)
@@ -224,7 +227,7 @@ def _balancer_actions(state: NetworkState) -> tuple[list[Action], list[Action]]:
     """Return the urgent load balancer updates, and those that only add backends to reachable services."""
     urgent: list[Action] = []
     later: list[Action] = []
-    for path, table, difference in _compare_sandboxes(state):
+    for path, table, difference in state.comparisons:
         action = ProgramBalancer(path, table, state.programmed.get(path))
         match difference:
             case Difference.OTHER:
