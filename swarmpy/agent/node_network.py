@@ -119,4 +119,4 @@ class NodeNetwork:
         self.host_ports.containers_polled()
         self.reconciler.wake_up()
         if self.reconciler.tables:  # otherwise the periodic poll of standalone containers is enough
-            self.attachments.wake_up()
+            self.attachments.wake_up_if_used()

@@ -82,7 +82,17 @@ class AttachmentManager:
             self._networks.used = None
         for event in self._table_waiters:
             event.set()
-        self.wake_up()
+        self.wake_up_if_used()
+
+    def wake_up_if_used(self) -> None:
+        """Request a poll, unless the Engine and the tables agree that the node has no standalone container.
+
+        Each poll lists all containers on cluster networks, and every task's start would cause several.
+        """
+        used = self._networks.used
+        registered = p.local_endpoints(self._reconciler.tables, self._node_id)
+        if used is None or used or self._missing_since or any(registered):
+            self.wake_up()
 
     def wake_up(self) -> None:
         """Request a poll of the Engine."""

@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Iterable
 from dataclasses import replace
 from itertools import pairwise
+from unittest.mock import patch
 
 import msgspec
 import pytest
@@ -335,5 +336,29 @@ def test_rejected_attachment_keeps_other_networks() -> None:
         assert set(rig.dockerd.find(made).networks) == {"back"}
         assert veth_count(rig, "back") == 1
         assert [network.network_id for network in managers.standalones["g1"].networks] == ["back"]
+
+    rig.run(scenario)
+
+
+def test_tasks_and_tables_cause_no_polls_without_standalone_containers() -> None:
+    rig = AgentRig(with_libnetwork=True)
+    delta = compute_delta(None, FakeManagers(rig).table("back"))
+
+    async def send_table(*, full: bool) -> None:
+        rig.leader.seq += 1
+        await rig.leader.send(m.NetworkUpdates(seq=rig.leader.seq, full=full, deltas=(delta,)))
+        await asyncio.sleep(0.5)
+
+    async def scenario() -> None:
+        await rig.boot()
+        await rig.wait_until(lambda: rig.leader.channel is not None)
+        await send_table(full=True)
+        listing = SimEngine.connected_containers
+        with patch.object(SimEngine, "connected_containers", autospec=True, side_effect=listing) as polls:
+            for number in range(10):
+                await rig.leader.assign(make_task(f"t{number}"))
+                await send_table(full=False)
+        assert rig.dockerd.containers
+        assert polls.call_count == 0
 
     rig.run(scenario)

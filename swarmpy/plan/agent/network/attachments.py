@@ -104,7 +104,7 @@ def _split(text: str) -> tuple[str, ...]:
 
 def plan(now: float, state: AttachmentState) -> AttachmentPlan:
     """Return the attachments to register and release. Call only after the leader has sent all tables."""
-    registered = {(endpoint.id, network_id): endpoint for network_id, endpoint in _local_endpoints(state)}
+    registered = {(one.id, key): one for key, one in local_endpoints(state.tables, state.node_id)}
     observed = {
         (standalone.id, attachment.network_id): standalone
         for standalone in state.standalones
@@ -133,11 +133,11 @@ def plan(now: float, state: AttachmentState) -> AttachmentPlan:
     )
 
 
-def _local_endpoints(state: AttachmentState) -> Iterable[tuple[str, Endpoint]]:
+def local_endpoints(tables: Mapping[str, NetworkTable], node_id: str) -> Iterable[tuple[str, Endpoint]]:
     """Yield (network ID, endpoint) for this node's standalone containers in the tables."""
-    for network_id, table in state.tables.items():
+    for network_id, table in tables.items():
         for endpoint in table.endpoints:
-            if endpoint.node_id == state.node_id and not endpoint.service_id:
+            if endpoint.node_id == node_id and not endpoint.service_id:
                 yield network_id, endpoint
 
 
