@@ -14,15 +14,19 @@ import threading
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import ExitStack
+from itertools import pairwise
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 
 from swarmpy.adapters.ipvs import IpvsBalancer
 from swarmpy.adapters.ipvs.fwmark_nftables import NftMarker
+from swarmpy.adapters.linux import conntrack
 from swarmpy.adapters.linux.connections import KernelConnections
+from swarmpy.adapters.linux.netlink import Netlink
 from swarmpy.adapters.linux.netns import run_in_netns, run_in_new_netns
-from swarmpy.adapters.nftables import NftBalancer, libnftables
+from swarmpy.adapters.nftables import NftBalancer, fingerprint, libnftables
 from swarmpy.ports import Balancer, NetworkError, SandboxTable, VirtualService
 from tests.contracts.netlab import (
     Lab,
@@ -275,6 +279,21 @@ async def test_udp_flow_older_than_service_reaches_it(balancer: Balancer, lab: L
         await balancer.apply(lab.client, both, other)
         made.send(b"x")
         assert made.recv(100).decode().split()[0] == BACKENDS[0]
+
+
+async def test_refused_udp_flow_reaches_the_first_backend_without_a_scan(
+    balancer: Balancer, lab: Lab
+) -> None:
+    await balancer.apply(lab.client, table(), None)
+    with udp_socket(lab.client, VIP, 80) as flow:
+        with pytest.raises((ConnectionRefusedError, PermissionError)):
+            flow.send(b"x")
+        with patch.object(conntrack, "delete_flows", wraps=conntrack.delete_flows) as scans:
+            await balancer.apply(lab.client, table(BACKENDS[0]), table())
+        flow.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)  # clears the refusal
+        flow.send(b"x")
+        assert flow.recv(100).decode().split()[0] == BACKENDS[0]
+    assert not scans.called
 
 
 @pytest.mark.parametrize("vip", [VIP, VIP6])
@@ -547,6 +566,47 @@ async def test_update_among_1000_services_is_incremental(lab: Lab) -> None:
         assert "10.52.0.0" not in shown
     finally:
         await balancer.clear(lab.client)
+
+
+async def test_10_and_100_services_need_the_same_transactions(balancer: Balancer, lab: Lab) -> None:
+    """Every container on the network repeats each update."""
+
+    async def cost(wanted: SandboxTable, before: SandboxTable | None) -> tuple[int, int]:
+        """Return the numbers of nftables transactions and of netlink datagrams read."""
+        with (
+            patch.object(libnftables, "_check_socket", wraps=libnftables._check_socket) as transactions,
+            patch.object(Netlink, "_receive", autospec=True, side_effect=Netlink._receive) as replies,
+        ):
+            await balancer.apply(space, wanted, before)
+        return transactions.call_count, replies.call_count
+
+    costs = {}
+    for count in (10, 100):
+        space = lab.space(f"s{count}")
+        others = [VirtualService(f"10.51.0.{number}", BACKENDS[:1]) for number in range(1, count)]
+        steps = [(), table().services, table(*BACKENDS).services, table(BACKENDS[0]).services, ()]
+        tables = [SandboxTable((*services, *others)) for services in steps]
+        assert (await cost(tables[0], None))[0] <= 2, "the rules, and their fingerprint"
+        costs[count] = [await cost(wanted, before) for before, wanted in pairwise(tables)]
+        await balancer.clear(space)
+    assert costs[10] == costs[100]
+    assert all(transactions <= 1 for transactions, _ in costs[100])
+
+
+def test_an_unchanged_ruleset_is_read_once_after_a_foreign_change() -> None:
+    """The DNS rules and the Engine's follow ours in every container."""
+    marker, wanted = NftMarker(), table(*BACKENDS)
+
+    def steps():
+        marker.write("", wanted, {VIP: 1}, marker.read(""))
+        libnftables.run("table ip other {}\n")
+        with patch.object(fingerprint, "_read_structure", wraps=fingerprint._read_structure) as reads:
+            assert {marker.read("").label for _ in range(5)} == {marker.label(wanted)}
+        assert reads.call_count == 1
+        libnftables.run("flush map inet swarmpy vip4\n")
+        assert marker.read("").label == ""
+
+    run_in_new_netns(steps)
 
 
 def test_waiting_for_rule_release_does_not_hold_the_lock(monkeypatch: pytest.MonkeyPatch) -> None:

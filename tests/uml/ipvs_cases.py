@@ -183,6 +183,7 @@ async def test_drift_is_detected_and_repaired(balancer: IpvsBalancer, lab: Lab) 
     run_in_netns(lab.client, tables, "-t", "mangle", "-A", "INPUT", "-j", "ACCEPT")
     assert await balancer.observe(lab.client) == print_of, "others' own rules do not matter"
     for what, damage in (DAMAGE | (NFT_DAMAGE if by_nftables() else IPT_DAMAGE)).items():
+        assert await balancer.observe(lab.client) == print_of  # fills the cache, which must not hide it
         run_in_netns(lab.client, damage)
         assert await balancer.observe(lab.client) != print_of, what
         assert await balancer.apply(lab.client, wanted, wanted) == print_of, what

@@ -17,11 +17,12 @@ from typing import TypeVar
 from weakref import WeakValueDictionary
 
 from swarmpy.adapters.ipvs import diff, kernel
-from swarmpy.adapters.ipvs.fwmark import PacketMarker
+from swarmpy.adapters.ipvs.fwmark import MarkState, PacketMarker
 from swarmpy.adapters.ipvs.fwmark_iptables import IptablesMarker
 from swarmpy.adapters.ipvs.fwmark_nftables import NftMarker
 from swarmpy.adapters.linux import conntrack
 from swarmpy.adapters.linux.netns import run_in_netns, run_in_new_netns
+from swarmpy.adapters.nftables.monitor import ObservationCache
 from swarmpy.ports import NetworkError, SandboxTable, VirtualService
 
 T = TypeVar("T")
@@ -40,6 +41,8 @@ class IpvsBalancer:
         self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         self._applied: dict[str, SandboxTable] = {}
         """The table of each sandbox's last update, if that was completed."""
+        self._routing = ObservationCache()
+        """The sandboxes whose rules and routes were intact, until they change. IPVS reports no changes."""
 
     async def probe(self) -> bool:
         """Return whether IPVS works, by testing it in a temporary namespace. A failure is logged."""
@@ -100,11 +103,13 @@ class IpvsBalancer:
         current = marker.read(sandbox, vips_only=bool(unchanged))
         known = diff.without_flags(current.numbers)
         kept = {vip: number for vip, number in known.items() if current.label and vip in unchanged}
-        if not kept:
+        if kept:  # a dump would walk the services of all namespaces
+            services = _remove_drained(_without(known, kept), kernel.get_services)
+        else:
             kernel.configure()
             conntrack.keep_half_closed()
-        skip = set(_marks(kept))
-        services, numbers = _allocate_numbers(desired, known, _remove_drained(known, skip), skip)
+            services = _remove_drained(known, kernel.list_services)
+        services, numbers = _allocate_numbers(desired, known, services)
         pending = _without(desired, kept)
         changed = _changed_vips(services, _without(known, kept), pending)
         updates, removals = diff.partition_commands(
@@ -123,12 +128,23 @@ class IpvsBalancer:
         return diff.digest(marker.label(table), desired)
 
     def _observe(self, sandbox: str) -> str:
-        current = self._marker().read(sandbox)
+        current = self._observe_steering(sandbox)
         numbers = diff.without_flags(current.numbers)
-        active = diff.active_backends(_remove_drained(numbers), numbers)
-        if not current.label or active is None or not kernel.is_configured():
+        active = diff.active_backends(_remove_drained(numbers, kernel.list_services), numbers)
+        if not current.label or active is None or not kernel.has_settings():
             return ""
         return diff.digest(current.label, active)
+
+    def _observe_steering(self, sandbox: str) -> MarkState:
+        """Return the marking state, without a label if the rules or the routes have drifted."""
+        if self._routing.lookup(sandbox):
+            return self._marker().read(sandbox, vips_only=True)
+        checkpoints = self._routing.checkpoints(sandbox)
+        current = self._marker().read(sandbox)
+        if not kernel.has_routing():
+            return replace(current, label="")
+        self._routing.store(sandbox, checkpoints, current.label)
+        return current
 
     def _clear(self, sandbox: str) -> None:
         self._applied.pop(sandbox, None)
@@ -178,7 +194,7 @@ def _without_canaries(service: VirtualService) -> VirtualService:
 
 def _unchanged_vips(before: SandboxTable, table: SandboxTable) -> set[str]:
     """Return none unless exactly the services differ: a repair, or the setup after a start, checks all."""
-    if before == table or replace(before, services=table.services) != table:
+    if before == table or not before.has_settings_of(table):
         return set()
     return {diff.normalize_address(one.vip) for one in set(before.services) & set(table.services)}
 
@@ -187,13 +203,13 @@ def _without(by_vip: Mapping[str, T], vips: Container[str]) -> dict[str, T]:
     return {vip: value for vip, value in by_vip.items() if vip not in vips}
 
 
-def _remove_drained(numbers: Mapping[str, int], skip: Container[int] = ()) -> Mapping[int, diff.Service]:
-    """Remove drained servers and services, and return the remaining services, except those in `skip`."""
+def _remove_drained(
+    numbers: Mapping[str, int], read: Callable[[list[int]], Mapping[int, diff.Service]]
+) -> Mapping[int, diff.Service]:
+    """Remove what has drained from the services that `read` finds for the VIPs, and return the rest."""
     live = _marks(numbers)
-    services = kernel.list_services(live, skip)
-    return (
-        kernel.list_services(live, skip) if kernel.execute(diff.remove_drained(services, live)) else services
-    )
+    services = read(live)
+    return read(live) if kernel.execute(diff.remove_drained(services, live)) else services
 
 
 def _marks(numbers: Mapping[str, int]) -> list[int]:
@@ -204,18 +220,17 @@ def _allocate_numbers(
     desired: Mapping[str, tuple[str, ...]],
     known: Mapping[str, int],
     services: Mapping[int, diff.Service],
-    skip: Container[int],
 ) -> tuple[Mapping[int, diff.Service], dict[str, int]]:
     """Return the services and each VIP's number.
 
     A draining service still holds its number but may be missing from the kernel's dump, so each number is
-    looked up directly before it is assigned.
+    looked up directly before it is assigned. That is unnecessary in a new sandbox, whose dump is empty.
     """
+    if not known and not services:
+        return services, diff.assign_numbers(desired, known, services)
     while True:
         numbers = diff.assign_numbers(desired, known, services)
-        unlisted = kernel.get_services(
-            mark for mark in _marks(numbers) if mark not in services and mark not in skip
-        )
+        unlisted = kernel.get_services(_marks(_without(numbers, known)))
         if not unlisted:
             return services, numbers
         services = {**services, **unlisted}

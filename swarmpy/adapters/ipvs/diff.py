@@ -127,9 +127,14 @@ def normalize_address(address: str) -> str:
         raise NetworkError(f"cannot load balance {address!r}: not a valid IP address") from None
 
 
-def backends_of(table: SandboxTable) -> dict[str, tuple[str, ...]]:
+def backends_of(table: SandboxTable) -> Mapping[str, tuple[str, ...]]:
     """Return the normalized backends by VIP. Raises NetworkError."""
-    found = {normalize_address(service.vip): _weighted(service) for service in table.services}
+    return _backends_by_vip(table.services)
+
+
+@lru_cache(maxsize=16)  # the containers of a network get the same services in succession
+def _backends_by_vip(services: tuple[VirtualService, ...]) -> Mapping[str, tuple[str, ...]]:
+    found = {normalize_address(service.vip): _weighted(service) for service in services}
     for vip, backends in found.items():
         if any((":" in backend) != (":" in vip) for backend in backends):
             raise NetworkError(f"VIP {vip} cannot have backends of the other IP version")
@@ -255,7 +260,7 @@ def remove_drained(services: Mapping[int, Service], live: Iterable[int]) -> Iter
 
 def active_backends(
     services: Mapping[int, Service], numbers: Mapping[str, int]
-) -> dict[str, Counter[str]] | None:
+) -> dict[str, dict[str, int]] | None:
     """Return the active backends' weights by VIP, or None if the services have drifted."""
     found = {}
     for vip, number in numbers.items():
@@ -264,7 +269,7 @@ def active_backends(
             service = services.get(mark)
             if service is None:
                 return None
-            active = Counter({name: one.weight for name, one in service.servers.items() if one.weight})
+            active = {name: one.weight for name, one in service.servers.items() if one.weight}
             if service.scheduler != _scheduler(active) or not all(
                 service.servers[one].is_nat for one in active
             ):

@@ -36,7 +36,7 @@ class PacketMarker(Protocol):
         """Raise NetworkError if this marker is unsupported. Call in a temporary namespace."""
 
     def read(self, sandbox: str, *, vips_only: bool = False) -> MarkState:
-        """Return the current marking state. `vips_only` suffices for an update that changes only VIPs."""
+        """Return the current marking state. `vips_only` suffices if the return path has not changed."""
 
     def label(self, table: SandboxTable) -> str:
         """Return the label that `read` reports after `table` is written."""

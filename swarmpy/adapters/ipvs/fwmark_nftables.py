@@ -15,7 +15,6 @@ from swarmpy.adapters.nftables import balancer_rules, fingerprint, libnftables, 
 from swarmpy.ports import SandboxTable
 
 _TABLE = balancer_rules.TABLE.split()[1]
-_MAX_CACHED = 4096
 _VIP_CHAIN_PREFIXES = ("m4.", "m6.")
 _ICMP_REDIRECT = f"meta l4proto {{ icmp, ipv6-icmp }} meta mark and {MASK:#x} == {MARK:#x} redirect"
 _MATCH_NO_BACKENDS = f"meta mark and {MASK | NO_BACKENDS:#x} == {MARK | NO_BACKENDS:#x}"
@@ -38,7 +37,7 @@ class NftMarker:
     """Marks packets with nftables."""
 
     def __init__(self) -> None:
-        self._fingerprints: dict[str, fingerprint.Fingerprint] = {}
+        self._fingerprints = fingerprint.FingerprintCache(_TABLE, balancer_rules.MAPS)
 
     def probe(self) -> None:
         """Load every kind of rule to check kernel support."""
@@ -48,10 +47,7 @@ class NftMarker:
 
     def read(self, sandbox: str, *, vips_only: bool = False) -> MarkState:
         """Return the marking state. A ruleset of the nftables balancer or of 0.1.0 counts as drift."""
-        found = fingerprint.read(_TABLE, balancer_rules.MAPS, self._fingerprints.get(sandbox))
-        if found.provisional and not vips_only:
-            found = fingerprint.finalize(_TABLE, balancer_rules.MAPS, found)
-            self._fingerprints[sandbox] = found
+        found = self._fingerprints.read(sandbox, final=not vips_only)
         numbers = {}
         for chain in found.chains:
             if chain.startswith(_VIP_CHAIN_PREFIXES):
@@ -77,10 +73,11 @@ class NftMarker:
         if current.label == label and current.numbers == numbers:
             return
         if current.vips_only and current.label and current.fingerprint:
-            self._fingerprints[sandbox] = _update_vips(current.fingerprint, current.numbers, numbers, label)
+            written = _update_vips(current.fingerprint, current.numbers, numbers, label)
+            self._fingerprints.store(sandbox, written)
             return
         path = policy_routing.find_return_path(table)
-        policy_routing.apply_return_routes(table, path)
+        env_digest = fingerprint.digest(policy_routing.apply_return_routes(table, path))
         if current.label and current.fingerprint:
             lines = _render_diff(current.numbers, numbers)
             lines += (
@@ -90,15 +87,11 @@ class NftMarker:
             libnftables.run(current.fingerprint.delete_commands(balancer_rules.TABLE) + _join_lines(lines))
         else:
             libnftables.run(_join_lines(_render_full(table, path, numbers)))
-        if len(self._fingerprints) >= _MAX_CACHED:
-            self._fingerprints.clear()
-        self._fingerprints[sandbox] = fingerprint.write(
-            _TABLE, balancer_rules.MAPS, label, fingerprint.digest(policy_routing.environment())
-        )
+        self._fingerprints.store(sandbox, fingerprint.write(_TABLE, balancer_rules.MAPS, label, env_digest))
 
     def clear(self, sandbox: str) -> None:
         """Remove the marking rules and return routes."""
-        self._fingerprints.pop(sandbox, None)
+        self._fingerprints.forget(sandbox)
         policy_routing.apply_return_routes(SandboxTable(), None)
         if fingerprint.read(_TABLE, balancer_rules.MAPS).chains:
             libnftables.run(f"delete table {balancer_rules.TABLE}\n")
@@ -156,6 +149,7 @@ def _render_diff(before: Mapping[str, int], after: Mapping[str, int]) -> list[st
 
 def _add_chains(chains: Iterable[_Chain]) -> list[str]:
     lines = []
+    elements: dict[str, list[str]] = {}
     for chain in chains:
         number = int(chain.name.split(".")[1])
         connections, datagrams = marks_of(chain.vip, number & ~NO_BACKENDS)
@@ -168,9 +162,11 @@ def _add_chains(chains: Iterable[_Chain]) -> list[str]:
         lines += [
             f"add chain {balancer_rules.TABLE} {chain.name}",
             *(f"add rule {balancer_rules.TABLE} {chain.name} {rule}" for rule in rules),
-            f"add element {balancer_rules.TABLE} {chain.map} "
-            f"{{ {balancer_rules.validated(chain.vip)} : goto {chain.name} }}",
         ]
+        vip = balancer_rules.validated(chain.vip)
+        elements.setdefault(chain.map, []).append(f"{vip} : goto {chain.name}")
+    for name, entries in elements.items():
+        lines.append(f"add element {balancer_rules.TABLE} {name} {{ {', '.join(entries)} }}")
     return lines
 
 

@@ -15,9 +15,9 @@ import shutil
 import socket
 import struct
 import subprocess
-from collections.abc import Container, Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
-from functools import cache
+from functools import cache, lru_cache
 from pathlib import Path
 
 from swarmpy.adapters.ipvs.diff import (
@@ -55,6 +55,8 @@ _PRIORITY = 20_001
 _GET_SERVICE, _GET_SERVERS, _SET_CONFIG, _GET_CONFIG = 4, 8, 12, 13
 _HASHED, _FWD_MASK = 0x2, 0x7
 _PROC_IP_VS = Path("/proc/thread-self/net/ip_vs")
+_MAX_CACHED = 1024
+"""Messages of each kind. A network's sandboxes share their commands, and the replies for unused VIPs."""
 TIMEOUTS = (432_000, conntrack.HALF_CLOSED_TIMEOUT, 300)
 """Idle timeouts in seconds: established TCP, TCP that the server has half-closed, UDP.
 
@@ -100,8 +102,8 @@ def _genl_family() -> int:
     return int(struct.unpack_from("=H", attributes(reply[4:])[1])[0])
 
 
-def list_services(expected: Iterable[int] = (), skip: Container[int] = ()) -> dict[int, Service]:
-    """Return our services by mark, except those in `skip`. Raises NetworkError.
+def list_services(expected: Iterable[int] = ()) -> dict[int, Service]:
+    """Return our services by mark. Raises NetworkError.
 
     The kernel's dump can skip services while other namespaces change theirs, because its resume position
     counts theirs too. Marks in `expected` that are missing from the dump are therefore looked up
@@ -112,13 +114,15 @@ def list_services(expected: Iterable[int] = (), skip: Container[int] = ()) -> di
         found = {
             mark: Service(dict(_list_servers(nl, mark)), scheduler)
             for mark, scheduler in listed
-            if is_managed(mark) and mark not in skip
+            if is_managed(mark)
         }
-    return found | get_services(mark for mark in expected if mark not in found and mark not in skip)
+    return found | get_services([mark for mark in expected if mark not in found])
 
 
-def get_services(marks: Iterable[int]) -> dict[int, Service]:
+def get_services(marks: Collection[int]) -> dict[int, Service]:
     """Look up each mark individually and return the services that exist. Raises NetworkError."""
+    if not marks:
+        return {}
     found = {}
     with Netlink(netlink.GENERIC) as nl:
         for mark in marks:
@@ -135,6 +139,7 @@ def _list_servers(nl: Netlink, mark: int) -> Iterator[tuple[str, RealServer]]:
         yield parse_server(reply, is_ipv6(mark))
 
 
+@lru_cache(maxsize=_MAX_CACHED)
 def parse_service(body: bytes) -> tuple[int, str]:
     """Parse a service reply into its mark and `Service.scheduler`."""
     attrs = attributes(attributes(body[4:])[1])
@@ -142,6 +147,7 @@ def parse_service(body: bytes) -> tuple[int, str]:
     return read_uint(attrs.get(5)), "" if flags else read_string(attrs[6])
 
 
+@lru_cache(maxsize=_MAX_CACHED)
 def parse_server(body: bytes, v6: bool) -> tuple[str, RealServer]:
     """Parse a real server reply into (address, server)."""
     attrs = attributes(attributes(body[4:])[2])
@@ -160,15 +166,18 @@ def execute(commands: Iterable[Command]) -> int:
     ]
     if messages:
         with Netlink(netlink.GENERIC) as nl:
-            nl.execute(messages, "update IPVS services")
+            if errors := nl.bulk(messages, "update IPVS services"):
+                raise errors[0]
     return len(messages)
 
 
+@lru_cache(maxsize=_MAX_CACHED)
 def _service_attribute(mark: int) -> bytes:
     family = socket.AF_INET6 if is_ipv6(mark) else socket.AF_INET
     return nested(1, attribute(1, struct.pack("=H", family)) + u32(5, mark))
 
 
+@lru_cache(maxsize=_MAX_CACHED)
 def _command_body(command: Command) -> bytes:
     family, netmask = (10, 128) if is_ipv6(command.mark) else (2, 0xFFFFFFFF)
     service = attribute(1, struct.pack("=H", family)) + u32(5, command.mark)
@@ -268,13 +277,13 @@ def configure() -> None:
             nl.execute([message], "set the IPVS timeouts")
 
 
-def is_configured() -> bool:
-    """Return whether the settings made by `configure` are intact."""
+def has_settings() -> bool:
+    """Return whether the sysctls and timeouts that `configure` sets are intact."""
     for setting, value in SYSCTLS.items():
         current = ip_config.read_sysctl(f"ipv4/vs/{setting}")
         if current != value and (current or setting not in _OPTIONAL_SYSCTLS):
             return False
-    return read_timeouts() == TIMEOUTS and has_routing()
+    return read_timeouts() == TIMEOUTS
 
 
 def read_timeouts() -> tuple[int, ...]:

@@ -82,15 +82,16 @@ class IncompleteDumpNetlink:
         assert errno.ESRCH in ignore
         return None
 
-    def execute(self, messages: Sequence[netlink.Message], operation: str, **_: object) -> None:
+    def bulk(self, messages: Sequence[netlink.Message], operation: str) -> list[NetworkError]:
         for message in messages:
             [mark] = struct.unpack("=I", netlink.attributes(netlink.attributes(message.body[4:])[1])[5])
             if message.body[0] == CommandType.ADD_SERVICE:
                 if mark in self.held:
-                    raise NetworkError(f"cannot {operation}: File exists")
+                    return [NetworkError(f"cannot {operation}: File exists")]
                 self.held[mark] = True
             elif message.body[0] == CommandType.REMOVE_SERVICE:
                 del self.held[mark]
+        return []
 
 
 class FakeMarker:
@@ -125,7 +126,8 @@ def test_services_omitted_from_dump_are_not_added_again(
     monkeypatch.setattr(kernel, "Netlink", IncompleteDumpNetlink)
     monkeypatch.setattr(kernel, "_genl_family", lambda: 30)
     monkeypatch.setattr(kernel, "configure", lambda: None)
-    monkeypatch.setattr(kernel, "is_configured", lambda: True)
+    monkeypatch.setattr(kernel, "has_settings", lambda: True)
+    monkeypatch.setattr(kernel, "has_routing", lambda: True)
     monkeypatch.setattr(kernel, "clear_routing", lambda: None)
     monkeypatch.setattr(balancer, "_marker", lambda: marks)
     monkeypatch.setattr(conntrack, "delete_flows", lambda _choose: None)
