@@ -1,7 +1,6 @@
 """Comparison of swarmpy and Docker Swarm on the same Engines, in one run.
 
     python -m tests.bench.beside_swarm [--rounds N] [--only CASE] [--write]      needs root
-    python -m tests.qemu --bench     network cases, on a kernel with IPVS
 
 Creates a lab of 3 managers and 2 workers without a cluster. Each round forms, measures and dissolves a Docker
 Swarm and a swarmpy cluster, in alternating order. The baseline starts containers directly on the same
@@ -30,7 +29,6 @@ from swarmpy.lab.errors import LabError
 from swarmpy.lab.layout import BALANCERS, Lab, Node
 from swarmpy.lab.processes import wait_until
 from tests import engines
-from tests.bench import networks_beside_swarm
 from tests.bench.contenders import (
     WAIT_TIMEOUT,
     ApiCallError,
@@ -327,7 +325,7 @@ CHARTS = (
     ("idle", "Cost of an idle node with 20 sleeping containers",
      ("CPU (% of a core)", "memory (MiB)")),
 )  # fmt: skip
-CORE: dict[str, Callable[[Contender, Samples], None]] = {
+CASES: dict[str, Callable[[Contender, Samples], None]] = {
     "create-100": lambda item, notes: create(item, notes, 100),
     "create-200": lambda item, notes: create(item, notes, 200),
     "scale": scale,
@@ -338,7 +336,6 @@ CORE: dict[str, Callable[[Contender, Samples], None]] = {
     "node-loss": node_loss,
     "equal-silence": node_loss_equal_timeout,
 }
-CASES = CORE | networks_beside_swarm.CASES
 BASELINES: dict[str, Callable[[Lab, Samples], None]] = {
     "create-100": lambda lab, notes: plain_starts(lab, notes, 100),
     "create-200": lambda lab, notes: plain_starts(lab, notes, 200),
@@ -347,28 +344,24 @@ BASELINES: dict[str, Callable[[Lab, Samples], None]] = {
 }
 
 
-def measure(
-    lab: Lab, notes: Samples, rounds: int, cases: list[str], heartbeat_timeout: float | None
-) -> list[str]:
+def measure(lab: Lab, notes: Samples, rounds: int, cases: list[str]) -> list[str]:
     """Run `cases` for `rounds` rounds and return the failures."""
     contenders: list[Contender] = [DockerSwarm(lab), Swarmpy(lab)]
     failed = []
     for number in range(rounds):
         first, second = contenders if number % 2 == 0 else contenders[::-1]
-        failed += _round(first, notes, number + 1, cases, heartbeat_timeout)
+        failed += _round(first, notes, number + 1, cases)
         for case in cases:  # baselines run between the two, close to both, because host speed varies
             if case in BASELINES:
                 BASELINES[case](lab, notes)
-        failed += _round(second, notes, number + 1, cases, heartbeat_timeout)
+        failed += _round(second, notes, number + 1, cases)
     return failed
 
 
-def _round(
-    one: Contender, notes: Samples, number: int, cases: list[str], heartbeat_timeout: float | None
-) -> list[str]:
+def _round(one: Contender, notes: Samples, number: int, cases: list[str]) -> list[str]:
     print(f"round {number}: {one.name}", flush=True)
     failed = []
-    _form(one, heartbeat_timeout)
+    one.form()
     for case in cases:
         try:
             CASES[case](one, notes)
@@ -378,15 +371,9 @@ def _round(
             for node in one.lab.members:  # the case may have failed between a kill and the restart
                 _restart(one, node)
             one.dissolve()
-            _form(one, heartbeat_timeout)
+            one.form()
     one.dissolve()
     return failed
-
-
-def _form(one: Contender, heartbeat_timeout: float | None) -> None:
-    one.form()
-    if heartbeat_timeout is not None:
-        one.set_heartbeat_timeout(heartbeat_timeout)
 
 
 def main() -> int:
@@ -399,7 +386,6 @@ def main() -> int:
     parser.add_argument("--managers", type=int, default=3)
     parser.add_argument("--balancer", choices=BALANCERS, default="auto")
     parser.add_argument("--installed-engine", action="store_true", help="Instead of the newest available one")
-    parser.add_argument("--heartbeat-timeout", type=float, help="In seconds, instead of each side's default")
     add_write_option(parser)
     options = parser.parse_args()
     notes, name = Samples(), f"beside-{os.getpid()}"
@@ -410,9 +396,7 @@ def main() -> int:
             name, managers=options.managers, with_cluster=False, balancer=options.balancer
         ) as lab:
             without_live_restore(lab)
-            failed = measure(
-                lab, notes, options.rounds, options.only or list(CORE), options.heartbeat_timeout
-            )
+            failed = measure(lab, notes, options.rounds, options.only or list(CASES))
         for chart, title, panels in CHARTS:
             report.chart(chart, title, notes.figures, *panels)
         report.add(*table(notes.figures, DockerSwarm.name))

@@ -1,11 +1,12 @@
 """Time to deploy and redeploy a 50-service stack, compared with Docker Swarm.
 
-python -m tests.bench.stacks [--services 50] [--rounds 3] [--write]        (as root)
+python -m tests.bench.stacks [--services 50] [--rounds 3] [--release VERSION] [--write]     (as root)
 """
 
 from __future__ import annotations
 
 import argparse
+import compileall
 import subprocess
 import sys
 import time
@@ -17,6 +18,7 @@ from tests.bench.contenders import Contender, DockerSwarm, Swarmpy, without_live
 from tests.bench.results import Samples, table
 from tests.bench_lab import temporary_lab
 from tests.report import Report, add_write_option
+from tests.upgrade import release
 
 
 def write_stack(path: Path, image: str, services: int, mark: str) -> None:
@@ -28,7 +30,11 @@ def write_stack(path: Path, image: str, services: int, mark: str) -> None:
 
 def measure(contender: Contender, services: int, notes: Samples) -> None:
     node, path = contender.first, contender.lab.folder / "compose.yaml"
-    cli = ["docker"] if isinstance(contender, DockerSwarm) else [sys.executable, "-m", "swarmpy"]
+    cli = (
+        [*contender.wrapper, sys.executable, "-m", "swarmpy"]
+        if isinstance(contender, Swarmpy)
+        else ["docker"]
+    )
     cli += ["-H", f"unix://{contender.socket(node)}", "stack"]
 
     def running(mark: str) -> bool:
@@ -63,14 +69,20 @@ def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m tests.bench.stacks", description=__doc__.splitlines()[0])
     parser.add_argument("--services", type=int, default=50)
     parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--release", choices=release.since("0.3.0"), help="Also measure this release")
     add_write_option(parser)
     options, notes = parser.parse_args(), Samples()
     with Report("tests.bench.stacks", write=options.write) as report:
         version = engines.use_newest()
-        for kind in (Swarmpy, DockerSwarm):
+        older = [(Swarmpy, options.release)] if options.release else []
+        for kind, released in ((Swarmpy, ""), (DockerSwarm, ""), *older):
             with temporary_lab("stacks", managers=1, workers=2, with_cluster=False) as lab:
                 without_live_restore(lab)
                 contender = kind(lab)
+                if released:
+                    contender.name = f"swarmpy {released}"
+                    contender.wrapper = release.check_out(lab.folder / "release", released)
+                    compileall.compile_dir(lab.folder / "release", quiet=2)
                 contender.form()
                 for _ in range(options.rounds):
                     measure(contender, options.services, notes)

@@ -18,14 +18,17 @@ import shlex
 import signal
 import subprocess
 import sys
+import tempfile
 import time
 from collections.abc import Callable, Iterator
+from pathlib import Path
 from types import FrameType
 from xml.etree import ElementTree
 
-from tests import report
-from tests.qemu import debian13, image, machine, reboot
+from tests import debian, report
+from tests.qemu import debian13, image, machine, reboot, stock_kernel
 from tests.qemu.errors import MachineError
+from tests.upgrade import release
 
 CASES = (
     "tests/qemu/cases_systemd.py",
@@ -39,16 +42,6 @@ TIMEOUT_SCALE = 10
 """Timeout multiplier. Emulation is about ten times slower."""
 _COMPILED = ".cpython-311.pyc"
 _DEADLINE = 5400.0
-_BENCH_OUTPUT = "/root/figures"
-_BENCH_HEARTBEAT_TIMEOUT = 15 * TIMEOUT_SCALE
-"""Docker Swarm's default, scaled. Emulated nodes of both sides miss heartbeats, and their tasks would be replaced."""
-_BENCH = (
-    # The Engine enables forwarding only in its own namespace. New namespaces inherit the host's setting.
-    "sysctl -qw net.ipv4.ip_forward=1 && "
-    f"{machine.PYTHON} -m tests.bench.beside_swarm --managers 1 --balancer ipvs --rounds 1 --only mesh "
-    f"--only many-services --installed-engine --heartbeat-timeout {_BENCH_HEARTBEAT_TIMEOUT} "
-    f"| tee {_BENCH_OUTPUT}"
-)
 _STARTED = time.monotonic()
 
 
@@ -64,6 +57,8 @@ def main(argv: list[str]) -> int:
     parser.add_argument("--reboot", action="store_true", help="check that a reboot stops tasks gracefully")
     parser.add_argument("--debian13", action="store_true", help="install and maintain two Debian 13 machines")
     parser.add_argument("--bench", action="store_true", help="benchmark against Docker Swarm")
+    parser.add_argument("--quick", action="store_true", help="with --bench: two nodes and half the tasks")
+    parser.add_argument("--release", choices=release.since("0.3.0"), help="with --bench: also this release")
     report.add_write_option(parser)
     parser.add_argument("--hold", action="store_true", help="boot, print the ssh command, and wait")
     args = parser.parse_args(argv)
@@ -71,6 +66,8 @@ def main(argv: list[str]) -> int:
         _install()
         if args.debian13:
             return _debian13()
+        if args.bench:
+            return _bench(args.release, quick=args.quick, write=args.write)
         found = image.ensure(_log)
         _log("booting (emulated: this takes about a minute)")
         with machine.running(found) as made:
@@ -80,10 +77,8 @@ def main(argv: list[str]) -> int:
                 return _hold(made)
             if args.reboot:
                 return _outcome(lambda: reboot.check(made, _log))
-            if args.bench:
-                return _bench(made, write=args.write)
             return _cases(made, args.only)
-    except MachineError as error:
+    except (MachineError, debian.DownloadError) as error:
         print(f"\nNO RESULTS: the VM cannot run.\n{error}", file=sys.stderr)
         return 2
     except KeyboardInterrupt:
@@ -109,15 +104,22 @@ def _outcome(check: Callable[[], None]) -> int:
     return 0
 
 
-def _bench(made: machine.Machine, *, write: bool) -> int:
-    """Run the benchmark in the VM. With `write`, copy its final report to the performance page."""
-    status = made.follow(
-        f"set -o pipefail && cd {machine.PROJECT_DIR} && export {_settings()} && {_BENCH}", deadline=_DEADLINE
-    )
-    if write and status == 0:
-        said = made.run("cat", _BENCH_OUTPUT)
+def _bench(older: str | None, *, quick: bool, write: bool) -> int:
+    """Run the benchmark in a VM that needs no disk. With `write`, copy its report to the performance page."""
+    stock_kernel.unpack()
+    command = [sys.executable, "-m", "tests.bench.networks_beside_swarm", *(["--quick"] if quick else [])]
+    with tempfile.TemporaryDirectory(prefix="swarmpy-release-") as place:
+        if older:
+            release.check_out(Path(place, older), older)
+            command += ["--older", str(Path(place, older))]
+        for sources in (place, image.ROOT / "swarmpy", image.ROOT / "tests/bench"):
+            compileall.compile_dir(sources, quiet=2)  # the VM cannot store bytecode
+        _log("booting")
+        settings = {"SWARMPY_LAB_PATIENCE": str(TIMEOUT_SCALE)}
+        said = stock_kernel.run_with_lab(command, settings, _log, deadline=_DEADLINE)
+    if write:
         report.write(report.PERFORMANCE, "tests.qemu --bench", said[said.rindex("Measured on ") :])
-    return status
+    return 0
 
 
 def _interrupt(_signal: int, _frame: FrameType | None) -> None:

@@ -27,7 +27,7 @@ EMULATOR = "qemu-system-x86_64"
 _NEEDED = (EMULATOR, "debootstrap", "mke2fs", "ssh", "ssh-keygen", "unshare", "setpriv", "tar")
 PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 _BOOT_SECONDS = 300.0
-_CPU = "Westmere"
+CPU = "Westmere"
 """It has no AVX, which is slower to emulate than to do without."""
 # Under emulation, reading any clock but the TSC stops all CPUs, and RCU grace periods take seconds.
 # Translated code is reused only at the same address.
@@ -184,7 +184,7 @@ def running_pair(image: Image) -> Iterator[tuple[Machine, Machine]]:
 
 def _command(image: Image, console: Path, port: int, processors: int, memory: int) -> Sequence[str]:
     return [
-        EMULATOR, "-accel", "tcg,thread=multi", "-cpu", _CPU, "-smp", str(processors), "-m", str(memory),
+        EMULATOR, "-accel", "tcg,thread=multi", "-cpu", CPU, "-smp", str(processors), "-m", str(memory),
         "-nodefaults", "-display", "none",
         "-kernel", str(image.kernel), "-initrd", str(image.initrd), "-append", _KERNEL_ARGUMENTS,
         "-drive", f"file={image.disk},if=virtio,format=raw,snapshot=on,cache=unsafe",

@@ -11,16 +11,18 @@ import shutil
 import subprocess
 import sys
 import tempfile
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 
 from tests import debian
 from tests.qemu.errors import MachineError
 from tests.qemu.image import DEBIAN_12, ROOT
-from tests.qemu.machine import EMULATOR, KERNEL_TUNING, PATH
+from tests.qemu.machine import CPU, EMULATOR, KERNEL_TUNING, PATH
 
 UNPACKED = Path.home() / ".cache" / "swarmpy-kernel" / DEBIAN_12.suite
 _BOOT_MODULES = ("virtio_pci", "9pnet_virtio", "9p")
+_LAB_MODULES = ("overlay", "br_netfilter", "veth", "vxlan", "ip_vs", "ip_vs_rr", "nf_conntrack_netlink")
 _INIT = """#!/busybox sh
 for module in {modules}; do /busybox insmod /$module; done
 /busybox mkdir /host
@@ -48,20 +50,7 @@ def run(
 
     Raises MachineError unless it succeeds.
     """
-    [kernel] = UNPACKED.glob("boot/vmlinuz-*")
-    settings = {"HOME": "/run", "TMPDIR": "/run", "PYTHONDONTWRITEBYTECODE": "1", **environment}
-    work = _WORK.format(
-        path=PATH, root=shlex.quote(str(ROOT)), command=shlex.join(command), modules=shlex.join(modules),
-        settings=shlex.join(f"{name}={value}" for name, value in settings.items()),
-    )  # fmt: skip
-    with tempfile.TemporaryDirectory(prefix="swarmpy-qemu-") as place:
-        initrd = _initrd(Path(place), work)
-        line = [
-            EMULATOR, "-accel", "tcg", "-cpu", "max,la57=off", "-m", "1024", "-nodefaults", "-display", "none",
-            "-no-reboot", "-serial", "stdio", "-kernel", kernel, "-initrd", initrd, "-device", "virtio-rng-pci",
-            "-append", f"console=ttyS0 quiet panic=-1 {KERNEL_TUNING}",
-            "-virtfs", "local,path=/,mount_tag=host,security_model=none,readonly=on,multidevs=remap",
-        ]  # fmt: skip
+    with _command_line(command, environment, modules, ("-cpu", "max,la57=off", "-m", "1024")) as line:
         try:
             done = subprocess.run(
                 line, stdin=subprocess.DEVNULL, capture_output=True, timeout=deadline, check=False
@@ -73,6 +62,49 @@ def run(
     if "exit status 0" not in output.splitlines():
         raise MachineError(f"the command in the VM failed:\n{output}")
     return output
+
+
+def run_with_lab(
+    command: Sequence[str], environment: Mapping[str, str], tell: Callable[[str], None], *, deadline: float
+) -> str:
+    """Like `run`, in a VM that can hold a lab. Each line of the output goes to `tell` as it appears."""
+    command = ["sh", str(Path(__file__).with_name("lab.sh")), *command]
+    hardware = ("-cpu", f"{CPU},+rdrand", "-smp", "2", "-m", "4096")
+    output = ""
+    with _command_line(command, environment, _LAB_MODULES, hardware) as line:
+        bounded = ["setpriv", "--pdeathsig", "TERM", "timeout", str(deadline), *line]
+        with subprocess.Popen(
+            bounded, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, text=True, errors="replace"
+        ) as process:
+            try:
+                for printed in process.stdout:
+                    if printed == "exit status 0\n":
+                        return output
+                    tell(printed.rstrip())
+                    output += printed
+            finally:
+                process.terminate()
+    raise MachineError(f"the command in the VM failed, or did not end within {deadline:.0f} s")
+
+
+@contextmanager
+def _command_line(
+    command: Sequence[str], environment: Mapping[str, str], modules: Sequence[str], hardware: Sequence[str]
+) -> Iterator[list[str | Path]]:
+    [kernel] = UNPACKED.glob("boot/vmlinuz-*")
+    settings = {"HOME": "/run", "TMPDIR": "/run", "PYTHONDONTWRITEBYTECODE": "1", **environment}
+    work = _WORK.format(
+        path=PATH, root=shlex.quote(str(ROOT)), command=shlex.join(command), modules=shlex.join(modules),
+        settings=shlex.join(f"{name}={value}" for name, value in settings.items()),
+    )  # fmt: skip
+    with tempfile.TemporaryDirectory(prefix="swarmpy-qemu-") as place:
+        initrd = _initrd(Path(place), work)
+        yield [
+            EMULATOR, "-accel", "tcg", *hardware, "-nodefaults", "-display", "none",
+            "-no-reboot", "-serial", "stdio", "-kernel", kernel, "-initrd", initrd, "-device", "virtio-rng-pci",
+            "-append", f"console=ttyS0 quiet panic=-1 {KERNEL_TUNING}",
+            "-virtfs", "local,path=/,mount_tag=host,security_model=none,readonly=on,multidevs=remap",
+        ]  # fmt: skip
 
 
 def run_tests(selection: str, environment: Mapping[str, str]) -> str:
@@ -114,8 +146,10 @@ def _initrd(place: Path, work: str) -> Path:
     return place / "initrd"
 
 
-def _unpack() -> None:
-    """Download the kernel, and index the modules that a VM can use. Raises DownloadError."""
+def unpack() -> None:
+    """Download the kernel once, and index the modules that a VM can use. Raises DownloadError."""
+    if UNPACKED.is_dir():
+        return
     UNPACKED.parent.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(dir=UNPACKED.parent) as place, debian.suite(DEBIAN_12.suite) as suite:
         root, package = Path(place, "root"), suite.dependency("linux-image-amd64")
@@ -128,5 +162,5 @@ def _unpack() -> None:
         root.rename(UNPACKED)
 
 
-if __name__ == "__main__" and not UNPACKED.is_dir():
-    _unpack()
+if __name__ == "__main__":
+    unpack()
