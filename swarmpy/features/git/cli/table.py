@@ -110,7 +110,7 @@ COMMANDS = (
         completes="stack",
         examples={
             "Deploy the default branch whenever it changes": (
-                "swarmpy stack follow --route web=shop.example.com shop git@example.com:acme/shop.git"
+                "swarmpy stack follow --route web=example.com shop git@example.com:shop.git"
             ),
             "Deploy the newest commit again, after a failure or a rollback": "swarmpy stack follow shop",
         },
