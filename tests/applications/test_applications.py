@@ -117,7 +117,7 @@ def test_stack_deploy_is_judged_by_the_route_in_front(three_nodes: Cluster, tmp_
         three_nodes.engine("tag", "redis:7", "registry:5000/library/redis:7.2", node="m1")
         three_nodes.engine("push", "-q", "registry:5000/library/redis:7.2", node="m1")
         upgrade = catalog.Edit("compose.yaml", "redis:7", ".2\n    command: redis-server --requirepass new")
-        assert "leaves out" in deployment.release_bad(upgrade, "--atomic")
+        assert f"except for {STACK}_redis" in deployment.release_bad(upgrade, "--atomic")
         assert "redis:7.2" in deployment.swarmpy("service", "ls")
         advice = f"stack rollback --to 1 {STACK}"
         assert advice in deployment.swarmpy("service", "inspect", "--pretty", f"{STACK}_redis")

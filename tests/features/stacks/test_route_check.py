@@ -193,6 +193,18 @@ def test_a_slow_start_gets_time_although_requests_fail(changed):
     assert Site(rate=10).release(changed).state == "succeeded"
 
 
+def test_errors_during_a_database_start_stay_suspected_until_they_count():
+    site = Site(rate=10)
+    site.tick(30)
+    site.start(app("writes"), db(2))
+    site.tick(15)
+    for _ in range(40):
+        site.tick()
+        assert site.latest.awaits_verdict
+        assert "requests failed" in site.latest.route_check.reason
+    assert site.finish().state == "failed"
+
+
 def test_a_start_that_never_ends_fails():
     assert "status 502 for 300 s" in Site().release(app(502)).reason
 

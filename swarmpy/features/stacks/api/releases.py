@@ -20,7 +20,7 @@ from swarmpy.features.stacks.api.apply import MAX_MESSAGE_LENGTH, apply_as_relea
 from swarmpy.features.stacks.api.handlers import error_response, steps_response
 from swarmpy.features.stacks.plan.deploy import Difference, StackError, Step
 from swarmpy.features.stacks.plan.deploy.diff import differences
-from swarmpy.features.stacks.plan.releases import progress, rollback
+from swarmpy.features.stacks.plan.releases import progress, rollback, route_verdict
 from swarmpy.features.stacks.streams import read_logs
 from swarmpy.model.kinds import REGISTRY
 from swarmpy.model.objects import Release, ReleaseSpec
@@ -89,6 +89,8 @@ class ReleasesApi:
             listed[-1]["awaits_promotion"] = bool(running) and all(
                 service and awaits_promotion(now, state, service) for service in running
             )
+        for restored in (item for item in releases if item.number == releases[-1].restores):
+            listed[-1]["left_out"] = route_verdict.kept_services(state, restored)
         target = await self._default_target(state, stack) if releases else None
         notice = "" if levels.is_in_use(state, levels.RELEASES) else NOT_RECORDED
         reply = {"releases": listed, "rollback_target": target.number if target else None, "notice": notice}

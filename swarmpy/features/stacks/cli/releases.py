@@ -183,9 +183,13 @@ def wait_atomic(client: Client, name: str, number: int, log: WarningLog, *, quie
     warn(escape_control(f"Release {number} failed: {release['reason']}"))
     echo(f"Rolling back {name} to release {following['restores']}")
     _check(name, wait(client, name, following["number"], quiet=quiet)[0])
-    raise CommandError(
-        f"release {number} failed, and stack {name} is back at release {following['restores']}"
-    )
+    outcome = f"release {number} failed, and stack {name} is back at release {following['restores']}"
+    if left_out := following.get("left_out"):
+        outcome += (
+            f", except for {', '.join(left_out)}: if the older image can still read its data, run "
+            f"'swarmpy stack rollback --to {following['restores']} {name}'"
+        )
+    raise CommandError(outcome)
 
 
 def already_failing(client: Client, name: str, number: int | None) -> list[str]:

@@ -109,6 +109,8 @@ class _Watch:
         """These two are by route address."""
         self._totals: dict[tuple[str, str], Outcomes] = {}
         self._trend = trend.Trend()
+        self._excused_rise = ""
+        """A rise that was taken for a slow start. It stays a suspicion while the count begins again."""
 
     def query(self, state: ClusterState, routed: Service) -> Query:
         """Return the next query. During the service's own update, its agents do the probing."""
@@ -174,9 +176,12 @@ class _Watch:
         settled = added.total if now > self._counted_since + trend.GRACE else Outcomes()
         self._trend.add(now, before, added, settled, excused=False)
         where = f" at service {routed.name}"
-        if self._trend.suspicion:
-            self.suspicion = self.suspicion or f"{self._trend.suspicion},{where}"
+        if now >= self._counted_since + trend.QUIET:
+            self._excused_rise = ""
+        if rise := self._trend.suspicion or self._excused_rise:
+            self.suspicion = self.suspicion or f"{rise},{where}"
         if self._is_down(now) or (self._trend.worse and now < self._began_at + warm_up):
+            self._excused_rise = self._trend.worse
             self._trend = trend.Trend()
             self._totals.clear()
             self._counted_since = now
