@@ -397,6 +397,23 @@ async def test_a_request_whose_client_gives_up_is_unanswered(site, protocol):
 
 
 @root
+@pytest.mark.parametrize("protocol", ["--http1.1", "--http2"])
+@pytest.mark.parametrize("tasks", ["t1", "t2"], ids=["in service", "ejected"])
+async def test_a_visitor_who_waited_in_vain_is_among_the_history_s_errors(site, protocol, tasks):
+    certificates = Certificates({"a.test": self_signed("a.test")})
+    await site.apply({"a.test": "t1"}, certificates)
+    client = await site.start_curl("https://a.test/slow", protocol)
+    while not (await site.proxy.task_counters())["t1"].waiting:
+        await asyncio.sleep(0.1)
+    await site.apply({"a.test": tasks}, certificates)
+    client.kill()
+    await client.communicate()
+    while not (await site.proxy.counters())["web"].stable.requests:
+        await asyncio.sleep(0.05)
+    assert (await site.proxy.counters())["web"].as_experienced().responses == (0, 0, 0, 0, 1)
+
+
+@root
 async def test_long_polls_streams_websockets_and_slow_uploads_are_not_unanswered(site):
     async def body():
         yield b"first"

@@ -78,13 +78,25 @@ class Versions(msgspec.Struct, frozen=True):
 
     stable: Counts = Counts()
     canary: Counts = Counts()
+    abandoned: Count = 0
+    """The requests whose clients left after a second or more without an answer. They are among the 4xx."""
 
     def __add__(self, other: Versions) -> Versions:
-        return Versions(self.stable + other.stable, self.canary + other.canary)
+        return Versions(
+            self.stable + other.stable, self.canary + other.canary, self.abandoned + other.abandoned
+        )
 
     def since(self, earlier: Versions) -> Versions:
         """See `Counts.since`."""
-        return Versions(self.stable.since(earlier.stable), self.canary.since(earlier.canary))
+        abandoned = max(0, self.abandoned - earlier.abandoned)
+        return Versions(self.stable.since(earlier.stable), self.canary.since(earlier.canary), abandoned)
+
+    def as_experienced(self) -> Counts:
+        """Return both versions' responses, with the abandoned requests among the errors."""
+        total = self.stable + self.canary
+        *others, refused, errors = total.responses
+        moved = min(self.abandoned, refused)
+        return Counts.of([*others, refused - moved, errors + moved, *total.latency])
 
 
 class Outcomes(msgspec.Struct, frozen=True):

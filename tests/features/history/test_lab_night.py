@@ -104,7 +104,7 @@ async def check_dashboard(night):
         )
         await expect(page.get_by_role("log")).to_contain_text("report finished")
         await go(page, "Services", "shop_web")
-        errors = region(page, "Errors (5xx)")
+        errors = region(page, "Failed requests")
         for name in ("Month", "Week", "Day", "Hour"):
             async with page.expect_response(f"**/history/{name.lower()}"):
                 await page.get_by_role("button", name=name).click()

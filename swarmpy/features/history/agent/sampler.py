@@ -29,7 +29,7 @@ from swarmpy.model.streams.records import (
     Subscription,
     Use,
 )
-from swarmpy.model.streams.traffic import Counts
+from swarmpy.model.streams.traffic import Counts, Versions
 from swarmpy.plan.agent.tasks.container import TASK_LABEL
 from swarmpy.ports import Channel, EngineEvent
 from swarmpy.ports.metrics import NodeMetrics, ServiceMetrics
@@ -56,7 +56,7 @@ class Sampler(AgentPart):
         self._wanted_at = 0
         self._sampled = asyncio.Event()
         self._backlog: deque[tuple[int, bytes]] = deque(maxlen=BACKLOG // TICK)
-        self._totals: dict[str, Counts] = {}
+        self._totals: Mapping[str, Versions] = {}
         self._latest: dict[str, Use] = {}
         self._kills: list[MemoryKill] = []
         self._kill_counts: Counter[str] = Counter()
@@ -156,8 +156,8 @@ class Sampler(AgentPart):
         """
         totals = await self._agent.request_totals()
         earlier = self._totals
-        self._totals = {name: one.stable + one.canary for name, one in totals.items()}
-        added = {name: counts.since(earlier.get(name, counts)) for name, counts in self._totals.items()}
+        self._totals = dict(totals)
+        added = {name: one.since(earlier.get(name, one)).as_experienced() for name, one in totals.items()}
         return {name: counts for name, counts in added.items() if counts != Counts()}
 
     def _take_kills(self) -> tuple[MemoryKill, ...]:

@@ -157,7 +157,12 @@ def _bursts(hour: int, series: Series, failing: list[int]) -> Iterator[Entry]:
         at = hour + run[0] * TICK
         end = hour + (run[-1] + 1) * TICK
         event = Event(
-            kind=events.REQUESTS, subject=series.subject, at=at, end=end, text="5xx responses", failed=True
+            kind=events.REQUESTS,
+            subject=series.subject,
+            at=at,
+            end=end,
+            text="errors or timeouts",
+            failed=True,
         )
         yield Entry(
             event, [at], sum(series.requests[run[0] : run[-1] + 1]), sum(series.errors[tick] for tick in run)

@@ -29,7 +29,7 @@ const TRAFFIC = [
     minimum: 2,
     summary: "on average",
   },
-  { label: "Errors (5xx)", field: "errors", format: number, minimum: 2, summary: "in all", hasBars: true },
+  { label: "Failed requests", field: "errors", format: number, minimum: 2, summary: "in all", hasBars: true },
   { label: "Latency (p95)", field: "p95_ms", format: milliseconds, minimum: 10, summary: "overall" },
 ];
 const MARKED = ["release", "update", "node-down", "failover", "out-of-memory"];

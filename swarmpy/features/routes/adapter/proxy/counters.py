@@ -5,7 +5,7 @@ The totals therefore never fall while the directory exists, whether HAProxy or t
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 
@@ -40,6 +40,8 @@ class RequestTotals:
     def __init__(self, directory: Path) -> None:
         self._path = directory / "counters"
         self._stored = _Stored()
+        self._awaited: dict[str, ServerReading] = {}
+        """By key, the last readings that had waiting requests."""
         with suppress(OSError, msgspec.DecodeError):
             self._stored = decoding.from_msgpack(self._path.read_bytes(), _Stored)
 
@@ -58,6 +60,11 @@ class RequestTotals:
         """The totals of the last reading's servers, by key."""
         return self._stored.servers
 
+    @property
+    def has_waiting(self) -> bool:
+        """Whether requests were waiting at the last reading of the servers."""
+        return bool(self._awaited)
+
     def record(self, worker: int, backends: dict[str, Counts]) -> None:
         """Add a worker's reading of all backends. Services that have none any more are forgotten."""
         stored = self._stored
@@ -72,7 +79,7 @@ class RequestTotals:
                 services[name] += Versions(canary=added) if is_canary else Versions(stable=added)
         self._store(replace(stored, services=services, worker=worker, backends=backends))
 
-    def record_servers(self, readings: Iterable[ServerReading]) -> None:
+    def record_servers(self, readings: Sequence[ServerReading]) -> None:
         """Add a reading of all servers. What happens to a removed task's last requests is not its doing."""
         tasks = dict(self._stored.tasks)
         servers: dict[str, Outcomes] = {}
@@ -85,7 +92,21 @@ class RequestTotals:
             added = servers[reading.key].since(earlier) if reading.enabled else Outcomes()
             tasks[reading.task_id] = tasks.pop(reading.task_id, Outcomes()) + added
         kept = dict(list(tasks.items())[-len(servers) - KEPT_TASKS :])
-        self._store(replace(self._stored, tasks=kept, servers=servers))
+        services = self._with_abandoned(readings)
+        self._awaited = {reading.key: reading for reading in readings if reading.waiting}
+        self._store(replace(self._stored, services=services, tasks=kept, servers=servers))
+
+    def _with_abandoned(self, readings: Sequence[ServerReading]) -> dict[str, Versions]:
+        """Return the services' totals, plus the requests that were waiting and whose clients have left."""
+        services = dict(self._stored.services)
+        for reading in readings:
+            if earlier := self._awaited.get(reading.key):
+                ended = reading.unanswered - self._stored.servers[reading.key].unanswered
+                left = min(earlier.waiting, ended - (reading.broken - earlier.broken))
+                name = reading.pool.rpartition(":")[0]
+                if left > 0:
+                    services[name] = services.get(name, Versions()) + Versions(abandoned=left)
+        return services
 
     def _store(self, stored: _Stored) -> None:
         previous = self._stored

@@ -375,6 +375,8 @@ class HAProxy:
         """See `Proxy.counters`. Requests that end in a worker from before a reload are not counted."""
         async with self._lock:
             if self._process.pid():
+                if self._totals.has_waiting:
+                    await self._count_tasks()
                 await self._count()
             return self._totals.services
 

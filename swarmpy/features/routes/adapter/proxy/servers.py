@@ -34,6 +34,8 @@ class ServerReading(NamedTuple):
     unanswered: int
     """A lower bound, which can fall."""
     waiting: int
+    broken: int = 0
+    """The part of `unanswered` that the proxy or the task ended, and not the client."""
 
     @property
     def pool(self) -> str:
@@ -69,7 +71,9 @@ async def read_servers(worker: int, ask: Callable[[str], Awaitable[list[str]]]) 
         task_id = name.rpartition("/")[2].rpartition(".")[0]
         key = f"{worker}/{name}"
         readings.append(
-            ServerReading(key, task_id, row.enabled, row.answered, row.errors, unanswered, waiting[name])
+            ServerReading(
+                key, task_id, row.enabled, row.answered, row.errors, unanswered, waiting[name], row.broken
+            )
         )
     return readings
 
