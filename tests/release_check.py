@@ -1,6 +1,7 @@
 """`make release-check`: run every suite that has not passed since its inputs changed, and print one table.
 
 python -m tests.release_check [STEP...]     the named steps, or all; exits with 0 only if all have passed
+python -m tests.release_check --carry-over REASON STEP...     keeps results that a change cannot affect
 """
 
 from __future__ import annotations
@@ -77,7 +78,7 @@ def run(root: Path, steps: Mapping[str, Step], only: Collection[str] = ()) -> in
         directory = root / RESULTS / name
         directory.mkdir(parents=True, exist_ok=True)
         _forget_changed_tests(directory, tree)
-        result.update(outcome="interrupted", runs=result["runs"] + 1, commit=_commit(root))
+        result.update(outcome="interrupted", runs=result["runs"] + 1, commit=_commit(root), carried=[])
         (directory / "result.json").write_text(json.dumps(result))
         print(f"release-check: running {name}", flush=True)
         started = time.monotonic()
@@ -95,10 +96,39 @@ def run(root: Path, steps: Mapping[str, Step], only: Collection[str] = ()) -> in
         result["outcome"] = "FAILED" if status else "passed"
         result["minutes"] += round((time.monotonic() - started) / 60)
         (directory / "result.json").write_text(json.dumps(result))
+    return _report(root, steps)
+
+
+def carry_over(root: Path, steps: Mapping[str, Step], names: Collection[str], reason: str) -> int:
+    """Let the steps' last results stand for the present tree, and record that. They must have passed."""
+    paths = {name: root / RESULTS / name / "result.json" for name in names}
+    results = {name: json.loads(path.read_text()) for name, path in paths.items() if path.exists()}
+    for name in names:
+        if results.get(name, {}).get("outcome") != "passed":
+            print(
+                f"release-check: {name} did not pass last, so nothing was carried over: run it",
+                file=sys.stderr,
+            )
+            return 2
+    tree = Tree(root)
+    for name, result in results.items():
+        inputs = steps[name].fingerprint(tree)
+        if inputs != result["inputs"]:
+            carried = [*result.get("carried", ()), f"to {_commit(root)}: {reason}"]
+            paths[name].write_text(json.dumps(result | {"inputs": inputs, "carried": carried}))
+    return _report(root, steps)
+
+
+def _report(root: Path, steps: Mapping[str, Step]) -> int:
+    """Print the table, and return the exit status."""
+    tree = Tree(root)
     rows = {name: _result(root, name, step.fingerprint(tree)) for name, step in steps.items()}
-    print("\n| Step | Result | Runs | Minutes | Commit |\n|---|---|---|---|---|")
+    print("\n| Step | Result | Runs | Minutes | Commit | Carried over |\n|---|---|---|---|---|---|")
     for name, row in rows.items():
-        print(f"| {name} | {row['outcome']} | {row['runs']} | {row['minutes']} | {row['commit']} |")
+        carried = "; ".join(row.get("carried", ()))
+        print(
+            f"| {name} | {row['outcome']} | {row['runs']} | {row['minutes']} | {row['commit']} | {carried} |"
+        )
     return int(any(row["outcome"] != "passed" for row in rows.values()))
 
 
@@ -135,7 +165,13 @@ if __name__ == "__main__":
         prog="python -m tests.release_check", description=__doc__.splitlines()[0]
     )
     parser.add_argument("steps", nargs="*", metavar="STEP", help=", ".join(STEPS))
-    chosen = parser.parse_args().steps
+    parser.add_argument("--carry-over", metavar="REASON", help="why the changes cannot affect these steps")
+    args = parser.parse_args()
+    chosen = args.steps
     if unknown := set(chosen) - set(STEPS):
         parser.error(f"unknown step {min(unknown)}: choose from {', '.join(STEPS)}")
-    sys.exit(run(ROOT, STEPS, chosen))
+    if args.carry_over is None:
+        sys.exit(run(ROOT, STEPS, chosen))
+    if not (chosen and args.carry_over):
+        parser.error("--carry-over needs a reason and at least one step")
+    sys.exit(carry_over(ROOT, STEPS, chosen, args.carry_over))

@@ -4,7 +4,7 @@ import subprocess
 
 import pytest
 
-from tests.release_check import RESULTS, Step, run
+from tests.release_check import RESULTS, Step, carry_over, run
 
 FILES = {
     "README.md": "",
@@ -81,3 +81,17 @@ def test_a_step_does_not_count_if_its_inputs_change_meanwhile(root):
     assert run(root, steps) == 1
     (root / "source.py").rename(root / "fixed")
     assert (run(root, steps), (root / "ran").read_text()) == (0, "")
+
+
+def test_only_a_pass_is_carried_over_and_only_to_the_present_tree(root, capsys):
+    steps = {"a": shell("printf a >>ran"), "b": shell("test -e fixed")}
+    run(root, steps)
+    (root / "fixed").touch()
+    (root / "source.py").write_text("fixed")
+    assert carry_over(root, steps, ["a", "b"], "refused") == 2
+    assert carry_over(root, steps, ["a"], "only b uses it") == 1
+    assert (run(root, steps), (root / "ran").read_text()) == (0, "a")
+    assert ": only b uses it |" in capsys.readouterr().out
+    (root / "source.py").write_text("changed again")
+    assert (run(root, steps), (root / "ran").read_text()) == (0, "aa")
+    assert "only b uses it" not in capsys.readouterr().out
