@@ -3,6 +3,7 @@
 #   make lint           formatting, lint, types, import layers
 #   make test-quick     lint and the fast tests; needs neither root nor a Docker Engine
 #   make test           what CI runs: adds the docs, the kernel, the simulator and a real cluster
+#                       PARTS=lint, unit or lab runs one part of it
 #   make test-full      adds the long cases
 #   make test-engines   the Engine contracts and real-cluster cases on newer Docker Engines; newer CLIs and HAProxy
 #   make test-vagrant   `vagrant up` with three virtual machines on libvirt
@@ -27,12 +28,11 @@ PARALLEL = --numprocesses=$(WORKERS)
 
 # $(call suite,MARKERS): lint, the docs, then the selected tests. Those with real Engines run last and alone, because
 # their nodes count as down when they get no CPU. A step that fails does not keep the others from running.
-suite = status=0; \
-	$(MAKE) --no-print-directory lint || status=1; \
-	$(MAKE) --no-print-directory docs || status=1; \
-	$(PYTEST) $(PARALLEL) -m "not lab$(1)" || status=1; \
-	$(PYTEST) -m "lab$(1)" || status=1; \
-	exit $$status
+PARTS = lint unit lab
+part_lint = $(MAKE) --no-print-directory lint || status=1; $(MAKE) --no-print-directory docs
+part_unit = $(PYTEST) $(PARALLEL) -m "not lab$(1)"
+part_lab = $(PYTEST) -m "lab$(1)"
+suite = status=0; $(foreach part,$(PARTS),$(call part_$(part),$(1)) || status=1;) exit $$status
 
 help:
 	@sed -n '1,/^$$/s/^# \{0,1\}//p' Makefile
@@ -50,7 +50,7 @@ test-quick: EXTRAS = quick
 test-quick: lint
 	@$(PYTEST) $(PARALLEL) -m "not (root or lab or debian13 or uml or qemu or slow or full or shellcheck or browser or prometheus or ssh)"
 
-test test-full: EXTRAS = test
+test test-full: EXTRAS = $(if $(filter unit lab,$(PARTS)),test)
 test: setup
 	@$(call suite, and not full)
 

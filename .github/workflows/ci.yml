@@ -17,6 +17,11 @@ concurrency:
 
 jobs:
   test:
+    name: ${{ matrix.part }}
+    strategy:
+      fail-fast: false
+      matrix:
+        part: [lint, unit, lab]
     runs-on: ubuntu-24.04
     timeout-minutes: 120
     steps:
@@ -55,4 +60,4 @@ jobs:
           sudo aa-teardown || echo "::warning::Some AppArmor profiles are still loaded"
 
       - name: Test on Debian 13
-        run: sudo python3 -m tests.debian_root trixie -- .ci/run
+        run: sudo python3 -m tests.debian_root trixie -- .ci/run PARTS=${{ matrix.part }}
