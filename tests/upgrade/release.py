@@ -15,14 +15,20 @@ from pathlib import Path
 
 from swarmpy.lab import cluster as lab_cluster
 from swarmpy.lab import lab as labs
-from swarmpy.lab.layout import Lab
+from swarmpy.lab.layout import CLIENT, Lab
 from tests.bench_lab import temporary_lab
 from tests.e2e.cluster import WEB_1, WEB_2, Cluster, wait_until
 from tests.e2e.test_notifications import webhook
 from tests.upgrade import followed
 from tests.webhook import Webhook, serving
 
-COMMITS = {"0.1.0": "29c705f", "0.2.0": "b7f796c", "0.3.0": "cf81b21", "0.4.0": "ddb69e9c"}
+COMMITS = {
+    "0.1.0": "29c705f",
+    "0.2.0": "b7f796c",
+    "0.3.0": "cf81b21",
+    "0.4.0": "ddb69e9c",
+    "0.5.0": "6834086d",
+}
 LATEST = list(COMMITS)[-1]
 
 
@@ -36,7 +42,7 @@ HERE = Path(__file__).parent
 STATES = {version: HERE / f"state-{version}.tar.gz" for version in COMMITS}
 BACKUPS = {version: HERE / f"cluster-{version}.backup" for version in since("0.2.0")}
 OTHER_FILES = {version: HERE / f"files-{version}.tar.gz" for version in since("0.3.0")}
-"""A snapshot repository, volume marks, a user's contexts and a manager's file of notifications."""
+"""A snapshot repository, volume marks, a checkpoint, a user's contexts and a manager's file of notifications."""
 REPLICAS = {version: HERE / f"replica-{version}.tar.gz" for version in since("0.4.0")}
 """The primary's files about a replicated volume, and its cluster's backup. replica.py writes them."""
 MARK = "swarmpy-mark.json"
@@ -126,6 +132,19 @@ def use_features_of_0_3(cluster: Cluster, hook: Webhook, version: str) -> None:
     cluster.swarmpy("snapshot", "create", seconds=200)
 
 
+def use_features_of_0_5(cluster: Cluster) -> None:
+    """Add a floating address, and create `wiki`, with a checkpoint, and output and a request in the history."""
+    address = cluster.lab.floating_address
+    cluster.swarmpy("address", "add", address)
+    command = ("sh", "-c", "echo started version $VERSION; echo $VERSION >>/data/versions; exec serve")
+    flags = ("--route=wiki.test,tls=off", "--mount=source=wiki,target=/data", "--checkpoint=true")
+    cluster.create("wiki", *flags, command=command)
+    cluster.wait_running("wiki", 1)
+    cluster.swarmpy("service", "update", "-q", "--image", WEB_2, "wiki", seconds=120)
+    request = ["curl", "--noproxy", "*", "-H", "Host: wiki.test", f"http://{address}/front-page"]
+    assert labs.run_on_node(cluster.lab, CLIENT, request).returncode == 0
+
+
 def with_contexts(lab: Lab, release: tuple[str, ...] = ("env",)) -> Cluster:
     """Return the cluster as that release's CLI reaches it, which keeps its contexts in the lab's folder."""
     return Cluster(lab, (*release, f"XDG_CONFIG_HOME={lab.folder / 'config'}"))
@@ -176,6 +195,8 @@ def write_other_files(cluster: Cluster, release: tuple[str, ...], version: str) 
     }
     for name in ("m1", "w1"):
         files[f"{name}/{MARK}"] = lab.node_dir(lab.node(name)) / "docker/volumes/notes" / MARK
+    if version in since("0.5.0"):
+        files["wiki"] = lab.node_dir(lab.node("m1")) / "docker/volumes/wiki"
     OTHER_FILES[version].write_bytes(pack(files))
     for kind in ("exports", "interfaces"):
         listed = subprocess.check_output([*release, sys.executable, HERE / "interfaces.py", kind])
@@ -199,6 +220,8 @@ def main(version: str) -> None:
                 servers.enter_context(followed.blog(cluster))
             if cluster.workers:
                 cluster.swarmpy("node", "update", "--availability", "pause", "w1")
+            if version in since("0.5.0"):
+                use_features_of_0_5(cluster)
             use_features_of_0_1(cluster)
             if version != "0.1.0":
                 use_features_of_0_2(cluster)

@@ -18,7 +18,8 @@ async def test_everything_that_a_release_offered_is_still_offered(rig, version):
     for line in Path(__file__).with_name(f"interfaces-{version}.txt").read_text().splitlines():
         subject, _, words = line.partition(":")
         if subject in offered:
-            missing += (f"{subject}: {word}" for word in words.split() if word not in offered[subject])
+            present = " ".join(offered[subject]).split()  # an alias may have two words
+            missing += (f"{subject}: {word}" for word in words.split() if word not in present)
         else:
             missing.append(subject)
     assert missing == []

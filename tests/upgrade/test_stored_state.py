@@ -23,16 +23,16 @@ from tests.upgrade.followed import BRANCH, PREVIEW, PREVIEW_HOST
 from tests.upgrade.release import BACKUPS, STATES, passphrase, since
 
 
-def without_blog(objects):
-    """Leave out what belongs to the followed stack and its preview, which only 0.4.0 and later have."""
-    return [one for one in objects if "blog" not in one.name]
+def of_0_3(objects):
+    """Leave out what only later releases have: the followed stack, its preview and `wiki`."""
+    return [one for one in objects if "blog" not in one.name and one.name != "wiki"]
 
 
 def check_features_of_0_2(state):
     assert state.named(REGISTRY["secret"], "password").data == b"second"
     assert state.named(REGISTRY["config"], "settings").data == b"a=1"
-    assert [image.tags for image in without_blog(state.images) if image.name != "text:1"] == [("pushed:1",)]
-    assert [volume.name for volume in without_blog(state.volumes) if volume.name != "notes"] == ["data"]
+    assert [image.tags for image in of_0_3(state.images) if image.name != "text:1"] == [("pushed:1",)]
+    assert [volume.name for volume in of_0_3(state.volumes) if volume.name != "notes"] == ["data"]
     assert [task.status.state.api_name for task in state.tasks_of(state.service_named("migrate").id)] == [
         "complete"
     ]
@@ -50,7 +50,7 @@ def check_features_of_0_3(state, version):
         (1, "first", "succeeded"),
         (2, "second", "running"),
     ]
-    assert [(user.name, user.role, user.stacks) for user in without_blog(state.users)] == [
+    assert [(user.name, user.role, user.stacks) for user in of_0_3(state.users)] == [
         ("ci", "deployer", ("shop",))
     ]
     assert sorted(state.grants["shop"].grants) == ["host=secure.test", "host=shop.test"]
@@ -62,7 +62,7 @@ def check_features_of_0_3(state, version):
     assert cluster.wireguard is not None
 
 
-def check_features_of_0_4(state):
+def check_features_of_0_4(state, version):
     blog, preview = state.follows["blog"], state.follows[PREVIEW]
     assert blog.repository.url.startswith("ssh://git@")
     assert blog.repository.host_key.startswith("ssh-ed25519 ")
@@ -78,14 +78,16 @@ def check_features_of_0_4(state):
     ]
     assert state.users[blog.user_id].stacks == ("blog",)
     assert {"blog_posts", f"{PREVIEW}_posts"} <= {volume.name for volume in state.volumes}
-    assert (blog.compose_env_files, state.cluster.history_bytes) == (False, 0), "later defaults do not apply"
+    assert blog.compose_env_files == bool(state.cluster.history_bytes) == (version in since("0.5.0"))
+    assert (state.cluster.memory_guard, state.cluster.replace_ejected) == (False, False), "later defaults"
 
 
 def check_agent_files_of_0_3(disk, state, node_id):
     """A file that cannot be read counts as empty, so each must be seen to have its content."""
     disks, tunnel = load_disks(disk), load_tunnel(disk)
     assert disks.threshold == 85
-    assert len(disks.ledger.used_at) == 3 + len(state.builds.rows)  # each build made one image
+    further_images = len(state.builds) + len(state.checkpoints)  # each came with a new one
+    assert len(disks.ledger.used_at) == 3 + further_images
     assert (len(tunnel.keys), tunnel.config.settings) == (1, state.cluster.wireguard)
     assert [peer.node_id for peer in tunnel.config.peers] == [
         one.id for one in state.nodes if one.id != node_id
@@ -101,12 +103,13 @@ def test_a_backup_opens(version):
     if version in since("0.3.0"):
         check_features_of_0_3(state, version)
     if version in since("0.4.0"):
-        check_features_of_0_4(state)
+        check_features_of_0_4(state, version)
     assert check(state) == []
 
 
 @pytest.mark.parametrize(
-    ("version", "level", "tasks"), [("0.1.0", 0, 3), ("0.2.0", 1, 4), ("0.3.0", 2, 8), ("0.4.0", 3, 12)]
+    ("version", "level", "tasks"),
+    [("0.1.0", 0, 3), ("0.2.0", 1, 4), ("0.3.0", 2, 8), ("0.4.0", 3, 12), ("0.5.0", 4, 13)],
 )
 async def test_a_state_directory_loads(tmp_path, version, level, tasks):
     subprocess.run(["tar", "-xzf", STATES[version], "--no-same-owner", "-C", tmp_path], check=True)
@@ -128,7 +131,7 @@ async def test_a_state_directory_loads(tmp_path, version, level, tasks):
     state = store.state
     assert (state.cluster.id, state.cluster.feature_level) == (member.cluster_id, level)
     assert state.nodes[member.node_id].view.labels["rack"] == "1"
-    assert {network.name for network in without_blog(state.networks)} - {"shop_default"} == {
+    assert {network.name for network in of_0_3(state.networks)} - {"shop_default"} == {
         "back",
         "ingress",
     }
@@ -149,6 +152,6 @@ async def test_a_state_directory_loads(tmp_path, version, level, tasks):
         check_features_of_0_3(state, version)
         check_agent_files_of_0_3(disk, state, member.node_id)
     if level > 2:
-        check_features_of_0_4(state)
+        check_features_of_0_4(state, version)
     assert check(state) == []
     assert reconcile.plan(state.at, state).changes == ()

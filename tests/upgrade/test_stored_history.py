@@ -1,0 +1,71 @@
+"""The history, the checkpoint and the addresses' journal that releases since 0.5.0 wrote are understood."""
+
+import subprocess
+from types import SimpleNamespace
+
+import pytest
+
+from swarmpy.adapters.disk import FileDisk
+from swarmpy.features.addresses.agent import journal
+from swarmpy.features.checkpoints.adapter import copies
+from swarmpy.features.history.adapter.logs import FileLogs
+from swarmpy.features.history.adapter.records import SqliteRecords
+from swarmpy.features.history.plan.records import unpack
+from swarmpy.model.streams.kept_logs import OUTPUT, REQUESTS, Query
+from swarmpy.model.streams.records import DAY, Event, Period, Span
+from swarmpy.model.streams.volumes import LocalVolume
+from swarmpy.streams import backup_file
+from tests.upgrade.release import BACKUPS, OTHER_FILES, STATES, passphrase, since
+
+
+@pytest.fixture(scope="module", params=since("0.5.0"))
+def version(request):
+    return request.param
+
+
+@pytest.fixture
+def files(tmp_path, version):
+    for archive in (STATES[version], OTHER_FILES[version]):
+        subprocess.run(["tar", "-xzf", archive, "--no-same-owner", "-C", tmp_path], check=True)
+    return tmp_path
+
+
+@pytest.fixture(scope="module")
+def state(version):
+    return backup_file.read(BACKUPS[version].read_bytes(), passphrase(version)).state
+
+
+@pytest.mark.parametrize(("kind", "text"), [(OUTPUT, b"started version 1"), (REQUESTS, b"/front-page")])
+async def test_the_log_history_has_its_lines(files, state, kind, text):
+    logs = FileLogs(files / "history/logs", SimpleNamespace(now=lambda: state.at), lambda: None)
+    replies = [reply async for reply in logs.search(Query(kind=kind, names=("wiki",), text=text))]
+    await logs.close()
+    assert [text in line[-1] for reply in replies for line in reply.lines] == [True]
+    assert not any(reply.damaged for reply in replies)
+
+
+@pytest.mark.parametrize(("kind", "content"), [("events", Event), ("minutes", Period)])
+def test_every_record_of_the_timeline_and_the_charts_opens(files, state, kind, content):
+    store = SqliteRecords(files / "history/records")
+    records = list(store.read(Span(kind, 0, state.at + DAY)))
+    store.clear()
+    assert len(list(unpack(records, content))) == len(records) > 0
+
+
+async def test_the_checkpoint_on_disk_is_the_one_in_the_state(files, state):
+    [checkpoint] = state.checkpoints
+    assert (checkpoint.service, checkpoint.volumes, checkpoint.phase) == ("wiki", ("wiki",), "kept")
+    volume = LocalVolume(name="wiki", mountpoint=str(files / "wiki/_data"))
+    record = await copies.DirectoryCopies(None, ()).read(volume)
+    assert (record.number, record.state) == (checkpoint.number, "complete")
+    assert (files / "wiki" / copies.DIRECTORY / "versions").read_text() == "1\n"
+
+
+def test_the_agent_remembers_its_floating_address(files, state):
+    disk = FileDisk(files)
+    try:
+        [assignment] = journal.load(disk).addresses
+    finally:
+        disk.close()
+    [address] = state.addresses
+    assert (assignment.address, assignment.router_id) == (address.name, address.floating.router_id)
