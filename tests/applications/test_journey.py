@@ -13,7 +13,7 @@ from tests.applications import catalog, client
 from tests.applications.deployment import STACK, Deployment, provide_images
 from tests.e2e.cluster import wait_until
 from tests.e2e.test_routes_certificates import enable_acme
-from tests.features.git.test_lab import Site, site
+from tests.features.git.lab_site import Site, site
 
 __all__ = ["site"]
 

@@ -16,7 +16,7 @@ import pytest
 from swarmpy.lab import nodes
 from tests.applications import catalog
 from tests.applications.deployment import STACK, WEB, deployed
-from tests.features.git.test_lab import Site, site
+from tests.features.git.lab_site import Site, site
 
 __all__ = ["site"]
 

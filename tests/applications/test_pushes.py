@@ -14,7 +14,7 @@ from tests.applications import catalog, client
 from tests.applications.deployment import STACK, Deployment, Step, provide_images
 from tests.applications.steps import BEHIND_STEPS, STEPS
 from tests.e2e.cluster import Cluster, wait_until
-from tests.features.git.test_lab import Site, site
+from tests.features.git.lab_site import Site, site
 
 __all__ = ["site"]
 

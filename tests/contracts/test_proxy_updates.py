@@ -11,7 +11,7 @@ import pytest
 from swarmpy.features.routes.adapter.proxy import proxy
 from swarmpy.model import haproxy
 from tests.cli.ssh.server import write_script
-from tests.contracts.test_routes import A, site
+from tests.contracts.route_sites import A, site
 
 __all__ = ["site"]
 pytestmark = pytest.mark.root

@@ -15,7 +15,7 @@ from swarmpy.features.routes.adapter.proxy import runtime
 from swarmpy.model.routes import Certificates
 from swarmpy.model.streams.access_log import HELD_TOO_LONG, NO_TASK
 from tests.contracts.proxy_site import DEAD, REMOTE, REMOTE_ADDRESS, Reply, config, self_signed
-from tests.contracts.test_routes import AT_ONCE, A, both, outcomes, root, site
+from tests.contracts.route_sites import AT_ONCE, A, both, outcomes, root, site
 
 __all__ = ["site"]
 

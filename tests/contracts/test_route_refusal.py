@@ -13,8 +13,8 @@ from swarmpy.features.routes.adapter.proxy.proxy import HAProxy
 from swarmpy.features.routes.adapter.proxy.sessions import Sessions
 from swarmpy.features.routes.port.proxy import ProxyError
 from tests.contracts.proxy_site import REMOTE, REMOTE_ADDRESS
+from tests.contracts.route_sites import A, both, root, site
 from tests.contracts.test_route_gaps import certificates, until_ended, until_open, versions
-from tests.contracts.test_routes import A, both, root, site
 
 __all__ = ["site"]
 

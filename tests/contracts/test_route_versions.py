@@ -12,7 +12,7 @@ from aiohttp import web
 from swarmpy.features.routes.adapter.proxy import runtime, versions
 from swarmpy.model.routes import Server
 from tests.contracts.proxy_site import config
-from tests.contracts.test_routes import A, site
+from tests.contracts.route_sites import A, site
 
 __all__ = ["site"]
 pytestmark = pytest.mark.root

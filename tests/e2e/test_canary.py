@@ -8,7 +8,7 @@ import time
 import pytest
 
 from tests.e2e.cluster import WEB_1, WEB_2, Cluster, wait_until
-from tests.e2e.test_routes import ROUTE, get, wait_served
+from tests.e2e.route_requests import ROUTE, get, wait_served
 from tests.e2e.traffic import traffic
 
 pytestmark = [pytest.mark.lab, pytest.mark.full, pytest.mark.timeout(300)]

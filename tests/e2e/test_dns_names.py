@@ -13,7 +13,7 @@ import pytest
 from swarmpy.lab import lab as labs
 from tests.dns_servers import SECRET, ZONE, bind
 from tests.e2e.cluster import WEB_1, wait_until
-from tests.e2e.test_routes import wait_served
+from tests.e2e.route_requests import wait_served
 from tests.features.maintenance.machines import Machines
 from tests.features.maintenance.test_lab import node
 from tests.upgrade import release

@@ -12,8 +12,8 @@ from swarmpy.lab import lab as labs
 from swarmpy.lab import nodes
 from swarmpy.lab.layout import REGISTRY
 from tests.e2e.cluster import WEB_1, WEB_2, Cluster, wait_until
+from tests.features.git.lab_site import Site
 from tests.features.git.server import Project
-from tests.features.git.test_lab import Site
 
 pytestmark = [
     pytest.mark.lab,

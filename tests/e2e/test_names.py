@@ -12,7 +12,7 @@ import pytest
 from swarmpy.lab import lab as labs
 from tests.applications import base_images
 from tests.e2e.cluster import WEB_1, Cluster, wait_until
-from tests.e2e.test_routes import get, wait_served
+from tests.e2e.route_requests import get, wait_served
 
 pytestmark = [pytest.mark.lab, pytest.mark.full, pytest.mark.engines, pytest.mark.timeout(600)]
 NODES = ("m1", "w1")

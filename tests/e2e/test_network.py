@@ -10,7 +10,7 @@ import pytest
 
 from swarmpy.adapters.overlay.naming import namespace_name
 from tests.e2e.cluster import WEB_1, WEB_2, Cluster, wait_until
-from tests.e2e.test_routes import wait_served
+from tests.e2e.route_requests import wait_served
 from tests.e2e.traffic import http_get, traffic, wait_for_response, wait_until_balanced
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(240)]

@@ -10,27 +10,9 @@ import pytest
 
 from swarmpy.model.labels.routes import HEALTH_PATH
 from tests.e2e.cluster import WEB_1, WEB_2, Cluster, wait_until
+from tests.e2e.route_requests import ROUTE, get, has_proxy, wait_served
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(300)]
-ROUTE = "shop.test,tls=off"
-
-
-def get(cluster: Cluster, node: str, path: str = "/", host: str = "shop.test", port: int = 80) -> str:
-    """Return the body and the status of a request from the external client to a node."""
-    options = ["-s", "--noproxy", "*", "-m", "60", "-w", "%{http_code}", "-H", f"Host: {host}"]
-    url = f"http://{cluster.lab.node(node).address}:{port}{path}"
-    return cluster.exec_on("c1", "curl", *options, url, check=False).stdout
-
-
-def wait_served(cluster: Cluster, *nodes: str, **request) -> None:
-    for node in nodes or (*cluster.managers, *cluster.workers):
-        wait_until(
-            lambda node=node: get(cluster, node, **request).endswith("200"), 30, f"{node} serves the route"
-        )
-
-
-def has_proxy(cluster: Cluster, node: str) -> bool:
-    return not cluster.exec_on(node, "test", "-e", "/run/swarmpy-routes", check=False).returncode
 
 
 def test_every_node_serves_a_route_until_it_is_removed(cluster: Cluster) -> None:

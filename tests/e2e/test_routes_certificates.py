@@ -13,7 +13,7 @@ from swarmpy.lab import nodes, pebble
 from swarmpy.lab.cluster import use_pebble
 from swarmpy.lab.processes import nsenter_command
 from tests.e2e.cluster import WEB_1, Cluster, wait_until
-from tests.e2e.test_routes import has_proxy
+from tests.e2e.route_requests import has_proxy
 
 pytestmark = [pytest.mark.lab, pytest.mark.full, pytest.mark.timeout(400)]
 

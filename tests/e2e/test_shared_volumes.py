@@ -5,8 +5,8 @@ import json
 import pytest
 
 from tests.e2e.cluster import wait_until
+from tests.e2e.route_requests import get
 from tests.e2e.test_redeploy import deploy, nodes_of
-from tests.e2e.test_routes import get
 from tests.e2e.test_stacks import BUSYBOX
 
 pytestmark = [pytest.mark.lab, pytest.mark.full, pytest.mark.timeout(400)]

@@ -8,7 +8,7 @@ from swarmpy.model.commands import CreateService, RemoveReceiver
 from swarmpy.model.errors import InvalidArgument
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.sim.fakes.dependencies import SimDependencies
-from tests.node.test_broken_log import ClusterHarness
+from tests.node.cluster_harness import ClusterHarness
 
 MANAGERS = ("m1", "m2", "m3")
 SPEC = {

@@ -3,7 +3,7 @@
 from swarmpy.daemon import SystemDependencies
 from tests.conventions import ROOT
 from tests.features.rules import FEATURES
-from tests.node.test_broken_log import ClusterHarness
+from tests.node.cluster_harness import ClusterHarness
 
 
 def test_the_daemon_has_every_feature(tmp_path):

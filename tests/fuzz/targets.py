@@ -150,7 +150,7 @@ from swarmpy.state import serialization
 from swarmpy.state.changes import Batch
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.web.logs import LogParser
-from tests.features.images.test_archive import TAR_SPLIT, export, write_overlay2
+from tests.features.images.exports import TAR_SPLIT, export, write_overlay2
 from tests.fuzz.bytes_ import (
     BODIES,
     JSON_BYTES,

@@ -25,7 +25,7 @@ from swarmpy.ports import InitRequest, JoinRequest, RestoreRequest
 from swarmpy.sim.fakes.dependencies import SimDependencies
 from swarmpy.sim.fakes.disk import SimDisk, SimStorage
 from swarmpy.sim.faults.base import take_down
-from tests.node.test_broken_log import ClusterHarness
+from tests.node.cluster_harness import ClusterHarness
 
 KEY_1, KEY_2, KEY_3 = (unlock_key_text(bytes([number]) * 32) for number in (1, 2, 3))
 

@@ -6,7 +6,7 @@ from swarmpy.features.replication.agent.part import EXAMINE_INTERVAL
 from swarmpy.sim.fakes.drbd import Drbd
 from swarmpy.sim.fakes.engine import SimEngine
 from swarmpy.sim.fakes.replication import SimReplicas
-from tests.node.test_broken_log import ClusterHarness
+from tests.node.cluster_harness import ClusterHarness
 
 
 class ReplicasOnEngineDisk(SimReplicas):

@@ -25,7 +25,7 @@ from swarmpy.ports import JoinRequest, LogQuery
 from swarmpy.sim.fakes.disk import SimDisk
 from swarmpy.sim.faults.base import take_down
 from swarmpy.state.cluster_state import ClusterState
-from tests.node.test_broken_log import ClusterHarness
+from tests.node.cluster_harness import ClusterHarness
 
 pytestmark = pytest.mark.slow
 

@@ -19,7 +19,7 @@ from swarmpy.model.labels import ROUTES_LABEL
 from swarmpy.sim.fakes.dockerd import Dockerd
 from swarmpy.sim.workloads.clients import service_spec
 from tests.bench.accounted import loop_name
-from tests.node.test_broken_log import ClusterHarness
+from tests.node.cluster_harness import ClusterHarness
 
 LEADER, FOLLOWER, WORKER = "m1", "m2", "w1"
 ALWAYS_IN_USE = {"history"}

@@ -19,7 +19,7 @@ from swarmpy.node.record import RAFT_DIRS
 from swarmpy.pki.encryption import KEY_FILE, DataKeys
 from swarmpy.ports import Body, InitRequest, JoinRequest, TransportError
 from swarmpy.sim.fakes.dependencies import SimDependencies, SimKeyring, deterministic_pki
-from tests.node.test_broken_log import ClusterHarness
+from tests.node.cluster_harness import ClusterHarness
 
 
 def test_leftover_key_does_not_block_join(monkeypatch: pytest.MonkeyPatch) -> None:

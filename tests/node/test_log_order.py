@@ -16,7 +16,7 @@ from swarmpy.sim.fakes.containers import Behaviour
 from swarmpy.streams.log_merge import MAX_BUFFERED_BYTES, MAX_BUFFERED_ITEMS, LogMerge, Source, sort_key
 from tests.manager.fakes import pipe
 from tests.manager.test_unresponsive_nodes import READER, CountingEntropy, in_virtual_time, placed, stop_jobs
-from tests.node.test_broken_log import ClusterHarness
+from tests.node.cluster_harness import ClusterHarness
 
 T = TypeVar("T")
 

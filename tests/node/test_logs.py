@@ -9,7 +9,7 @@ from swarmpy.api.resources.events import EventHub
 from swarmpy.api.resources.logs import LogReader
 from swarmpy.ports import LogQuery
 from swarmpy.sim.fakes.containers import Behaviour
-from tests.node.test_broken_log import NAME, ClusterHarness
+from tests.node.cluster_harness import NAME, ClusterHarness
 
 LOGGING_BEHAVIOUR = Behaviour(
     output=tuple((float(second), "stdout", f"line {second}") for second in range(60))

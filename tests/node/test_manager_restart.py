@@ -6,7 +6,7 @@ import pytest
 
 from swarmpy.model.errors import Unavailable
 from swarmpy.node.member import ClusterMember
-from tests.node.test_broken_log import ClusterHarness
+from tests.node.cluster_harness import ClusterHarness
 
 
 def test_starting_manager_reports_manager_role_and_needs_force_to_leave(

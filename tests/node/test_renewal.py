@@ -18,7 +18,7 @@ from swarmpy.pki.certs import NodeCertificate
 from swarmpy.pki.encryption import PlaintextEncryptor
 from swarmpy.pki.identity import IDENTITY_FILE, NodeIdentity
 from swarmpy.ports import Body, TransportError
-from tests.node.test_broken_log import ClusterHarness
+from tests.node.cluster_harness import ClusterHarness
 
 pytestmark = pytest.mark.slow
 

@@ -4,7 +4,7 @@ from functools import partial
 
 from swarmpy.api import render
 from swarmpy.ports import InitRequest, UnreadableEntryError
-from tests.node.test_broken_log import ClusterHarness
+from tests.node.cluster_harness import ClusterHarness
 
 
 def test_a_manager_that_cannot_apply_the_log_is_shown_as_stalled():

@@ -12,7 +12,7 @@ from swarmpy.model.errors import Unavailable
 from swarmpy.node import record
 from swarmpy.node.member import ClusterMember
 from swarmpy.ports import Disk
-from tests.node.test_broken_log import ClusterHarness, assert_error
+from tests.node.cluster_harness import ClusterHarness, assert_error
 
 
 class Unreadable:

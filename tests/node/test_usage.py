@@ -11,7 +11,7 @@ from swarmpy.features.history.agent import meters
 from swarmpy.manager.usage import REPLY_TIMEOUT
 from swarmpy.model.streams.usage import READ, Counters, Usage, UsageReply
 from swarmpy.sim.fakes.engine import SimEngine
-from tests.node.test_broken_log import ClusterHarness
+from tests.node.cluster_harness import ClusterHarness
 
 
 class Sampled(ClusterHarness):

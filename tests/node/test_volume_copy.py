@@ -13,7 +13,7 @@ from swarmpy.model.errors import AlreadyExists, FailedPrecondition, Unavailable
 from swarmpy.model.streams import volumes as vs
 from swarmpy.sim.fakes.volumes import BLOCK_BYTES, SimVolumes
 from swarmpy.streams.volume_copy import VolumeCopy, find_volumes, open_copy
-from tests.node.test_broken_log import ClusterHarness
+from tests.node.cluster_harness import ClusterHarness
 
 CONTENT = b"".join(bytes([index]) * BLOCK_BYTES for index in range(32))
 CHANGED = b"new" + CONTENT[3:]

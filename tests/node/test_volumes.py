@@ -25,7 +25,7 @@ from swarmpy.sim.fakes.containers import Container
 from swarmpy.sim.fakes.volumes import SimVolumes, mounted_volumes
 from swarmpy.sim.workloads.clients import service_spec
 from swarmpy.streams import volume_copy
-from tests.node.test_broken_log import ClusterHarness
+from tests.node.cluster_harness import ClusterHarness
 
 NAMES = ("data", "wal")
 MIB = 1 << 20

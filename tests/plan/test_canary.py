@@ -25,7 +25,7 @@ from swarmpy.plan.volumes import survey
 from swarmpy.sim.checkers import invariants
 from swarmpy.state.changes import Put
 from tests.features.stacks.harness import file, node, service
-from tests.features.stacks.test_releases import Releases
+from tests.features.stacks.release_harness import Releases
 from tests.plan.leader import admit, describe_command
 
 ROUTE = {ROUTES_LABEL: "shop.test,port=80,tls=off"}

@@ -8,8 +8,8 @@ from contextlib import contextmanager
 from swarmpy.lab import lab as labs
 from swarmpy.lab.layout import REGISTRY
 from tests.e2e.cluster import WEB_1, Cluster
+from tests.features.git.lab_site import Site
 from tests.features.git.server import Project
-from tests.features.git.test_lab import Site
 
 BRANCH = "feature/cart"
 PREVIEW = "blog-feature-cart-0508d660"

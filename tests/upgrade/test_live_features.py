@@ -7,8 +7,8 @@ import pytest
 from swarmpy import __version__
 from swarmpy.lab import lab as labs
 from tests.e2e.cluster import WEB_2, wait_until
+from tests.e2e.route_requests import wait_served
 from tests.e2e.test_notifications import webhook
-from tests.e2e.test_routes import wait_served
 from tests.e2e.test_wireguard import wait_for_paths
 from tests.e2e.traffic import traffic
 from tests.upgrade import outputs, release

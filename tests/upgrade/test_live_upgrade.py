@@ -7,7 +7,7 @@ import pytest
 from swarmpy import __version__
 from swarmpy.lab import lab as labs
 from tests.e2e.cluster import WEB_1, WEB_2, Cluster, wait_until
-from tests.e2e.test_routes import ROUTE, wait_served
+from tests.e2e.route_requests import ROUTE, wait_served
 from tests.e2e.traffic import traffic
 from tests.upgrade import release
 

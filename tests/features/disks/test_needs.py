@@ -10,7 +10,7 @@ from swarmpy.model import commands as c
 from swarmpy.model.disks import FILLING, DiskPressure
 from swarmpy.model.objects import Canary, DependencyHold, ReleaseSpec
 from swarmpy.state.changes import Put
-from tests.features.images.test_admission import A, B, C, Cluster
+from tests.features.images.plan_harness import A, B, C, Cluster
 from tests.plan.harness import spec
 
 D = "d" * 64

@@ -20,7 +20,7 @@ from swarmpy.plan.agent.tasks.container import create_body
 from swarmpy.plan.cluster import disk_settings
 from swarmpy.plan.template import NodeContext
 from swarmpy.state.changes import Put
-from tests.features.images.test_admission import Cluster
+from tests.features.images.plan_harness import Cluster
 from tests.plan.harness import spec
 
 SYSLOG = {"LogDriver": {"Name": "syslog", "Options": {"tag": "a"}}}

@@ -20,7 +20,7 @@ from swarmpy.model.objects import FollowSettings, GitRepository, StackGrants
 from swarmpy.sim.fakes.git import SimGit
 from swarmpy.state.changes import Put
 from tests.features.rules import ADMIT_STEP
-from tests.features.stacks.test_releases import Releases
+from tests.features.stacks.release_harness import Releases
 
 
 class _Leader:

@@ -21,7 +21,7 @@ from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.lifecycle import NodeState, Role
 from swarmpy.model.objects import Image
 from swarmpy.state.changes import Put
-from tests.features.git.test_plan import Harness, node
+from tests.features.git.plan_harness import Harness, node
 
 NEED = dockerfile.Need((26, 1), "COPY --chmod on line 2")
 IMAGE = Image(id="a" * 64, config_size=1)

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from tests.e2e.cluster import WEB_1
-from tests.features.git.test_lab import Site, site
+from tests.features.git.lab_site import Site, site
 
 __all__ = ["site"]
 

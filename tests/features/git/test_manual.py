@@ -18,9 +18,9 @@ from swarmpy.model.objects import FollowSettings, Release, StackGrants
 from swarmpy.plan.volumes.mounts import new_volume
 from swarmpy.state import serialization
 from swarmpy.state.changes import Put
-from tests.features.git.test_plan import REPOSITORY
+from tests.features.git.plan_harness import REPOSITORY
 from tests.features.stacks.harness import node, service
-from tests.features.stacks.test_releases import ALICE, JOB, Releases
+from tests.features.stacks.release_harness import ALICE, JOB, Releases
 
 ROUTE = "shop.test,tls=off,port=80"
 KINDS = ("maintenance", "stopped", "suspended")

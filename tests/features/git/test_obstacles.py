@@ -9,7 +9,7 @@ from swarmpy.model import stand_ins
 from swarmpy.model.errors import InvalidArgument
 from swarmpy.model.objects import Image
 from swarmpy.state.changes import Put
-from tests.features.git.test_plan import Harness, service
+from tests.features.git.plan_harness import Harness, service
 
 
 def test_one_command_has_the_grants_of_builds_and_services_but_no_stand_in_or_secret():

@@ -27,73 +27,28 @@ from swarmpy.features.git.plan import (
 )
 from swarmpy.features.git.plan.masking import Mask
 from swarmpy.features.stacks.plan import deploy as stacks
-from swarmpy.features.stacks.plan.releases.problems import release_problems
 from swarmpy.model import commands as c
 from swarmpy.model.audit import Caller
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument, NotFound, PermissionDenied, Unavailable
-from swarmpy.model.labels import NAMESPACE_LABEL, ROUTES_LABEL
+from swarmpy.model.labels import ROUTES_LABEL
 from swarmpy.model.labels.routes import parse_host
 from swarmpy.model.lifecycle import NodeState, Role
 from swarmpy.model.objects import (
     Certificate,
     Checkpoint,
-    FollowSettings,
-    GitRepository,
     Image,
     Release,
     StackGrants,
     User,
 )
-from swarmpy.model.specs import SECOND
 from swarmpy.plan.access.leader import admit
 from swarmpy.plan.access.roles import calling_user
 from swarmpy.plan.access.view import View
-from swarmpy.plan.problem_types import DAY, Facts
+from swarmpy.plan.problem_types import DAY
 from swarmpy.state.changes import Put
-from tests.features.rules import ADMIT_STEP, RULES
-from tests.plan.harness import PlanHarness, make_node
-
-REPOSITORY = GitRepository(url="git@git.test:acme/shop.git", private_key="private")
-SETTINGS = FollowSettings(branch="main", previews="feature/*", preview_domain="preview.test", preview_limit=2)
-CART = previews.stack_name("shop", "feature/cart")
-
-
-def node(name, role=Role.WORKER, level=3):
-    found = make_node(name)
-    return replace(
-        found, role=role, description=replace(found.description, feature_level=level, swarmpy_version="")
-    )
-
-
-class Harness(PlanHarness):
-    def __init__(self, **changes):
-        super().__init__(node("m1", Role.MANAGER), node("w1"))
-        self.submit(c.FollowStack(stack="shop", repository=REPOSITORY, settings=replace(SETTINGS, **changes)))
-
-    def submit(self, command, caller=None):
-        self.now += SECOND
-        self.put(*admit(self.now, self.state, command, {}, caller, rules=RULES)[0])
-
-    def poll(self, main="a", digests=None, error="", **branches):
-        heads = {f"feature/{name}": commit for name, commit in branches.items()} | (
-            {"main": main} if main else {}
-        )
-        self.submit(
-            c.RecordPoll(stack="shop", at=self.now + 1, heads=heads, digests=digests or {}, error=error)
-        )
-
-    def end(self, outcome="deployed", stack="shop", **fields):
-        self.submit(c.UpdateBuild(id=status.last_build(self.state, stack).id, outcome=outcome, **fields))
-
-    def builds(self, stack="shop"):
-        return [(item.commit, item.state) for item in status.builds_of(self.state, stack)]
-
-    def previews(self):
-        return {item.branch: item.removing for item in status.previews_of(self.state, "shop")}
-
-    def problems(self):
-        facts = Facts(self.now, self.now, self.state, None, frozenset(), {})
-        return [*status.follow_problems(facts), *release_problems(facts)]
+from tests.features.git.plan_harness import CART, REPOSITORY, SETTINGS, Harness, node, plan, service
+from tests.features.rules import RULES
+from tests.plan.harness import PlanHarness
 
 
 def test_the_newest_commit_wins_and_is_released_once():
@@ -281,21 +236,6 @@ def test_any_branches_get_valid_names_of_their_own(names):
     for item in found:
         assert re.fullmatch(r"shop(-[a-z0-9]+)+", item.id)
         assert parse_host(item.host).partition(".")[2] == "preview.test"
-
-
-def service(stack, routes="", **container):
-    labels = {NAMESPACE_LABEL: stack} | ({ROUTES_LABEL: routes} if routes else {})
-    return {
-        "Name": f"{stack}_web",
-        "Labels": labels,
-        "TaskTemplate": {"ContainerSpec": {"Image": "web", **container}},
-    }
-
-
-def plan(h, stack, spec):
-    user = deployment.deployer(h.state, h.state.follows[stack])
-    checked = deployment.checked_stack(h.state, user, deployment.Request(services=[spec]), {})
-    return deployment.plan(h.state, checked, "seed", stacks.Survey(), ADMIT_STEP)
 
 
 def test_stored_routes_need_upgraded_managers():

@@ -15,7 +15,7 @@ from swarmpy.model.labels.routes import parse_host
 from swarmpy.model.lifecycle import Role
 from swarmpy.model.objects import Certificate
 from swarmpy.state.changes import Put
-from tests.features.git.test_plan import CART, REPOSITORY, SETTINGS, Harness, node, plan, service
+from tests.features.git.plan_harness import CART, REPOSITORY, SETTINGS, Harness, node, plan, service
 
 OWN = "feature-cart.preview.test"
 API = "feature-cart--api.preview.test"

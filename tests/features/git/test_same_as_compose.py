@@ -15,8 +15,8 @@ from swarmpy.features.git.plan import previews
 from swarmpy.lab import lab as labs
 from swarmpy.lab.layout import REGISTRY
 from tests.e2e.cluster import WEB_1, Cluster, wait_until
+from tests.features.git.lab_site import Site
 from tests.features.git.server import Project
-from tests.features.git.test_lab import Site
 from tests.plugins.debian13 import ENGINE_DIR
 
 pytestmark = [

@@ -7,9 +7,9 @@ from swarmpy.features.stacks.plan import deploy as stacks
 from swarmpy.model import commands as c
 from swarmpy.model.labels import dependencies
 from swarmpy.model.lifecycle import TaskState
-from tests.features.git.test_plan import Harness
+from tests.features.git.plan_harness import Harness
 from tests.features.stacks.harness import service
-from tests.features.stacks.test_releases import JOB, Releases, app
+from tests.features.stacks.release_harness import JOB, Releases, app
 
 AFTER_JOB = {dependencies.LABEL: "migrate:completed"}
 

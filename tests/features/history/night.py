@@ -12,7 +12,7 @@ from contextlib import contextmanager
 from swarmpy.lab import lab as labs
 from swarmpy.lab.layout import CLIENT
 from tests.e2e.cluster import WEB_1, wait_until
-from tests.features.git.test_lab import Site
+from tests.features.git.lab_site import Site
 
 CRASHES = 20
 FIRST_CRASH = "FATAL: order 4711 has no currency"

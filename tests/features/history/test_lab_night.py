@@ -12,7 +12,7 @@ from playwright.async_api import expect
 
 from swarmpy.cli.format.human import parse_timestamp
 from tests.e2e.cluster import wait_until
-from tests.features.git.test_lab import site
+from tests.features.git.lab_site import site
 from tests.features.history.night import CRASHES, FIRST_CRASH, VIA, Night
 from tests.web.browser import browser_page, dashboard_process, go, region
 

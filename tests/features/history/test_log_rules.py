@@ -26,7 +26,7 @@ from swarmpy.model.objects import HistoryPurge, Service, Task, User
 from swarmpy.model.streams.kept_logs import Source
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.state.table import Table
-from tests.features.images.test_admission import Cluster
+from tests.features.images.plan_harness import Cluster
 
 
 def update(stage: Cluster, value: str | None = None) -> int:

@@ -6,7 +6,7 @@ from swarmpy.features.history.agent import sampler
 from swarmpy.features.history.feature import Charts
 from swarmpy.features.history.plan import records
 from swarmpy.model.streams.records import Event, Period, Span, Use
-from tests.node.test_broken_log import ClusterHarness
+from tests.node.cluster_harness import ClusterHarness
 
 
 def store_of(cluster, name):

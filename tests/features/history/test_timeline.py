@@ -15,7 +15,7 @@ from swarmpy.sim.fakes.history_records import SimRecords
 from swarmpy.state.changes import Put
 from swarmpy.state.serialization import load, save
 from tests.features.stacks.harness import service
-from tests.features.stacks.test_releases import Releases, app
+from tests.features.stacks.release_harness import Releases, app
 
 WEB = Subject("service", "id", "s_web", "s")
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from typing import Any
 
 import pytest
@@ -14,49 +13,12 @@ from swarmpy.model.errors import FailedPrecondition, InvalidArgument, NotFound
 from swarmpy.model.images import LABEL, PUSHED, canonical_name, engine_tag, id_in_tag, pushed_id
 from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.lifecycle import Role, TaskState
-from swarmpy.model.objects import Blob, Image
-from swarmpy.model.specs import ContainerSpec
 from swarmpy.plan import images
-from swarmpy.plan.admission.admit import admit
 from swarmpy.plan.admission.image_references import checked_name
 from swarmpy.state.changes import Put
-from tests.features.rules import ADMIT_STEP, RULES
-from tests.plan.harness import PlanHarness, make_node, spec
-
-A, B, C = "a" * 64, "b" * 64, "c" * 64
-
-
-class Cluster(PlanHarness):
-    def __init__(self, **node: Any) -> None:
-        super().__init__(make_node("w1", **{"feature_level": 1, **node}))
-
-    def submit(self, command: c.AnyCommand) -> None:
-        self.put(*admit(self.now, self.state, command, {}, RULES)[0])
-        self.plan()
-
-    def push(self, image_id: str, name: str = "app") -> None:
-        image = Image(id=image_id, os="linux", architecture="amd64", layers=(Blob(f"sha256:{C}", 1),))
-        self.submit(c.RecordImage(image=image, name=name))
-
-    def run(self, image: str) -> None:
-        self.submit(c.CreateService(id="s", spec=spec("s", image=image)))
-
-    def change(self, image: str = "", rollback: str = "") -> None:
-        """Send the stored spec back, as clients do."""
-        service = self.state.services["s"]
-        raw = json.loads(service.spec)
-        raw["TaskTemplate"]["ContainerSpec"]["Image"] = image or self.container.image
-        self.submit(
-            c.UpdateService(service="s", version=service.version, spec=json.dumps(raw), rollback=rollback)
-        )
-
-    def prune(self) -> list[str]:
-        self.submit(c.PruneImages(ids=(A, B, C)))
-        return [image.id for image in self.state.images]
-
-    @property
-    def container(self) -> ContainerSpec:
-        return self.state.services["s"].view.task_template.container
+from tests.features.images.plan_harness import A, B, C, Cluster
+from tests.features.rules import ADMIT_STEP
+from tests.plan.harness import spec
 
 
 @pytest.mark.parametrize(

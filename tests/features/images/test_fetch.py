@@ -25,8 +25,8 @@ from swarmpy.model.objects import Blob, Image, Node
 from swarmpy.plan.template import NodeContext
 from swarmpy.ports import Body, EngineError, Peer
 from swarmpy.state.changes import Put
-from tests.features.images.test_admission import Cluster
-from tests.features.images.test_archive import LAYERS, export
+from tests.features.images.exports import LAYERS, export
+from tests.features.images.plan_harness import Cluster
 
 WORKER = Peer("node-w1", "worker", "", "")
 

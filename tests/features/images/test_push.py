@@ -21,8 +21,8 @@ from swarmpy.features.images.api.push import Push
 from swarmpy.features.images.port import ImagePorts
 from swarmpy.model.lifecycle import Role
 from swarmpy.state.changes import Put
-from tests.features.images.test_admission import Cluster
-from tests.features.images.test_archive import export
+from tests.features.images.exports import export
+from tests.features.images.plan_harness import Cluster
 from tests.plan.harness import make_node
 
 

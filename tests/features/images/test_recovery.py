@@ -22,8 +22,8 @@ from swarmpy.model.errors import Unavailable
 from swarmpy.model.objects import Image, Node
 from swarmpy.plan.levels import FEATURE_LEVEL
 from swarmpy.ports import Body
-from tests.features.images.test_admission import Cluster
-from tests.features.images.test_archive import export
+from tests.features.images.exports import export
+from tests.features.images.plan_harness import Cluster
 from tests.features.images.test_fetch import End
 
 COMPRESSED, PLAIN = export(), export(top=b"top")

@@ -19,7 +19,7 @@ from swarmpy.model.objects import User
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.access.view import View
 from swarmpy.plan.problems.nodes import condition_problems
-from tests.features.images.test_admission import Cluster
+from tests.features.images.plan_harness import Cluster
 from tests.plan.harness import PlanHarness, make_node, spec
 from tests.plan.problems.harness import facts_of
 

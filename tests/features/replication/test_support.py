@@ -6,7 +6,7 @@ from swarmpy.features.replication.agent.part import EXAMINE_INTERVAL
 from swarmpy.plan.volumes.replicas import lacks_support
 from swarmpy.sim.fakes.drbd import Drbd
 from swarmpy.sim.fakes.replication import SimReplicas
-from tests.node.test_broken_log import ClusterHarness
+from tests.node.cluster_harness import ClusterHarness
 
 
 def test_a_node_lacks_support_until_its_packages_and_its_storage_are_right():

@@ -25,7 +25,7 @@ from swarmpy.plan.images import blob_sizes
 from swarmpy.state.changes import Put
 from swarmpy.state.cluster_state import ClusterState
 from tests.cli.ssh.server import write_script
-from tests.features.images.test_archive import export
+from tests.features.images.exports import export
 from tests.restic_servers import path_repository
 
 pytestmark = [pytest.mark.restic, pytest.mark.full]

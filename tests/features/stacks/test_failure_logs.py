@@ -9,7 +9,7 @@ from swarmpy.model import commands as c
 from swarmpy.model.errors import Unavailable
 from swarmpy.model.streams.failure_logs import FailureLogs, Request, TaskLog
 from swarmpy.plan.diagnostics import release_outcome
-from tests.features.stacks.test_releases import JOB, Releases, app
+from tests.features.stacks.release_harness import JOB, Releases, app
 
 
 class Watched(Releases):

@@ -9,7 +9,7 @@ from swarmpy.plan import levels
 from swarmpy.plan.diagnostics import release_outcome
 from swarmpy.state.changes import Put
 from tests.features.stacks.harness import node
-from tests.features.stacks.test_releases import Releases, app
+from tests.features.stacks.release_harness import Releases, app
 
 CRASHING = app("crash", "side")
 

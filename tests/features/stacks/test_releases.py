@@ -1,107 +1,23 @@
 """Releases: what is recorded, how one ends, what it keeps alive, and going back."""
 
-import json
-
 import pytest
 from msgspec.structs import replace
 
 from swarmpy.features.stacks.plan import deploy as stack
-from swarmpy.features.stacks.plan.releases import execution, rollback, steps
+from swarmpy.features.stacks.plan.releases import execution, rollback
 from swarmpy.features.stacks.plan.releases.problems import release_problems
 from swarmpy.model import commands as c
-from swarmpy.model.audit import Caller
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument
 from swarmpy.model.labels import ROUTES_LABEL, autoscale, checkpoints, dependencies
-from swarmpy.model.labels import releases as limit
 from swarmpy.model.lifecycle import TaskState
-from swarmpy.model.objects import Image, Release
+from swarmpy.model.objects import Image
 from swarmpy.plan import images
 from swarmpy.plan.http_routes.outages import find_outage
 from swarmpy.plan.problem_types import Facts
-from swarmpy.plan.releases import history
-from swarmpy.plan.volumes import survey
 from swarmpy.state import serialization
-from swarmpy.state.changes import Put
 from tests.features.rules import ADMIT_STEP
-from tests.features.stacks.harness import StackHarness, file, network, node, service
-from tests.plan.leader import admit
-
-ALICE = Caller(node="node-m1", uid=0, user="root", login="alice", pid=7)
-JOB = {"ReplicatedJob": {}}
-
-
-def app(version, name="web", container=None, **fields):
-    return service(name, 2, container={"Image": f"app:{version}"} | (container or {}), **fields)
-
-
-class Releases(StackHarness):
-    """Tasks whose image ends in "crash" fail as soon as they run."""
-
-    def __init__(self, *nodes, level=2):
-        super().__init__(*nodes)
-        self.put(Put(replace(self.state.cluster, feature_level=level)))
-
-    def submit(self, command, caller=None):
-        changes, result = admit(self.now, self.state, command, {}, caller)
-        self.put(*changes)
-        self.plan()
-        return result
-
-    def settle(self, rounds=30):
-        for _ in range(rounds):
-            if (request := survey.next_survey(self.state)) is not None:
-                self.submit(replace(request, volumes={one.id: () for one in self.state.nodes}))
-            self.run_agents()
-            for task in self.state.tasks:
-                if task.status.state == TaskState.RUNNING and task.view.container.image.endswith("crash"):
-                    self.report(task, TaskState.FAILED, "task: non-zero exit (1)")
-            for release in history.running(self.state):
-                self.submit(c.AdvanceRelease(id=release.id))
-            self.advance(3)
-
-    def start(self, planned, **fields):
-        files = [step for step in planned if isinstance(step.command, c.CreateFile | c.ReviseFile)]
-        for step in files:
-            self.submit(step.command)
-        encoded = steps.encode(steps.from_plan(step for step in planned if step not in files))
-        release = Release(id=f"r{self.state.version}", stack="s", steps=encoded, **fields)
-        self.submit(c.StartRelease(release=release), ALICE)
-
-    def deploy(self, *services, atomic=False, **fields):
-        planned = self.steps(stack.Stack("s", services=services, **fields))
-        self.start(planned, source="deploy", atomic=atomic)
-        self.settle()
-        return planned
-
-    def roll_back(self, to=None, **options):
-        target = rollback.choose_target(self.state, self.releases[-1], to, **options)
-        planned = rollback.plan(
-            self.now, self.state, target, f"s{self.state.version}", admit=ADMIT_STEP, **options
-        )
-        kept = rollback.kept_overrides(self.state, target)
-        self.start(planned, source="rollback", restores=target.number, overrides=kept)
-        self.settle()
-        return planned
-
-    def change(self, spec, caller=ALICE, **fields):
-        old = self.state.service_named(json.loads(spec[0])["Name"])
-        command = c.UpdateService(service=old.id, version=old.version, spec=spec[0], **fields)
-        return self.submit(command, caller)
-
-    def set_limit(self, value):
-        spec = json.dumps({"Labels": {limit.LABEL: value}})
-        self.submit(c.UpdateCluster(version=self.state.cluster.version, spec=spec))
-
-    def images(self, name="web"):
-        return {task.view.container.image for task in self.running(self.state.service_named(name).id)}
-
-    @property
-    def releases(self):
-        return history.releases_of(self.state, "s")
-
-    @property
-    def states(self):
-        return [release.state for release in self.releases]
+from tests.features.stacks.harness import file, network, node, service
+from tests.features.stacks.release_harness import ALICE, JOB, Releases, app
 
 
 @pytest.fixture

@@ -16,7 +16,7 @@ from aiohttp.test_utils import RawTestServer
 from swarmpy.features.images.adapter.store import FileBlobStore
 from swarmpy.features.images.port import ImagePorts
 from swarmpy.plan import images
-from tests.features.images.test_archive import LAYERS, export
+from tests.features.images.exports import LAYERS, export
 from tests.features.users.conftest import Remote, head
 
 

@@ -19,7 +19,7 @@ from swarmpy.plan import images
 from swarmpy.ports import Body
 from swarmpy.sim.checkers import invariants
 from swarmpy.state.changes import Put
-from tests.features.images.test_admission import A, Cluster
+from tests.features.images.plan_harness import A, Cluster
 from tests.plan.harness import START, make_node, spec
 
 NEWER = derive_id("newer")

@@ -22,7 +22,7 @@ from swarmpy.plan.releases import history
 from swarmpy.plan.traffic.updates import UpdateJudge, due
 from tests.features.rules import ADMIT_STEP
 from tests.features.stacks.harness import node, service
-from tests.features.stacks.test_releases import Releases
+from tests.features.stacks.release_harness import Releases
 
 
 def web(version, replicas=1, **update):

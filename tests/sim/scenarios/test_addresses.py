@@ -15,7 +15,7 @@ from swarmpy.sim.fakes.disk import SimDisk
 from swarmpy.sim.fakes.environment import SimMachine
 from swarmpy.sim.faults.base import take_down
 from swarmpy.sim.scenarios.cluster import ClusterScenario
-from tests.sim.scenarios.test_membership import ensure_role, is_worker, roles, run_scenario, until
+from tests.sim.scenarios.scripted import ensure_role, is_worker, roles, run_scenario, until
 
 pytestmark = pytest.mark.slow
 

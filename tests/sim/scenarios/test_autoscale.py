@@ -9,7 +9,7 @@ import pytest
 from swarmpy.model.commands import CreateService
 from swarmpy.model.labels import autoscale
 from swarmpy.sim.workloads.clients import service_spec
-from tests.node.test_broken_log import ClusterHarness
+from tests.node.cluster_harness import ClusterHarness
 
 MANAGERS = ("m1", "m2", "m3")
 WINDOW = 60

@@ -13,7 +13,7 @@ from swarmpy.sim.fakes.dependencies import SimDependencies
 from swarmpy.sim.fakes.environment import SimMachine
 from swarmpy.sim.faults.base import take_down
 from swarmpy.sim.scenarios.cluster import ClusterScenario
-from tests.sim.scenarios.test_membership import run_scenario, running_tasks, until
+from tests.sim.scenarios.scripted import run_scenario, running_tasks, until
 
 COPY_HOST = "192.168.1.99"
 

@@ -9,7 +9,7 @@ from swarmpy.model.commands import CreateService, UpdateService
 from swarmpy.model.labels import dependencies
 from swarmpy.sim.fakes.containers import Behaviour
 from swarmpy.sim.workloads.clients import service_spec
-from tests.node.test_broken_log import ClusterHarness
+from tests.node.cluster_harness import ClusterHarness
 
 
 def spec(name, version):

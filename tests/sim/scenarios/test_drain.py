@@ -7,7 +7,7 @@ import pytest
 from swarmpy.model.commands import CreateService, UpdateNode
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.sim.fakes.containers import Behaviour
-from tests.node.test_broken_log import ClusterHarness
+from tests.node.cluster_harness import ClusterHarness
 
 MANAGERS = ("m1", "m2", "m3")
 

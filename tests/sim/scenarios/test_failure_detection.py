@@ -15,7 +15,7 @@ from swarmpy.model.specs import SECOND
 from swarmpy.plan.nodes.liveness import RESTART_GRACE
 from swarmpy.sim.faults.base import _find_leader, take_down
 from swarmpy.sim.scenarios.cluster import ClusterScenario
-from tests.sim.scenarios.test_membership import run_scenario, running_tasks, until
+from tests.sim.scenarios.scripted import run_scenario, running_tasks, until
 
 
 async def wait_for_state(

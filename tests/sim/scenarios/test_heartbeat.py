@@ -14,7 +14,7 @@ from swarmpy.model import messages as m
 from swarmpy.model.commands import UpdateCluster
 from swarmpy.model.specs import SECOND
 from swarmpy.sim.scenarios.cluster import ClusterScenario
-from tests.sim.scenarios.test_membership import run_scenario
+from tests.sim.scenarios.scripted import run_scenario
 
 
 @pytest.mark.parametrize("older", [False, True], ids=["agents-of-today", "older-agents"])

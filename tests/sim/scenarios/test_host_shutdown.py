@@ -16,7 +16,7 @@ from swarmpy.plan.nodes import status
 from swarmpy.sim.fakes.containers import Behaviour, Container
 from swarmpy.sim.faults.base import take_down
 from swarmpy.state.cluster_state import ClusterState
-from tests.node.test_broken_log import ClusterHarness
+from tests.node.cluster_harness import ClusterHarness
 
 STOP_TIME, GRACE = 75.0, 90
 """Longer than the 60 s that a replacement waits by default."""

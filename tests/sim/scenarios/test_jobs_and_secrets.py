@@ -7,7 +7,7 @@ import pytest
 from swarmpy.model.commands import CreateFile, CreateService
 from swarmpy.plan.orchestrator.progress import compute_progress
 from swarmpy.sim.fakes.containers import Behaviour
-from tests.node.test_broken_log import ClusterHarness
+from tests.node.cluster_harness import ClusterHarness
 
 REFERENCE = {"SecretID": "key", "SecretName": "key", "File": {"Name": "key"}}
 JOB = {

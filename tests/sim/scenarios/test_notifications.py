@@ -9,7 +9,7 @@ from swarmpy.adapters.raft import RaftSettings
 from swarmpy.model import commands as c
 from swarmpy.model.objects import Receiver
 from swarmpy.sim.workloads.clients import service_spec
-from tests.node.test_broken_log import ClusterHarness
+from tests.node.cluster_harness import ClusterHarness
 
 pytestmark = pytest.mark.slow
 

@@ -21,7 +21,7 @@ from swarmpy.sim.checkers import invariants
 from swarmpy.sim.fakes.dependencies import SimDependencies
 from swarmpy.sim.fakes.environment import SimMachine
 from swarmpy.state.cluster_state import ClusterState
-from tests.sim.scenarios.test_membership import roles, running_tasks, until
+from tests.sim.scenarios.scripted import roles, running_tasks, until
 from tests.sim.scenarios.test_two_clusters import SplitBrain, run_scenario
 
 pytestmark = pytest.mark.slow

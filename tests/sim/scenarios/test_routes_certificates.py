@@ -12,7 +12,7 @@ from swarmpy.model.labels import routes
 from swarmpy.model.specs import SECOND
 from swarmpy.pki import server_certs
 from swarmpy.sim.workloads.clients import service_spec
-from tests.node.test_broken_log import ClusterHarness
+from tests.node.cluster_harness import ClusterHarness
 
 MANAGERS = ("m1", "m2", "m3")
 HOST = "shop.example.test"

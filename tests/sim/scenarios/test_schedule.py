@@ -10,7 +10,7 @@ from swarmpy.model.commands import CreateService
 from swarmpy.model.labels import cron
 from swarmpy.model.specs import SECOND
 from swarmpy.sim.workloads.clients import service_spec
-from tests.node.test_broken_log import ClusterHarness
+from tests.node.cluster_harness import ClusterHarness
 
 MANAGERS = ("m1", "m2", "m3")
 

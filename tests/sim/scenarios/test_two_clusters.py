@@ -21,7 +21,7 @@ from swarmpy.ports import RaftRole, TransportError
 from swarmpy.sim.fakes.environment import SimMachine
 from swarmpy.sim.runs import quiet_logs
 from swarmpy.sim.scenarios.cluster import ClusterScenario
-from tests.sim.scenarios.test_membership import ensure_role, roles, running_tasks, until
+from tests.sim.scenarios.scripted import ensure_role, roles, running_tasks, until
 
 pytestmark = pytest.mark.slow
 

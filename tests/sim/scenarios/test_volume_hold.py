@@ -9,7 +9,7 @@ from swarmpy.model.commands import CreateService, HoldVolume, ReleaseVolume
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.volumes.mounts import is_quiesced
-from tests.node.test_broken_log import ClusterHarness
+from tests.node.cluster_harness import ClusterHarness
 
 DB = {
     "Name": "db",
