@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from swarmpy.model.conditions import LABELS
+from swarmpy.model.conditions import DISK_FAILURE, LABELS, printable
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Node
+from swarmpy.plan.nodes.sickness import is_sick
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.problems import paths
 from swarmpy.state.cluster_state import ClusterState
@@ -45,7 +46,7 @@ def _restart(before: Node, node: Node) -> str:
 
 
 def new_faults(before: Node, node: Node) -> Iterator[tuple[str, str]]:
-    """Yield (kind, text) for each new incident, and for a crash that was too short to mark the node down."""
+    """Yield (kind, text) for a new incident or Engine outage, and a crash too short to mark it down."""
     old, new = before.description, node.description
     has_restarted = old.started_at != new.started_at
     if has_restarted and old.boot_id and new.boot_id and is_reachable(before):
@@ -53,10 +54,17 @@ def new_faults(before: Node, node: Node) -> Iterator[tuple[str, str]]:
             yield "reboot", REBOOTED
         elif not before.status.grace_until:
             yield "restart", _restart(before, node)
+    if _lacks_engine(node) and not old.problem and not has_restarted:  # at boot, the Engine starts later
+        yield "engine", printable(new.problem)
     for incident in new.incidents:
         if has_restarted or incident not in old.incidents:
             label = LABELS.get(incident.kind)
             yield incident.kind, f"{label.lower()}: {incident.text}" if label else incident.text
+
+
+def _lacks_engine(node: Node) -> bool:
+    """Return whether the node's problem is its Engine. A failed disk has an incident of its own."""
+    return is_sick(node) and not node.description.condition(DISK_FAILURE)
 
 
 def new_path_fault(state: ClusterState, before: Node, node: Node) -> str:
@@ -92,6 +100,8 @@ def recoveries(before: Node, node: Node) -> Iterator[str]:
     """Yield a text for each condition that has ended. A daemon that has just started does not know yet."""
     if before.description.started_at != node.description.started_at:
         return
+    if _lacks_engine(before) and is_reachable(node) and not node.description.problem:
+        yield "recovered: the Docker Engine answers"
     was_broken = {one.peer for one in paths.confirmed_paths(before)}
     if was_broken and was_broken.isdisjoint(one.peer for one in node.description.broken_paths):
         yield "recovered: overlay traffic passes again"
