@@ -18,14 +18,14 @@ from swarmpy.plan import images
 from swarmpy.plan.agent.tasks.container import create_body
 from swarmpy.plan.template import NodeContext
 from swarmpy.state.changes import Put
-from tests.features.images import test_admission
+from tests.features.images import plan_harness
 from tests.plan.harness import make_node, spec
 
 A, B, C = "a" * 64, "b" * 64, "c" * 64
 MACHINES = ("x86_64", "aarch64", "armv7l", "s390x")
 
 
-class Cluster(test_admission.Cluster):
+class Cluster(plan_harness.Cluster):
     def __init__(self) -> None:
         super().__init__()  # w1 is an x86 node on 0.2.0
         self.put(*(Put(make_node(name, architecture=name, feature_level=2)) for name in MACHINES))
