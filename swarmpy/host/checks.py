@@ -177,7 +177,11 @@ def _engine(seen: Observed) -> Iterator[Finding]:
             "Fix this before the Engine restarts, or it will fail to start.",
         )
     if seen.engine is None:
-        yield _unanswered("engine", seen.engine_error, "Run `systemctl start docker`.")
+        fix = (
+            "Run `systemctl start docker`. If it is running but hangs, run `systemctl restart docker`, "
+            "which stops its containers unless live-restore is on."
+        )
+        yield _unanswered("engine", seen.engine_error, fix)
         return
     version = str(seen.engine.get("ServerVersion", ""))
     if problem := versions.engine_problem(version):

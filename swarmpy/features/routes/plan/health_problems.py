@@ -65,4 +65,7 @@ def _problems(state: ClusterState, service: Service) -> Iterator[Problem]:
 def _outlook(task: Task, ejection: Ejection) -> str:
     if ejection.kept_because:
         return f"it is not replaced, because {ejection.kept_because}"
-    return "it is being replaced" if is_evicted(task) else "it will be replaced unless it recovers"
+    if is_evicted(task):
+        return "it is being replaced"
+    wait = "a minute" if ejection.cause == "error" else "5 minutes"
+    return f"it will be replaced after {wait} or more, unless it recovers"
