@@ -11,4 +11,11 @@ cp -a /etc /run/etc
 mount --bind /run/etc /etc
 # The Engine enables forwarding only in its own namespace. New namespaces inherit this one's setting.
 sysctl -qw net.ipv4.ip_forward=1
+# An Engine waits only 15 s for its containerd, whose first start is slower: its code has to be read and translated.
+containerd >/run/containerd.log 2>&1 &
+until grep -q 'successfully booted' /run/containerd.log; do
+    kill -0 $! || { cat /run/containerd.log; exit 1; }
+    sleep 1
+done
+kill $!
 exec "$@"
