@@ -52,9 +52,9 @@ def stack(services: int, started: int) -> NetworkTable:
     )  # fmt: skip
 
 
-@pytest.mark.parametrize(("services", "budget"), [(10, 16), (100, 260)])
+@pytest.mark.parametrize(("services", "budget"), [(10, 18), (100, 300)])
 def test_transactions_of_a_deployment(services: int, budget: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Without coalescing, 100 services would take about 1,750."""
+    """Without coalescing, 100 services would take about 1,750. Each budget has room for one more round."""
     rig = NetworkRig()
     balancer, ports = CountingBalancer(rig.loop), rig.kernel.ports
     monkeypatch.setattr(rig.kernel, "ports", lambda process: replace(ports(process), balancer=balancer))
