@@ -127,7 +127,8 @@ def test_no_request_fails_however_the_last_task_is_replaced():
         websocket = asyncio.ensure_future(shop.proxy.stream(HOST))
         for way, operation in ways.items():
             failed, longest = await shop.during(operation())
-            assert (way, failed, 1 < longest < 15) == (way, 0, True)
+            limit = 25 if way == "volume hold" else 15  # the volume itself is held for 10 s
+            assert (way, failed, 1 < longest < limit) == (way, 0, True)
             assert not any(node.description.has_route_findings for node in (await shop.state()).nodes)
         assert not websocket.done()
         websocket.cancel()
