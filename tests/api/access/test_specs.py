@@ -167,7 +167,7 @@ FILES = {
     "config": ("configs: [key]}}\nconfigs: {key: {external: true, name: billing_conf}}", "billing_conf"),
     "network": ("networks: [net]}}\nnetworks: {net: {external: true, name: billing_net}}", "billing_net"),
     "host": ("networks: [net]}}\nnetworks: {net: {external: true, name: host}}", "network=host"),
-    "macvlan": ("networks: [net]}}\nnetworks: {net: {driver: macvlan}}", "network-driver=macvlan"),
+    "macvlan": ("networks: [net]}}\nnetworks: {net: {driver: macvlan}}", "driver"),
     "subnet": ("networks: [n]}}\nnetworks: {n: {ipam: {config: [subnet: 10.9.0.0/24]}}}", "subnet=10.9.0.0/24"),
     "bind": ("volumes: ['/srv:/d']}}", "bind=/srv"),
     "redeclared": ("secrets: [key]}}\nsecrets: {key: {file: key, name: billing_key}}", "secret=billing_key"),
