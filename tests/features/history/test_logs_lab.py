@@ -239,6 +239,8 @@ def test_removing_two_of_three_managers_names_the_history_that_is_lost(managers:
     drain = ("node", "update", "--availability", "drain")
     assert "log line" not in said(*drain, "m2")
     wait_until(lambda: "1 log line of node m2 (on-m2; " in said(*drain, holder), 20, "the copy is named")
+    for refused in (("leave",), ("node", "rm", holder)):
+        assert cluster.swarmpy(*refused, node=holder, check=False).stderr.startswith("Error")
     demoted = said("node", "demote", *leaving)
     assert "service logs -t --since 7d" in demoted
     wait_until(

@@ -274,11 +274,12 @@ def demote(parsed: ParsedArgs) -> int:
 def remove(parsed: ParsedArgs) -> int:
     """Remove nodes, continuing after failures."""
     client = Client(parsed.host)
-    query = {"force": "1"} if parsed.get_bool("force") else None
+    force = parsed.get_bool("force")
+    query = {"force": "1"} if force else None
 
     def remove_one(reference: str) -> None:
         path = f"/nodes/{path_segment(reference)}"
-        warn_of_log_loss(parsed.host, reference, is_final=parsed.get_bool("force"))
+        warn_of_log_loss(parsed.host, reference, is_final=force, is_unforced=not force)
         client.call("DELETE", path, query=query)
 
     return remove_each(parsed.args, remove_one)

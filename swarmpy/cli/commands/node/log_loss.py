@@ -15,13 +15,17 @@ TIMEOUT = 10.0
 PAUSE_SECONDS = 10
 
 
-def warn_of_log_loss(host: str, node: str = "", *, is_drain: bool = False, is_final: bool = False) -> None:
+def warn_of_log_loss(
+    host: str, node: str = "", *, is_drain: bool = False, is_final: bool = False, is_unforced: bool = False
+) -> None:
     """Print the warnings for a node, by default the daemon's own. A failure must not keep it from leaving.
 
     If the step `is_final`, a person gets time to interrupt it. A question would hang scripts with a terminal.
     """
     try:
-        reply = Client(host, timeout=TIMEOUT).get(PATH, node=node, drain=str(int(is_drain)))
+        reply = Client(host, timeout=TIMEOUT).get(
+            PATH, node=node, drain=str(int(is_drain)), unforced=str(int(is_unforced))
+        )
     except CommandError:
         return
     for warning in reply["warnings"]:

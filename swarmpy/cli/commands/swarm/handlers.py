@@ -235,7 +235,7 @@ def leave(parsed: ParsedArgs) -> int:
     client = Client(parsed.host, timeout=LEAVE_TIMEOUT)
     if is_tcp(client.host) and "," in client.host:
         raise CommandError("the address lists several managers: name the one that should leave with -H")
-    warn_of_log_loss(parsed.host, is_final=True)
+    warn_of_log_loss(parsed.host, is_final=True, is_unforced=not parsed.get_bool("force"))
     try:
         client.call("POST", "/swarm/leave", query={"force": "1"} if parsed.get_bool("force") else None)
     except KeyboardInterrupt:

@@ -13,7 +13,7 @@ from swarmpy.api.router import Route
 from swarmpy.features.history.plan import log_loss, settings
 from swarmpy.features.history.streams.log_search import Search
 from swarmpy.model.calls import Empty
-from swarmpy.model.lifecycle import Role
+from swarmpy.model.lifecycle import NodeState, Role
 from swarmpy.model.objects import Node
 from swarmpy.model.streams.kept_logs import END_OF_TIME, HOLDINGS, Holding, Query
 from swarmpy.plan.nodes.status import is_reachable
@@ -34,15 +34,23 @@ class LogLossApi:
         return [Route("GET", "/swarmpy/v1/history/at-risk", self.at_risk)]
 
     async def at_risk(self, request: web.Request) -> web.Response:
-        """Return the warnings for ?node=, or else for this node. With ?drain=, the node may well stay."""
+        """Return the warnings for ?node=, or else for this node. With ?drain=, the node may well stay.
+
+        With ?unforced=, there are none for a node that cannot go without force: that refusal says enough.
+        """
+        is_unforced = body.strict_flag(request, "unforced")
         is_drain = body.strict_flag(request, "drain")
         if not request.query.get("node"):
             view = self._context.local.view()
+            if is_unforced and await self._stays_manager(view.node_id):
+                return _reply([])
             own = await self._own_holdings() if view.state == "active" else []
             return _describe(view.node_id, "this node", own, is_manager=view.is_manager)
         control = self._context.control()
         state = await control.wait_changed(-1)  # the command that follows reports a lost quorum
         node = lookup.node_to_remove(state, request.query["node"])
+        if is_unforced and (node.status.state is NodeState.READY or node.view.role == "manager"):
+            return _reply([])
         if is_reachable(node):
             return await self._ask(state, node, is_drain=is_drain)
         if is_drain or not settings.enabled(state):
@@ -50,6 +58,13 @@ class LogLossApi:
         query = Query(node=node.id, since=END_OF_TIME, survey_all=True)
         async with Search(control, state, None, query) as search:
             return _reply([log_loss.of_absent(node, search.services)])
+
+    async def _stays_manager(self, node_id: str) -> bool:
+        control = self._context.local.control
+        if control is None:
+            return False
+        node = (await control.wait_changed(-1)).nodes.get(node_id)
+        return node is not None and node.view.role == "manager"
 
     async def _ask(self, state: ClusterState, node: Node, *, is_drain: bool) -> web.Response:
         holdings: list[Holding] = []
