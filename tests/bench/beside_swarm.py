@@ -286,14 +286,11 @@ def plain_idle(lab: Lab, notes: Samples) -> None:
         _measure_idle(lab, notes, BASELINE)
 
 
-def _measure_idle(lab: Lab, notes: Samples, who: str, seconds: float = 30.0) -> None:
-    """Record the idle CPU and memory usage of the daemons and Engines."""
-    time.sleep(5.0)  # let startup activity settle: health checks, status updates, Raft entries
-    before = {node.name: node_cost(lab, node) for node in lab.members}
-    time.sleep(seconds)  # measurement window
+def _measure_idle(lab: Lab, notes: Samples, who: str, seconds: float = 35.0) -> None:
+    """Record the idle memory of the daemons and Engines. idle.py measures their CPU."""
+    time.sleep(seconds)  # let startup activity settle: health checks, status updates, Raft entries
     for node in lab.members:
-        spent, memory = node_cost(lab, node)
-        notes.add(f"idle {node.role}: CPU (% of a core)", who, 100 * (spent - before[node.name][0]) / seconds)
+        _, memory = node_cost(lab, node)
         notes.add(f"idle {node.role}: memory (MiB)", who, memory)
 
 
@@ -322,8 +319,6 @@ CHARTS = (
     ("starts", "Time until a service's containers are running",
      ("first container (s)", "median container (s)", "last container (s)")),
     ("healing", "Recovery time after a leader or worker is killed", (RECOVERY_LABEL,)),
-    ("idle", "Cost of an idle node with 20 sleeping containers",
-     ("CPU (% of a core)", "memory (MiB)")),
 )  # fmt: skip
 CASES: dict[str, Callable[[Contender, Samples], None]] = {
     "create-100": lambda item, notes: create(item, notes, 100),
