@@ -120,12 +120,14 @@ async def read_logs(
     return list(found.values())
 
 
-async def with_route_check(open_stream: OpenStream, state: ClusterState, release: Release) -> Release:
+async def with_route_check(
+    open_stream: OpenStream, now: int, state: ClusterState, release: Release
+) -> Release:
     """Return a release that is about to start, with how its stack's routes do now."""
     changed = {step.service_name for step in steps.decode(release.steps)} - {""}
     queries = baseline.queries(state, release, changed)
     samples = await sample_routes(open_stream, state, queries, BASELINE_TIMEOUT)
-    return baseline.with_check(state, release, changed, samples)
+    return baseline.with_check(now, state, release, changed, samples)
 
 
 async def sample_routes(

@@ -144,6 +144,11 @@ class Outcomes(msgspec.Struct, frozen=True):
         return Outcomes(*increase) if min(increase) >= 0 else Outcomes()
 
 
+CHECKPOINT_INTERVAL = 10.0
+"""Seconds between a node's checkpoints of a task's totals."""
+CHECKPOINTS = 30
+
+
 class TaskTraffic(msgspec.Struct, frozen=True):
     """The requests to a task, or to several."""
 

@@ -87,7 +87,7 @@ class BackendScenario(LeaderFaultScenario):
         encoded = steps.encode(steps.from_plan(planned))
         release = Release(id=key, stack=STACK, message=image, atomic=self._rng.random() < 0.5, steps=encoded)
         await control.submit(
-            StartRelease(release=await with_route_check(control.open_stream, state, release))
+            StartRelease(release=await with_route_check(control.open_stream, state.at, state, release))
         )
 
     def _unsettled(self) -> Iterator[str]:

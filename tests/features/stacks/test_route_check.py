@@ -64,7 +64,8 @@ class Site(StackHarness):
         self.broken = broken
         self.is_observable = True
         self._random = random.Random(1)
-        self._total = Outcomes()
+        self._seconds = []
+        """The requests of each second."""
         self._specs = {}
         self.release(front(), app(1), db(1), *services)
 
@@ -89,9 +90,10 @@ class Site(StackHarness):
     def _samples(self, queries):
         if not self.is_observable:
             return {name: Sample() for name in queries}
-        traffic = TaskTraffic(self._total, recent=self._total)
+        total, recent, latest = (sum(self._seconds[start:], Outcomes()) for start in (0, -300, -20))
+        traffic = TaskTraffic(total, recent=recent, latest=latest)
         return {
-            name: Sample(dict.fromkeys(query.routes, self._status()), {("m1", "front"): traffic})
+            name: Sample(dict.fromkeys(query.routes, self._status()), {("m1", query.counted[0]): traffic})
             for name, query in queries.items()
         }
 
@@ -99,7 +101,9 @@ class Site(StackHarness):
         share = 0.5 if "writes" in self.tags("app") else self.broken
         if self._status() != 200 and self.latest.number > 1:
             share = 1
-        self._total += Outcomes(self.rate, sum(self._random.random() < share for _ in range(self.rate)))
+        self._seconds.append(
+            Outcomes(self.rate, sum(self._random.random() < share for _ in range(self.rate)))
+        )
 
     def tick(self, seconds=1):
         for _ in range(seconds):
@@ -125,7 +129,9 @@ class Site(StackHarness):
         changed = {step.service_name for step in planned}
         release = Release(id=f"r{self.state.version}", stack="s", atomic=atomic, steps=steps.encode(planned))
         samples = self._samples(baseline.queries(self.state, release, changed))
-        self.submit(c.StartRelease(release=baseline.with_check(self.state, release, changed, samples)))
+        self.submit(
+            c.StartRelease(release=baseline.with_check(self.now, self.state, release, changed, samples))
+        )
         self.judge = ReleaseJudge()
 
     def finish(self):
@@ -238,6 +244,17 @@ def test_errors_that_outlast_a_rollback_are_not_held_against_the_next_release(at
     assert site.finish().state == "failed"
     site.tick(60)
     assert site.release(app(2), atomic=atomic).state == "succeeded"
+
+
+@pytest.mark.parametrize("atomic", [False, True])
+@pytest.mark.parametrize(("first", "pause"), [(500, 10), (500, 30), ("writes", 0)])
+def test_a_failed_releases_requests_excuse_no_later_one(atomic, pause, first):
+    site = Site(rate=10)
+    for tag in (first, "writes", "writes"):
+        assert site.release(app(tag), atomic=atomic).state == "failed"
+        site.tick(pause)
+    assert site.release(app(2), atomic=atomic).state == "succeeded"
+    assert site.release(app("writes"), atomic=atomic).state == "failed"
 
 
 def test_a_rollback_skips_the_version_that_was_paused():

@@ -331,7 +331,9 @@ class Deployment:
             variables=request.variables if len(request.variables) <= MAX_RECORDED else None,
             optional_keys=keys if len(keys) <= MAX_RECORDED else (),
         )
-        release = await with_route_check(self._leader.open_stream, self._leader.state, release)
+        release = await with_route_check(
+            self._leader.open_stream, self._leader.now(), self._leader.state, release
+        )
         await self._report("deployed", release=release)
 
     async def _prepare(self, user: User, step: stacks.Step, removed: tuple[str, ...]) -> None:

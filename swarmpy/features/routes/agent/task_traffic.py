@@ -12,11 +12,7 @@ from collections.abc import Mapping
 
 from msgspec.structs import replace
 
-from swarmpy.model.streams.traffic import Outcomes, TaskTraffic
-
-INTERVAL = 10.0
-"""Seconds between checkpoints."""
-CHECKPOINTS = 30
+from swarmpy.model.streams.traffic import CHECKPOINT_INTERVAL, CHECKPOINTS, Outcomes, TaskTraffic
 
 
 class TaskHistory:
@@ -32,7 +28,7 @@ class TaskHistory:
 
     def checkpoint(self, now: float, tasks: Mapping[str, TaskTraffic] | None) -> None:
         """Record the proxy's totals, or None if it did not answer."""
-        self._due_at = now + INTERVAL
+        self._due_at = now + CHECKPOINT_INTERVAL
         if tasks is None:
             return
         known = self._checkpoints

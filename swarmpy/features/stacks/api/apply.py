@@ -49,9 +49,9 @@ async def apply_as_release(
         removed = tuple(step.id for step in rest if (step.kind, step.action) == ("service", "remove"))
         await apply(context, [_sparing(step, removed) for step in first], applied)
         control = context.unfiltered_control()
-        release = await with_route_check(
-            control.open_stream, await control.read_state(), replace(release, steps=encoded)
-        )
+        state = await control.read_state()
+        now = max(state.at, context.clock.now())
+        release = await with_route_check(control.open_stream, now, state, replace(release, steps=encoded))
         await context.submit(StartRelease(release=release, follows=follows))
         release = await _wait_until_applied(context, release.id)
     except ClusterError as error:

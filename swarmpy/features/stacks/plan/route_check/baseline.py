@@ -16,14 +16,20 @@ from swarmpy.features.stacks.plan.route_check.sample import (
 from swarmpy.model.kinds import SERVICE
 from swarmpy.model.objects import PassedProbe, Release, RouteBaseline, RouteCheck, Service
 from swarmpy.model.route_probes import passes
-from swarmpy.model.streams.traffic import Outcomes, TaskTraffic
+from swarmpy.model.specs import SECOND
+from swarmpy.model.streams.traffic import CHECKPOINT_INTERVAL, CHECKPOINTS, Outcomes, TaskTraffic
 from swarmpy.plan import levels
 from swarmpy.plan.lookup.behind import serves_routes
 from swarmpy.plan.lookup.stacks import owned
 from swarmpy.plan.orchestrator.update import ROLLBACK_COMPLETED
 from swarmpy.plan.releases import history
 from swarmpy.plan.traffic import trend
+from swarmpy.plan.traffic.proportions import Proportion
 from swarmpy.state.cluster_state import ClusterState
+
+RECENT = int(CHECKPOINTS * CHECKPOINT_INTERVAL * SECOND)
+LATEST = int(2 * CHECKPOINT_INTERVAL * SECOND)
+"""How far back the `recent` and the `latest` requests of a busy task reach."""
 
 
 def queries(state: ClusterState, release: Release, changed: set[str]) -> dict[str, Query]:
@@ -41,11 +47,11 @@ def queries(state: ClusterState, release: Release, changed: set[str]) -> dict[st
 
 
 def with_check(
-    state: ClusterState, release: Release, changed: set[str], samples: Mapping[str, Sample]
+    now: int, state: ClusterState, release: Release, changed: set[str], samples: Mapping[str, Sample]
 ) -> Release:
     """Return a release that is about to start with its check, given the answers to `queries`."""
     routed = filter(None, map(state.service_named, samples))
-    found = {service.name: _baseline(state, service, samples[service.name]) for service in routed}
+    found = {service.name: _baseline(now, state, service, samples[service.name]) for service in routed}
     for earlier in _unmet(state, release, changed):
         found[earlier.service] = earlier
     if not found:
@@ -68,11 +74,41 @@ def _unmet(state: ClusterState, release: Release, changed: set[str]) -> tuple[Ro
     return () if is_unrelated or is_undone else last.route_check.baselines
 
 
-def _baseline(state: ClusterState, service: Service, sample: Sample) -> RouteBaseline:
+def _last_failure(state: ClusterState, routed: Service) -> tuple[RouteBaseline, int] | None:
+    """Return the service's baseline in the last release that its routes failed, and when that was undone."""
+    undone_at = 0
+    for release in reversed(history.releases_of(state, history.stack_of(routed))):
+        check = release.route_check
+        if check is None or check.state != "failed":
+            undone_at = release.ended_at if release.restores else 0
+            continue
+        for service in filter(None, map(state.service_named, release.changed)):
+            if service.update and service.update.state == ROLLBACK_COMPLETED:
+                undone_at = max(undone_at, service.update.completed_at)
+        for before in check.baselines:
+            if before.service == routed.name:
+                return before, max(undone_at, release.ended_at)
+    return None
+
+
+def _usual_failures(
+    now: int, state: ClusterState, routed: Service, recent: Outcomes, latest: Outcomes
+) -> Proportion:
+    """Return the error rate without a failed release's requests, which would excuse the next bad one."""
+    if failure := _last_failure(state, routed):
+        before, undone_at = failure
+        if now < undone_at + RECENT:
+            recent = Outcomes(before.requests, before.failures)
+        if now < undone_at + LATEST:
+            latest = Outcomes()
+    return trend.usual_failures(recent, latest, Outcomes())
+
+
+def _baseline(now: int, state: ClusterState, service: Service, sample: Sample) -> RouteBaseline:
     serving = {task.id: task for task in serving_tasks(state, service)}
     current = sum((one for (_, key), one in sample.traffic.items() if key in serving), TaskTraffic())
     recent = sum((one.recent for one in sample.traffic.values()), Outcomes())
-    failures = trend.usual_failures(recent, current.latest, Outcomes())
+    failures = _usual_failures(now, state, service, recent, current.latest)
     # The requests may be older than an outage. A probe that has never passed shows none, though.
     failing = {route for route, status in sample.statuses.items() if not passes(status)}
     passed_once = {route for task in serving.values() for route, best in task.status.answers if passes(best)}
