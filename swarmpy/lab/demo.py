@@ -1,6 +1,6 @@
 """Demo of a lab cluster: a site on HTTPS, a bad release, a pulled plug, and what the cluster says of them.
 
-python -m swarmpy.lab.demo [--down]      needs root; takes about 90 seconds
+python -m swarmpy.lab.demo [--down]      needs root; takes about a minute
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""CPU of idle nodes, with and without routes, and the time of a read, beside Docker Swarm and a release.
+"""CPU of idle nodes, with and without routes, beside Docker Swarm and a release.
 
     python -m tests.bench.idle [--release VERSION] [--profile] [--write]      needs root
 
@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import argparse
 import os
-import statistics
 import tempfile
 import time
 from collections import Counter
@@ -32,7 +31,6 @@ from tests.upgrade import release
 ROUTES = 3
 SETTLE_TIME = 12.0
 """Seconds for status updates, the history's first sample, and throttled checks to return to their pace."""
-READ_ROUNDS, READS = 20, 30
 PROFILE_ROWS = 15
 
 
@@ -59,21 +57,6 @@ def wait_for_tasks(one: Contender, count: int) -> None:
         return sum(task["Status"]["State"] == "running" for task in one.ask(one.first, "GET", "/tasks"))
 
     wait_until(lambda: running() == count, WAIT_TIMEOUT, f"{one.name} runs {count} tasks")
-
-
-def measure_reads(clusters: list[Contender], notes: Samples) -> None:
-    """Record the median of each round, in which the clusters take turns."""
-    for _ in range(READ_ROUNDS):
-        for one in clusters:
-            leader = one.leader()
-            followers = [node for node in one.lab.members if node.role == "manager" and node != leader]
-            for role, node in zip(("leader", "follower"), (leader, *followers), strict=False):
-                times = []
-                for _ in range(READS):
-                    started = time.perf_counter()
-                    one.ask(node, "GET", "/services/idle")
-                    times.append(1000 * (time.perf_counter() - started))
-                notes.add(f"service inspect, {role} (ms)", one.name, statistics.median(times))
 
 
 def measure_cpu(clusters: list[Contender], notes: Samples, case: str, seconds: float) -> None:
@@ -118,7 +101,6 @@ def measure(clusters: list[Contender], notes: Samples, options: argparse.Namespa
         one.create("idle", tasks)
         wait_for_tasks(one, tasks)
     idle(clusters, "idle {}")
-    measure_reads(clusters, notes)
     routed = [one for one in clusters if isinstance(one, Swarmpy)]
     for one in routed:
         for number in range(ROUTES):

@@ -1,4 +1,4 @@
-"""Overhead in everyday use: CLI startup, an API read, log throughput and an idle worker's memory.
+"""Overhead in everyday use: CLI startup, log throughput and an idle worker's memory.
 
     python -m tests.bench.overhead [--rounds N] [--lines N] [--managers N] [--alone] [--write]      needs root
 
@@ -40,7 +40,7 @@ from tests.report import Report, add_write_option
 
 ENGINE = "Engine (`docker logs`)"
 SERVICE = "talker"
-COMMANDS_PER_ROUND, CALLS_PER_ROUND = 10, 100
+COMMANDS_PER_ROUND = 10
 LINE = "192.0.2.1 GET /index.html 200 served from the cache of this node, request"
 
 
@@ -109,20 +109,6 @@ def list_services(one: Contender, notes: Samples) -> None:
     notes.add("`service ls`: CPU of the CLI (ms)", one.name, 1000 * statistics.median(cpu))
 
 
-def inspect_service(one: Contender, notes: Samples) -> None:
-    """Time GET /services/NAME on the leader, each on a new connection."""
-    leader, path, elapsed = one.leader(), f"/services/{SERVICE}", []
-    one.ask(leader, "GET", path)
-    before = daemons_cpu(one)
-    for _ in range(CALLS_PER_ROUND):
-        started = time.perf_counter()
-        one.ask(leader, "GET", path)
-        elapsed.append(time.perf_counter() - started)
-    cpu = (daemons_cpu(one) - before) / CALLS_PER_ROUND
-    notes.add("service inspect: p50 (ms)", one.name, 1000 * statistics.median(elapsed))
-    notes.add("service inspect: CPU of all daemons (ms)", one.name, 1000 * cpu)
-
-
 def read_logs(one: Contender, notes: Samples, lines: int) -> None:
     """Time `service logs` on a manager and, in swarmpy's lab, `docker logs` on the task's node."""
     commands = {one.name: [*cli(one), "service", "logs", SERVICE]}
@@ -173,7 +159,6 @@ def main() -> None:
         for _ in range(options.rounds):
             for one in contenders:
                 list_services(one, notes)
-                inspect_service(one, notes)
                 read_logs(one, log_notes, options.lines)
         report.add(*table(notes.figures, DockerSwarm.name))
         report.add(*table(log_notes.figures, ENGINE))
