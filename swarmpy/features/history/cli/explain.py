@@ -48,8 +48,11 @@ def format_timeline(reply: dict[str, Any]) -> list[str]:
             lines.append(day)
             last_day = day
         head = f"{local(entry['time'], _CLOCK)}  {entry['subject']:<{width}}  "
-        lines.append(head + _headline(entry))
+        headline = _headline(entry)
         further = [*entry["details"], *(f"| {line}" for line in entry["lines"])]
+        if entry["kind"] == "node-changed" and further:  # on one line, like the cause of its outage
+            headline += f"; {truncate(further.pop(0), MAX_LINE)}"
+        lines.append(head + headline)
         lines += [" " * len(head) + f"  {truncate(line, MAX_LINE)}" for line in further]
     if any(entry["failed"] for entry in entries):
         lines.append("Logs of any time: swarmpy service logs --since TIME --until TIME SERVICE")
