@@ -19,6 +19,7 @@ from swarmpy.model.errors import ClusterError, FailedPrecondition, InvalidArgume
 from swarmpy.model.lifecycle import holds_resources
 from swarmpy.model.objects import Release
 from swarmpy.plan.volumes.mounts import node_name
+from swarmpy.state.cluster_state import ClusterState
 
 BATCH_SIZE = 32
 MAX_UPDATE_ATTEMPTS = 5
@@ -29,7 +30,12 @@ MAX_MESSAGE_LENGTH = 1000
 
 
 async def apply_as_release(
-    context: ApiContext, release: Release, steps: list[Step], applied: list[Step], follows: int | None = None
+    context: ApiContext,
+    planned_on: ClusterState,
+    release: Release,
+    steps: list[Step],
+    applied: list[Step],
+    follows: int | None = None,
 ) -> int | None:
     """Hand the steps to the leader, wait until it has applied them, and return the release's number.
 
@@ -40,6 +46,7 @@ async def apply_as_release(
     rest = [step for step in steps if step.command is not None and not _is_preparation(step)]
     encoded = stored.encode(stored.from_plan(rest))
     try:
+        check_idle(planned_on, release.stack)  # or the steps would miss what that release changed next
         if len(encoded) > stored.MAX_BYTES:
             if release.atomic:
                 raise InvalidArgument("it is too large for a release: split it, or deploy without --atomic")

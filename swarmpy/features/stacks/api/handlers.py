@@ -201,7 +201,7 @@ class StacksApi:
             release = msgspec.structs.replace(
                 release, variables=_variables(params), warnings=warnings, optional_keys=_optional_keys(params)
             )
-        return await apply_as_release(self._context, release, steps, applied)
+        return await apply_as_release(self._context, state, release, steps, applied)
 
     async def _with_volume_warnings(self, step: stacks.Step) -> stacks.Step:
         if not isinstance(step.command, CreateService | UpdateService):

@@ -187,7 +187,9 @@ class ReleasesApi:
                     dirty=target.dirty,
                 )
                 follows = current.number if params.current is None else params.current
-                number = await shielded(apply_as_release(self._context, release, steps, applied, follows))
+                number = await shielded(
+                    apply_as_release(self._context, state, release, steps, applied, follows)
+                )
         except StackError as error:
             return error_response(error, applied)
         return steps_response(steps, release=number, target=_summary(state, target))

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from functools import partial
 
 from swarmpy.features.stacks.plan import deploy as stacks
-from swarmpy.features.stacks.plan.releases import rollback, steps
+from swarmpy.features.stacks.plan.releases import execution, rollback, steps
 from swarmpy.model.commands import ControlUpdate, StartRelease
 from swarmpy.model.errors import InvalidArgument
 from swarmpy.model.labels import NAMESPACE_LABEL, canary
@@ -67,7 +67,7 @@ class Stacks(Feature):
             steps.from_plan(stacks.plan(state.at, state, stack, key, admit=partial(admit_step, CORE)))
         )
         await self._start(
-            control, Release(id=key, stack=STACK, atomic=self.rng.random() < 0.5, steps=planned)
+            control, state, Release(id=key, stack=STACK, atomic=self.rng.random() < 0.5, steps=planned)
         )
 
     async def _roll_back_stack(self, control: ControlPlane, state: ClusterState) -> None:
@@ -78,9 +78,10 @@ class Stacks(Feature):
         planned = steps.encode(
             steps.from_plan(rollback.plan(state.at, state, target, key, admit=partial(admit_step, CORE)))
         )
-        await self._start(control, Release(id=key, stack=STACK, restores=target.number, steps=planned))
+        await self._start(control, state, Release(id=key, stack=STACK, restores=target.number, steps=planned))
 
-    async def _start(self, control: ControlPlane, release: Release) -> None:
+    async def _start(self, control: ControlPlane, planned_on: ClusterState, release: Release) -> None:
+        execution.check_idle(planned_on, STACK)
         await control.submit(StartRelease(release=release))
         self._acknowledged.append(release.id)
 
