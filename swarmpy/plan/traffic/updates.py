@@ -18,6 +18,7 @@ from swarmpy.model.objects import Release, Service, Task, TrafficCheck
 from swarmpy.model.specs import SECOND, service_view
 from swarmpy.model.streams.traffic import Outcomes, TaskTraffic
 from swarmpy.plan import levels
+from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.orchestrator.restart_policy import exited_on_its_own
 from swarmpy.plan.orchestrator.slots import service_slots
 from swarmpy.plan.orchestrator.update import COMPLETED, monitor_period
@@ -36,6 +37,8 @@ NODE_WAIT = 10 * SECOND
 """How long a new leader waits for all nodes' counters before it passes an update."""
 RECONNECT, MAX_START = 3 * SECOND, 300 * SECOND
 """Another service's new task excuses errors until it has run for RECONNECT, and for MAX_START at most."""
+RECOVERY = 60 * SECOND
+"""Replaces RECONNECT after the loss of a node, because a database then replays its log before it serves."""
 
 
 def due(now: int, state: ClusterState) -> Iterator[tuple[Service, TrafficCheck]]:
@@ -269,4 +272,7 @@ def _is_starting(now: int, state: ClusterState, service: Service, task: Task) ->
     if task.desired > TaskState.RUNNING or now >= task.created_at + MAX_START or is_restart(state, task):
         return False
     ready = TaskState.COMPLETE if service.view.is_job else TaskState.RUNNING
-    return task.status.state < ready or now < task.state_since + RECONNECT
+    replaced = state.tasks.get(task.replaces)
+    is_failover = replaced and replaced.node_id and not is_reachable(state.nodes.get(replaced.node_id))
+    wait = RECOVERY if is_failover else RECONNECT
+    return task.status.state < ready or now < task.state_since + wait

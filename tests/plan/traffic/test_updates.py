@@ -12,7 +12,7 @@ from swarmpy.features.stacks.plan.releases import rollback
 from swarmpy.model import commands as c
 from swarmpy.model.errors import OutOfSequence
 from swarmpy.model.labels import ROUTES_LABEL
-from swarmpy.model.lifecycle import TaskState
+from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.specs import SECOND
 from swarmpy.model.streams.traffic import Outcomes, TaskTraffic
 from swarmpy.plan.admission.admit import admit
@@ -326,6 +326,22 @@ def test_a_rise_in_the_next_ten_minutes_only_notifies(after, problems):
         assert problem.fix.startswith("'swarmpy stack rollback --to 1 s' undoes the release")
     h.roll_back(to=1)
     assert (h.images(), h.problems) == ({"app:1"}, [])
+
+
+@pytest.mark.parametrize(("seconds", "problems"), [(20, 0), (120, 1)])
+def test_a_databases_recovery_from_a_lost_node_is_not_blamed_on_the_release(seconds, problems):
+    database = service("db", constraints=["node.role==worker"])
+    h = Site(web(1), database, nodes=(node("m1"), node("w1"), node("w2")))
+    h.begin(web(2), database)
+    h.finish()
+    h.run(30)
+    [host] = h.tasks_per_node(h.state.service_named("db").id)
+    h.set_node(host, state=NodeState.DOWN)
+    h.broken = True
+    h.run(seconds)
+    h.broken = False
+    h.run(90)
+    assert len(h.problems) == problems
 
 
 def test_a_verdict_on_an_earlier_update_is_refused():
