@@ -59,6 +59,11 @@ def on_each(nodes: Iterable[Node], action: Callable[[Node], T]) -> list[T]:
 
 
 class Node:
+    """Runs the host's programs and the working tree, without systemd."""
+
+    init = Path(__file__).with_name("init.sh")
+    memory = MEMORY
+
     def __init__(self, cluster: Cluster, name: str) -> None:
         self.name = name
         self.address = f"{_NETWORKS['cluster']}.{name[1:]}"
@@ -68,7 +73,7 @@ class Node:
         self.is_cut_off = False
         self._cluster = cluster
         (self.directory / "out").mkdir(parents=True)
-        machine.image(self.directory / "disk", DISK_MEGABYTES)
+        self._create_disk(self.directory / "disk")
         with (self.directory / "spare").open("wb") as spare:
             spare.truncate(1 << 30)
         for network in _NETWORKS:
@@ -77,6 +82,12 @@ class Node:
 
     def __repr__(self) -> str:
         return self.name
+
+    def _create_disk(self, path: Path) -> None:
+        machine.image(path, DISK_MEGABYTES)
+
+    def _has_booted(self) -> bool:
+        return bool(self.api("/info"))
 
     def use_release(self, directory: Path) -> None:
         """Make the daemon start from an older swarmpy in `directory`, until `upgrade`."""
@@ -87,12 +98,12 @@ class Node:
         self.run("rm /run/out/release; kill $(cat /run/daemon.pid)")
 
     def boot(self) -> None:
-        """Power on, and wait until the daemon answers."""
+        """Power on, and wait until the node answers."""
         settings = {
-            "mem": MEMORY,
+            "mem": self.memory,
             "rootfstype": "hostfs",
             "rootflags": "/",
-            "init": Path(__file__).with_name("init.sh"),
+            "init": self.init,
             "con": "null",
             "con0": "null,fd:1",
             "uml_dir": f"{self.directory}/",
@@ -118,7 +129,7 @@ class Node:
                 start_new_session=True,
                 env=self._cluster.environment,
             )
-        wait_for(f"{self} to boot", lambda: self.api("/info"))
+        wait_for(f"{self} to boot", self._has_booted, 300)
 
     def power_off(self) -> None:
         """Cut the power. What the kernel has not written to its disk is lost."""
@@ -221,7 +232,7 @@ class Node:
 
 
 class Cluster:
-    def __init__(self, directory: Path, holder: int) -> None:
+    def __init__(self, directory: Path, holder: int, kind: type[Node]) -> None:
         self.directory = directory
         self.namespace = f"/proc/{holder}/ns/net"
         self.enter = (shutil.which("nsenter"), f"--net={self.namespace}")
@@ -234,7 +245,7 @@ class Cluster:
         for network, prefix in _NETWORKS.items():
             self.ip(f"link add {network} address 02:00:00:00:{prefix[3:5]}:fe up type bridge")
             self.ip(f"address add {prefix}.254/24 dev {network}")
-        self.nodes = [Node(self, name) for name in NAMES]
+        self.nodes = [kind(self, name) for name in NAMES]
 
     @property
     def running(self) -> list[Node]:
@@ -270,13 +281,13 @@ class Cluster:
 
 
 @contextmanager
-def cluster(directory: Path) -> Iterator[Cluster]:
+def cluster(directory: Path, kind: type[Node] = Node) -> Iterator[Cluster]:
     """Yield a cluster whose nodes are off. Afterwards only their logs are left in `directory`."""
     netfilter.modules()
     command = ["unshare", "--net", "--pid", "--kill-child", "sh", "-c", "echo; cat; exit"]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as holder:
         holder.stdout.readline()
-        made = Cluster(directory, holder.pid)
+        made = Cluster(directory, holder.pid, kind)
         try:
             yield made
         finally:
