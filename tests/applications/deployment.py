@@ -159,8 +159,19 @@ class Deployment:
             self.collect()
             _log("\n".join(map(str, [step, *_first_and_last(step.failures())])))
             _log(self.cluster.swarmpy("stack", "ps", "--no-trunc", "--format", _TASK_FORMAT, STACK).stdout)
+            for failure in step.failures()[:3]:
+                self._show_logs(failure)
         if step.failures():
             pytest.fail(str(step))
+
+    def _show_logs(self, failure: Exchange) -> None:
+        """Print which task got a failed request, and what the application logged at the time."""
+        start, end = failure.started - 2, failure.started + failure.seconds + 2
+        window = ("--since", f"{start:.0f}", "--until", f"{end:.0f}", "--tail", "40")
+        path = failure.request.split()[-1]
+        for command in (("route", "logs", "--grep", path), ("service", "logs", "-t", f"{STACK}_web")):
+            done = self.cluster.swarmpy(*command[:2], *window, *command[2:], check=False)
+            _log(done.stdout + done.stderr)
 
     @contextmanager
     def databases_may_restart(self) -> Iterator[None]:
