@@ -16,6 +16,7 @@ from swarmpy.model.specs import service_view
 from swarmpy.plan.admission import network as networks
 from swarmpy.plan.admission.tasks import apply_status
 from swarmpy.plan.allocator import ports as published
+from swarmpy.plan.nodes.sickness import problem_since
 from swarmpy.plan.orchestrator.slots import spec_parts
 from swarmpy.plan.pipeline import reconcile
 from swarmpy.plan.types import Plan
@@ -139,6 +140,8 @@ class PlanHarness:
         if "state" in fields and fields["state"] != status.state:
             status = msgspec.structs.replace(status, state=fields["state"], since=self.now)
         description_fields = msgspec.structs.replace(old.description, **fields.get("about", {}))
+        since = problem_since(self.now, old, description_fields.problem)
+        description_fields = msgspec.structs.replace(description_fields, problem_since=since)
         self.put(
             Put(
                 msgspec.structs.replace(

@@ -126,6 +126,8 @@ class NodeDescription(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """How many processes the kernel had killed for lack of memory by then."""
     liveness: Liveness | None = None
     """Like `unconfirmed`, only the leader sets it."""
+    problem_since: int = 0
+    """When the leader learned that the node has a `problem` (cluster time, ns)."""
 
     def condition(self, kind: str) -> Condition | None:
         """Return the node's condition of this kind, if it has one."""

@@ -33,6 +33,7 @@ from swarmpy.plan.declaration import ROUTINE, Admitted, Declaration, WithVoters
 from swarmpy.plan.network import host_usage
 from swarmpy.plan.nodes import duplicates
 from swarmpy.plan.nodes.liveness import RESTART_GRACE, extended_timeout, with_liveness
+from swarmpy.plan.nodes.sickness import problem_since
 from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.cluster_state import ClusterState
 
@@ -236,6 +237,7 @@ def observe(now: int, cluster_state: ClusterState, command: ObserveNode) -> Admi
         path_verdict=node.description.path_verdict,
         unconfirmed=node.description.unconfirmed,
         liveness=liveness,
+        problem_since=problem_since(now, node, description.problem),
         conditions=conditions.sanitize(description.conditions),
         incidents=conditions.sanitize_incidents(description.incidents),
         boot_id=conditions.printable(description.boot_id),

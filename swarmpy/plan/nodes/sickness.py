@@ -19,12 +19,21 @@ def is_sick(node: Node | None) -> bool:
     return is_reachable(node) and not is_shutting_down(node)
 
 
+def problem_since(now: int, node: Node, reported: str) -> int:
+    """Return since when the node has had some problem without a break, once it has reported this one."""
+    if not reported:
+        return 0
+    if node.description.problem:
+        return node.description.problem_since or now
+    return now
+
+
 def deadline(node: Node) -> int:
     """Return until when (cluster time, ns) a sick node is expected to recover by itself.
 
-    The time counts from the node's last change, which is no earlier than the start of its problem.
+    A leader before 0.6.0 does not record when the problem began. The node's last change is no earlier.
     """
-    return node.updated_at + SICK_NODE_TIMEOUT * SECOND
+    return (node.description.problem_since or node.updated_at) + SICK_NODE_TIMEOUT * SECOND
 
 
 def is_overdue(now: int, node: Node | None) -> bool:

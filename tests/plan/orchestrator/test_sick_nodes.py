@@ -1,11 +1,15 @@
 """Updates, drains and new tasks while a node is Ready, but its agent gets nothing done."""
 
 import pytest
+from msgspec.structs import replace
 
-from swarmpy.model.lifecycle import TaskState
+from swarmpy.model.commands import ObserveNode
+from swarmpy.model.lifecycle import NodeState, TaskState
+from swarmpy.plan.admission.node import observe
 from swarmpy.plan.diagnostics.drain_progress import departures
 from swarmpy.plan.diagnostics.explain import explain
 from swarmpy.plan.levels import FEATURE_LEVEL
+from swarmpy.plan.nodes import sickness
 from swarmpy.plan.pipeline import reconcile
 from tests.plan.harness import PlanHarness, make_node, spec
 
@@ -160,3 +164,20 @@ def test_a_lone_replica_without_data_leaves_a_sick_node_as_it_would_a_dead_one(m
     cluster.run_for(40)
     assert cluster.tasks_per_node(key).keys().isdisjoint([home])
     assert len(cluster.running(key)) == running
+
+
+def test_the_timeout_runs_from_the_start_of_the_problem_whatever_else_changes():
+    h = Cluster()
+
+    def is_overdue_after_report(**fields):
+        description = replace(h.state.nodes["node-w1"].description, **fields)
+        command = ObserveNode(node="node-w1", state=NodeState.READY, description=description)
+        h.put(*observe(h.now, h.state, command)[0])
+        h.advance(20)
+        return sickness.is_overdue(h.now, h.state.nodes["node-w1"])
+
+    assert not is_overdue_after_report(problem="it hangs")
+    assert is_overdue_after_report(has_route_findings=True)
+    assert is_overdue_after_report(problem="its disk hangs too")
+    assert not is_overdue_after_report(problem="")
+    assert not is_overdue_after_report(problem="it hangs again")
