@@ -1,7 +1,7 @@
 """Long simulation campaign: runs a range of seeds on all cores, within a time limit.
 
-    python -m tests.sim.campaign --seeds 1000..20999 --write               all (about 3 hours on two cores)
-    python -m tests.sim.campaign --seeds 1000..20999 --minutes 60 --write  as many as fit; resume after the last
+    python -m tests.sim.campaign --seeds 1000..20999 --write               all (about 8 hours on two cores)
+    python -m tests.sim.campaign --seeds 1000..20999 --minutes 60 --write  as many as fit
 
 Ctrl-C stops after the seeds in progress, which are still counted. The exit status is 1 if a seed failed, and
 the output includes the command to replay it.
@@ -20,7 +20,6 @@ from collections import Counter
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor, wait
 from dataclasses import dataclass, field
-from datetime import UTC, datetime
 
 from tests.report import RELIABILITY, Report, add_write_option
 
@@ -31,8 +30,6 @@ RESULT_LINE = re.compile(
     re.MULTILINE,
 )
 BROKEN = re.compile(r"^seed \d+: BROKEN .*?^replay: .*?$", re.MULTILINE | re.DOTALL)
-ROW = re.compile(r"^\| \d+\.\.\d+ \|.*$", re.MULTILINE)
-"""Table rows written by earlier campaigns."""
 
 
 @dataclass
@@ -133,16 +130,14 @@ def main() -> int:
     add_write_option(parser)
     args = parser.parse_args()
     first, last = map(int, args.seeds.split(".."))
-    before = ROW.findall(RELIABILITY.read_text())
     with Report("tests.sim.campaign", write=args.write, page=RELIABILITY) as report:
         campaign = Campaign(first, last, args.minutes)
         campaign.run()
         tally = campaign.tally
         report.add(
-            "| Seeds | Date | Virtual hours | Faults | Requests acknowledged | Failing seeds |",
-            "|---|---|---|---|---|---|",
-            *before,
-            f"| {first}..{campaign.reached} | {datetime.now(UTC):%Y-%m-%d} | {tally.virtual / 3600:.1f} | "
+            "| Seeds | Virtual hours | Faults | Requests acknowledged | Failing seeds |",
+            "|---|---|---|---|---|",
+            f"| {first}..{campaign.reached} | {tally.virtual / 3600:.1f} | "
             f"{tally.faults.total():,} | {tally.acknowledged:,} | {', '.join(tally.broken) or 'none'} |",
         )
     return 1 if tally.broken else 0
