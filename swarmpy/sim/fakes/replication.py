@@ -21,6 +21,8 @@ class Copy:
     volume: str
     resource: Resource
     failed: bool = False
+    detached: bool = False
+    """Whether an error has detached the disk since the last observation. A reboot hides that."""
     mounted: bool = False
     read_only: bool = False
     """Whether the file system takes no writes until it is mounted again."""
@@ -66,6 +68,7 @@ class SimReplicas:
     def power_cut(self) -> None:
         """Lose the kernel's state. The peers notice after their timeout."""
         for copy in self.copies.values():
+            copy.detached = False
             old = copy.resource
             old.answer(confirmed=False)
             self._unmount(copy)
@@ -76,6 +79,8 @@ class SimReplicas:
         """Make the copy's disk fail until `repair_disk`. `failed` is recorded once a daemon observes that."""
         resource = self.copies[copy_id].resource
         resource.store.broken = True
+        if resource.disk is not DiskState.DISKLESS:
+            self.copies[copy_id].detached = True
         self._drbd.detach(resource)
         self._drbd.settle()
 
@@ -118,6 +123,7 @@ class SimReplicas:
         """Return all copies, and record which have failed or been resynced."""
         for copy_id, copy in self.copies.items():
             copy.failed = self._device(copy_id).failed
+            copy.detached = False
         self._observed = self._devices()
         return dict(self._observed)
 
@@ -395,7 +401,7 @@ class SimReplicas:
             volume=copy.volume,
             reserved=resource.store.reserved,
             disk=resource.disk,
-            failed=resource.store.broken or (copy.failed and not resynced),
+            failed=resource.store.broken or copy.detached or (copy.failed and not resynced),
             ahead=resource.store.ahead and resource.disk is DiskState.CONSISTENT,
             primary=resource.primary,
             frozen=resource.frozen,
