@@ -257,6 +257,26 @@ async def test_a_backup_that_lists_a_stale_copy_as_current_promotes_nothing(clus
     await cluster.stage.expect_writes(30)
 
 
+@story(service="notes", volumes=("notes",))
+async def test_a_volume_that_has_moved_and_become_plain_since_the_backup_is_found(cluster):
+    def volume():
+        return cluster.state.replicated_named("notes")
+
+    await cluster._attempt(cluster.convert)
+    await cluster.settle()
+    cluster._backup = cluster.state
+    target = volume().secondary.node_id
+    await cluster.operate("use", "notes", cluster.state.nodes[target])
+    await cluster.until(lambda: volume().node_id == target)
+    await cluster.settle()
+    await cluster._attempt(cluster.convert)
+    await cluster.until(lambda: not cluster.state.replicated_volumes)
+    await cluster.settle()
+    await cluster._lose_managers()
+    await asyncio.sleep(30)
+    assert [one.node_id for one in cluster.state.volumes_named("notes") if one.users] == [target]
+
+
 @story()
 async def test_a_host_that_shuts_down_hands_over_with_everything_flushed(cluster):
     primary, secondary = cluster.stage.machines

@@ -12,10 +12,11 @@ from msgspec.structs import replace
 
 from swarmpy.features.replication.plan.conversion import without_copies
 from swarmpy.features.replication.plan.situation import Decision, Situation
+from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Replica, ReplicatedVolume
 from swarmpy.model.streams.replicas import Assignment, Member, NodeReport
 from swarmpy.plan.volumes import replicas
-from swarmpy.plan.volumes.mounts import node_name
+from swarmpy.plan.volumes.mounts import node_name, tasks_using
 from swarmpy.plan.volumes.shared import current_copies
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.cluster_state import ClusterState
@@ -85,12 +86,24 @@ def confirm(it: Situation) -> Decision | None:
         has_moved = any(item.node_id != volume.node_id for item in current_copies(it.state, volume.name))
         return Decision(without_copies(again), "it starts over") if have_answered or has_moved else None
     if have_answered and not any(map(it.last_report, volume.copies)):
-        return Decision(replace(without_copies(again), phase="removed"), "its copies no longer exist")
+        removed = replace(without_copies(again), phase="removed")
+        return Decision(removed, "its copies no longer exist", tuple(_record_again(it.state, volume)))
     if not (_is_writing(it) or all(_knows_no_more(it, copy) for copy in volume.copies if copy.current)):
         return None
     source = replicas.recorded_node(it.state, volume)
     changes = tuple(replicas.move_record(it.state, volume.name, source, volume.node_id))
     return Decision(again, "the nodes have confirmed its copies", changes)
+
+
+def _record_again(state: ClusterState, volume: ReplicatedVolume) -> Iterator[Change]:
+    """Let the running tasks show where a volume is that has become a plain one since the backup.
+
+    While it counted as replicated, a task on another node than the primary's left no record.
+    """
+    for node in state.nodes:
+        for task in tasks_using(state, volume.name, node.id):
+            if task.volumes_recorded and task.desired <= TaskState.RUNNING and node.id != volume.node_id:
+                yield Put(replace(task, volumes_recorded=False), f"volume {volume.name} is a plain one")
 
 
 def _knows_no_more(it: Situation, copy: Replica) -> bool:
