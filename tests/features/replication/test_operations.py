@@ -257,8 +257,9 @@ async def test_a_backup_that_lists_a_stale_copy_as_current_promotes_nothing(clus
     await cluster.stage.expect_writes(30)
 
 
-@story(service="notes", volumes=("notes",))
-async def test_a_volume_that_has_moved_and_become_plain_since_the_backup_is_found(cluster):
+async def move_and_make_plain_after_a_backup(cluster):
+    """Return the ID of the node that then has the volume `notes`."""
+
     def volume():
         return cluster.state.replicated_named("notes")
 
@@ -272,9 +273,25 @@ async def test_a_volume_that_has_moved_and_become_plain_since_the_backup_is_foun
     await cluster._attempt(cluster.convert)
     await cluster.until(lambda: not cluster.state.replicated_volumes)
     await cluster.settle()
+    return target
+
+
+@story(service="notes", volumes=("notes",))
+async def test_a_volume_that_has_moved_and_become_plain_since_the_backup_is_found(cluster):
+    target = await move_and_make_plain_after_a_backup(cluster)
     await cluster._lose_managers()
     await asyncio.sleep(30)
     assert [one.node_id for one in cluster.state.volumes_named("notes") if one.users] == [target]
+
+
+@story(service="notes", volumes=("notes",))
+async def test_a_volume_that_has_moved_and_become_plain_is_found_without_a_running_task(cluster):
+    target = await move_and_make_plain_after_a_backup(cluster)
+    await cluster.submit(c.RemoveService(service=cluster.state.service_named("notes").id))
+    await asyncio.sleep(30)
+    await cluster._lose_managers()
+    await asyncio.sleep(90)
+    assert [one.node_id for one in cluster.state.tasks if one.status.state is TaskState.RUNNING] == [target]
 
 
 @story()
