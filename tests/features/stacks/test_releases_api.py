@@ -7,7 +7,7 @@ import sys
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.features.stacks.plan.releases import steps
+from swarmpy.features.stacks.plan.releases import rollback, steps
 from swarmpy.model.commands import AdvanceRelease, StartRelease
 from swarmpy.plan.releases import history
 from swarmpy.state.changes import Put
@@ -94,6 +94,24 @@ async def test_bad_request_changes_nothing(rig, method, path, body, status):
     before = rig.control.current
     assert (await rig.call(method, f"{PATH}/{path}", body))[0] == status
     assert rig.control.current is before
+
+
+async def test_rollback_planned_during_a_release_is_refused_although_that_has_ended_since(rig, monkeypatch):
+    upgrade(rig)
+    for version in (1, 2):
+        await deploy(rig, version)
+    ended = rig.control.current
+    rig.control.evolve([Put(replace(history.latest(ended, "shop"), steps=b"more"))])
+    plan = rollback.plan
+
+    def plan_while_it_ends(*args, **kwargs):
+        rig.control.current = ended
+        return plan(*args, **kwargs)
+
+    monkeypatch.setattr(rollback, "plan", plan_while_it_ends)
+    _, reply = await rig.call("POST", f"{PATH}/rollback", {"To": 1})
+    assert rig.control.current is ended
+    assert "release 2 of stack shop is still being applied" in reply["message"]
 
 
 async def test_deployment_uses_the_new_level_only_when_asked(rig):
