@@ -48,6 +48,8 @@ class Exchange:
     failed: bool = True
     closed_release: str = ""
     """For /live: the release that the previous connection went to."""
+    page_release: str = ""
+    """For a script: the release whose page asked for it."""
     cookies: str = ""
 
     def __str__(self) -> str:
@@ -180,6 +182,7 @@ class _User:
         [source] = re.findall(r'src="([^"]+)"', page.body)
         browser = {"Cookie": page.cookies, "Sec-Fetch-Dest": "script"}
         script = await self._send("GET", source, self._any_node(), **browser)
+        script.page_release = page.release
         script.failed |= page.release not in script.body
         return script
 

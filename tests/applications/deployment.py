@@ -49,7 +49,15 @@ class Step:
     restarts: list[Restart] = field(default_factory=list)
 
     def is_bad_release_error(self, exchange: Exchange) -> bool:
-        return exchange.status == 500 and exchange.release in self.bad_releases
+        is_own_error = exchange.status == 500 and exchange.release in self.bad_releases
+        return is_own_error or self._is_withdrawn_asset(exchange)
+
+    def _is_withdrawn_asset(self, script: Exchange) -> bool:
+        """Return whether a bad release's page asked for its script at a node that had dropped that release."""
+        if not (script.failed and script.status == 200 and script.page_release in self.bad_releases):
+            return False
+        later = (one for one in self.exchanges if one.node == script.node and one.started >= script.started)
+        return all(one.release != script.page_release for one in later)
 
     def is_database_error(self, exchange: Exchange) -> bool:
         return any(restart.explains(exchange) for restart in self.restarts)
