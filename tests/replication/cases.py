@@ -221,6 +221,7 @@ def test_volume_turns_read_only(cluster, writers):
     takes_over(secondary, writers)
     timeline_gives(third, "a test write on the volume failed: Read-only file system")
     assert roles(cluster)[:2] == (secondary, primary)
+    assert secondary.run("cat /sys/fs/ext4/drbd*/errors_count") == "0\n"
 
 
 @pytest.mark.parametrize(

@@ -6,7 +6,9 @@ the daemon from exiting, and so from being restarted to resume it.
 
 from __future__ import annotations
 
+import logging
 import os
+import re
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -16,12 +18,17 @@ from swarmpy.adapters.volumes.confine import BASIS_DIRECTORY
 from swarmpy.features.replication.adapter import drbd, programs
 from swarmpy.features.replication.port import ReplicaError
 
+logger = logging.getLogger(__name__)
+
 _MKFS = ("-q", "-F", "-T", "default", "-b", "4096", "-m", "0")
 _ZEROED = "nodiscard,lazy_itable_init=1,lazy_journal_init=1"
 """The storage is zeroed already. Zeroing it through a loop device would punch holes into the reservation."""
 _MOUNT_OPTIONS = "noinit_itable,nodiscard,errors=remount-ro"
 _HAS_FILE_SYSTEM = 'od -An -tx1 -j1080 -N2 "$1"'
 _EXT4_MAGIC = ["53", "ef"]
+_RECORDED_ERROR = re.compile(r"^Filesystem state:.* with errors$|^Journal errno:", re.MULTILINE)
+_REPAIR = 'e2fsck -f -p "$1" >&2 || [ $? -lt 4 ]'
+"""Makes only the repairs that need no decision. A status below 4 means that no error is left."""
 _PREPARE = """cd "$1"
 if [ -d old ] && [ ! -d data ]; then mv next data; fi
 if [ ! -s size ]; then mkdir -p -m 755 data; echo "$2" >size; sync -f .; fi
@@ -88,9 +95,27 @@ class FileSystem:
         if (await _shell(_HAS_FILE_SYSTEM, self.device)).split() != _EXT4_MAGIC:
             await programs.run("mkfs.ext4", *_MKFS, "-E", _ZEROED, self.device)
 
+    async def has_errors(self) -> bool:
+        """Return whether a kernel has recorded an error in the file system. A crash records none."""
+        return bool(_RECORDED_ERROR.search(await programs.run("dumpe2fs", "-h", self.device)))
+
+    async def repair(self) -> None:
+        """Check the unmounted file system if it has errors, as a host does when it boots.
+
+        A failure is only logged, because the files cannot be exported unless it is mounted.
+        """
+        try:
+            if await self.has_errors():
+                logger.warning("checking a replicated file system with errors: device=%s", self.device)
+                await _shell(_REPAIR, self.device)
+                logger.info("replicated file system repaired: device=%s", self.device)
+        except ReplicaError as error:
+            logger.warning("cannot repair a replicated file system: device=%s error=%s", self.device, error)
+
     async def open(self) -> int:
         """Mount the file system at `root`, and return the size that it was made or last grown for."""
         if not self.is_at(self.root):
+            await self.repair()
             self.root.mkdir(exist_ok=True)
             await programs.run("mount", "-t", "ext4", "-o", _MOUNT_OPTIONS, self.device, self.root)
         return int(await _shell(_PREPARE, self.root, self.device_size()))
@@ -117,6 +142,10 @@ class FileSystem:
 
     async def grow(self) -> int:
         """Grow the file system to the size of the device, and return that size."""
+        if await self.has_errors():
+            raise ReplicaError(
+                "its file system has errors: to have it checked, switch copies with `swarmpy volume use`"
+            )
         size = self.device_size()
         await programs.run("resize2fs", self.device, f"{size >> 10}K")
         await _shell('cd "$1"; echo "$2" >size.new; sync -f .; mv size.new size; sync -f .', self.root, size)

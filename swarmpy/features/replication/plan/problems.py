@@ -94,7 +94,8 @@ def _size_problems(volume: ReplicatedVolume) -> Iterator[Problem]:
     failing = [copy for copy in volume.copies if copy.error and copy.reserved]
     if volume.capacity and volume.capacity < volume.size and failing:
         detail = f"node {failing[0].node_name}: {failing[0].error}"
-        yield _problem(volume, "volume-growth", "warning", "Cannot grow", detail, "free space on that node")
+        fix = "remove the cause, such as a lack of space on that node, and it is tried again"
+        yield _problem(volume, "volume-growth", "warning", "Cannot grow", detail, fix)
     if volume.used_percent > FULL_PERCENT:
         severity: Severity = "critical" if volume.used_percent >= CRITICAL_PERCENT else "warning"
         detail = f"{volume.used_percent}% of its {format_size(volume.capacity)} are used"
