@@ -6,7 +6,7 @@ from swarmpy.features.replication.adapter import programs
 from swarmpy.features.replication.adapter.filesystem import FileSystem
 from swarmpy.features.replication.port import ReplicaError
 
-pytestmark = pytest.mark.drbd
+pytestmark = [pytest.mark.root, pytest.mark.mkfs]
 
 SIZE = 16 << 20
 FLAG_ERRORS = "ssv state 3"
