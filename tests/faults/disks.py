@@ -40,18 +40,21 @@ def small_disk(field: Harness, name: str) -> Iterator[None]:
     """Move the node's state to a separate file system of a few megabytes.
 
     The standby DNS server's socket is mounted there, because a copy would cut the daemon off from it.
+    A node that has served no DNS has none.
     """
     field.end(name)
     kept = int(_run_on(field, name, f"du -sm {STATE}").split()[0])
     _run_on(field, name, f"mkdir {SMALL_DISK} && mount -t tmpfs -o size={2 * kept + HEADROOM_MB}m small {SMALL_DISK}"
         f" && cp -a {STATE}/. {SMALL_DISK}/"
-        f" && mount --bind {STATE}/{SOCKET} {SMALL_DISK}/{SOCKET} && mount --rbind {SMALL_DISK} {STATE}"
-        f" && mount --make-rprivate {STATE}")  # fmt: skip
+        f" && if [ -e {STATE}/{SOCKET} ]; then mount --bind {STATE}/{SOCKET} {SMALL_DISK}/{SOCKET}; fi"
+        f" && mount --rbind {SMALL_DISK} {STATE} && mount --make-rprivate {STATE}")  # fmt: skip
 
     def leave() -> None:
         if nodes.find_program(field.lab, field.lab.node(name), "daemon") is not None:
             field.end(name)
-        _run_on(field, name, f"umount -l {STATE} {SMALL_DISK}/{SOCKET} && rm -f {SMALL_DISK}/ballast {SMALL_DISK}/{SOCKET}"
+        _run_on(field, name, f"umount -l {STATE}"
+            f" && if mountpoint -q {SMALL_DISK}/{SOCKET}; then umount -l {SMALL_DISK}/{SOCKET}; fi"
+            f" && rm -f {SMALL_DISK}/ballast {SMALL_DISK}/{SOCKET}"
             f" && find {STATE} -mindepth 1 ! -name {SOCKET} -delete"
             f" && cp -a {SMALL_DISK}/. {STATE}/ && umount -l {SMALL_DISK} && rmdir {SMALL_DISK}")  # fmt: skip
         field.start([name], "daemon")
