@@ -62,7 +62,8 @@ async def test_a_failing_task_is_ejected_and_returns_without_a_reload(site, monk
                 with suppress(TimeoutError):
                     await asyncio.wait_for(site.answers(1), 0.5)
                 await asyncio.sleep(0.05)
-        assert set(await site.answers(6)) == set(tasks)
+        # HAProxy's round robin may give a server that returns several requests in a row.
+        assert set(await site.answers(48)) == set(tasks)
 
     await visit_until_served_by("t1", "t2", "t3")
     workers = await site.workers()
