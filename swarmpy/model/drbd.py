@@ -88,6 +88,8 @@ class Device(msgspec.Struct, frozen=True, kw_only=True):
     used: int = 0
     available: int = 0
     """While mounted, the file system's bytes in use and free."""
+    damaged: bool = False
+    """While mounted, whether the file system has had an error that no check has repaired."""
     has_plain: bool = False
     """Whether `mount` has set files of a plain volume aside, which `remove_plain` deletes."""
 

@@ -111,6 +111,13 @@ def file_system_turns_read_only(node: Node):
     return _until_reboot(node, f"mount -o remount,errors=remount-ro /var/lib && {error}")
 
 
+def damage_volume(primary: Node, request: str) -> None:
+    """Run a debugfs request on the node's only replicated volume, and have the kernel record an error."""
+    device, directory = primary.run("grep -m1 ^/dev/drbd /proc/mounts").split()[:2]
+    primary.run(f"fsfreeze -f {directory} && debugfs -w -R '{request}' {device} && fsfreeze -u {directory}")
+    primary.run("echo test | tee /sys/fs/ext4/drbd*/trigger_fs_error")
+
+
 ALL = (
     daemon_killed,
     daemon_frozen,

@@ -1,4 +1,4 @@
-"""A copy that 0.4.0 has made on Btrfs, and the commands that convert a volume. Run by `make test-replication`.
+"""A copy that 0.4.0 has made on Btrfs, conversions, and damaged file systems. Run by `make test-replication`.
 
 The cases build on each other. The worker n2 has Btrfs and begins with 0.4.0, and n3 has XFS.
 """
@@ -11,6 +11,7 @@ import pytest
 
 from tests import postgres
 from tests.replication import cluster as machines
+from tests.replication import faults
 from tests.replication.cases import IMAGE, STACK, VOLUME
 from tests.replication.cluster import CommandError, Node, on_each, wait_for
 from tests.replication.writers import PASSWORD, Writers
@@ -26,6 +27,8 @@ pytestmark = [
 ]
 
 DOCTOR = "swarmpy doctor --cluster || true"
+STATUS = "swarmpy status || true"
+REPLICATED = "x-replicated: {size: 256M}"
 
 
 def deploy(node: Node, options: str) -> str:
@@ -76,7 +79,7 @@ def writers(cluster):
 def test_deployment_announces_the_stop_and_ends_with_two_current_copies(cluster, writers):
     manager, btrfs, _ = cluster.nodes
     before = btrfs.run("docker ps -q")
-    output = deploy(manager, "x-replicated: {size: 256M}")
+    output = deploy(manager, REPLICATED)
     print(output)
     assert copies(manager) == {"n1": "current", "n2": "current"}
     assert btrfs.run("docker ps -q") not in ("", before)
@@ -114,3 +117,57 @@ def test_advice_moves_the_copy_to_a_safe_node(cluster, writers):
     wait_for("the move", has_moved)
     writers.check()
     assert "Unsafe file system" not in manager.run(DOCTOR)
+
+
+def primary_of(cluster) -> Node | None:
+    return next((node for node in cluster.nodes if "/dev/drbd" in node.run("cat /proc/mounts")), None)
+
+
+def damage(cluster, writers, request: str) -> None:
+    """Damage the directory `spare` beyond what `e2fsck -p` repairs, and wait until the other copy serves."""
+    manager, primary = cluster.nodes[0], primary_of(cluster)
+    spare = f"/var/lib/docker/volumes/{VOLUME}/_data/spare"
+    primary.run(f"mkdir -p {spare} && echo text >{spare}/file")
+    faults.damage_volume(primary, request)
+    wait_for("the failover", lambda: primary_of(cluster) not in (None, primary))
+    wait_for("the resync", lambda: set(copies(manager).values()) == {"current"})
+    writers.check()
+    status = manager.run(STATUS)
+    print(status)
+    assert "Damaged file system" in status
+
+
+def test_intact_data_gets_a_new_file_system(cluster, writers):
+    manager = cluster.nodes[0]
+    assert "Damaged file system" not in manager.run(STATUS)
+    damage(cluster, writers, "unlink data/spare/file")
+    deploy(manager, "")
+    manager.run(f"swarmpy volume replicate --off {VOLUME}", 300)
+    deploy(manager, REPLICATED)
+    writers.check()
+    assert copies(manager) == {"n1": "current", "n3": "current"}
+    assert "Damaged file system" not in manager.run(STATUS)
+
+
+def test_unreadable_data_is_replaced_by_a_snapshot(cluster, writers):
+    manager = cluster.nodes[0]
+    repository = cluster.directory / "repository"
+    repository.mkdir()
+    on_each(
+        cluster.nodes, lambda node: node.run(f"mkdir /opt/r && mount -t hostfs none /opt/r -o {repository}")
+    )
+    manager.run("echo secret >/run/password")
+    manager.run("swarmpy snapshot configure --repo /opt/r/r --password-file /run/password", 300)
+    saved = writers.confirmed.copy()
+    manager.run("swarmpy snapshot create", 400)
+    damage(cluster, writers, "zap_block -f data/spare -p 255 0")
+    with pytest.raises(CommandError):
+        primary_of(cluster).run(f"cat /var/lib/docker/volumes/{VOLUME}/_data/spare/file")
+
+    with writers.paused():
+        print(manager.run(f"swarmpy snapshot restore --as restored {VOLUME} 2>&1", 400))
+        print(deploy(manager, f"name: restored, {REPLICATED}"))
+        writers.confirmed = saved
+    writers.check()
+    manager.run(f"swarmpy volume rm --force {VOLUME}")
+    wait_for("the problem to end", lambda: "Damaged file system" not in manager.run(STATUS))

@@ -132,7 +132,7 @@ def _obstacle(now: int, state: ClusterState, volume: ReplicatedVolume) -> str:
     working = [copy for copy in volume.copies if replica_notes.is_current(state, volume, copy)]
     if volume.secondary is not None and _is_catching_up(now, state, volume.secondary):
         working.append(volume.secondary)
-    if len(working) < 2 or any(copy.error for copy in working):
+    if len(working) < 2 or any(copy.is_failing for copy in working):
         copies = replica_notes.describe_copies(state, volume)
         return f"volume {volume.name} needs two current copies, and {copies}"
     return ""

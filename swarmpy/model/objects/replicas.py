@@ -9,6 +9,8 @@ from swarmpy.model.objects.base import Object
 
 ReplicaState = Literal["", "connecting", "syncing", "failed", "unverified"]
 """A copy is unverified if both are listed as current, and only the other can tell whether it still is."""
+DAMAGED = "its file system has errors"
+"""How the error of such a primary begins. Older managers can store and show that, unlike a new field."""
 
 
 class Replica(StrictStruct, frozen=True, kw_only=True):
@@ -32,6 +34,16 @@ class Replica(StrictStruct, frozen=True, kw_only=True):
     progress: int = 0
     """The percentage of a resync that is done."""
     error: str = ""
+
+    @property
+    def is_damaged(self) -> bool:
+        """Whether it is mounted with a file system error that no check has repaired."""
+        return self.error.startswith(DAMAGED)
+
+    @property
+    def is_failing(self) -> bool:
+        """Whether an operation on it has failed. A damaged file system may still work."""
+        return self.error not in ("", DAMAGED)
 
 
 ReplicationPhase = Literal["converting", "replicated", "reverting", "retired", "removed"]

@@ -62,7 +62,7 @@ def describe_copies(state: ClusterState, volume: ReplicatedVolume) -> str:
 
 def obstacle(now: int, volume: ReplicatedVolume) -> str:
     """Return why a conversion makes no progress, or ""."""
-    failing = (f"node {copy.node_name}: {copy.error}" for copy in volume.copies if copy.error)
+    failing = (f"node {copy.node_name}: {copy.error}" for copy in volume.copies if copy.is_failing)
     if error := next(failing, volume.error):
         return error
     other = volume.secondary

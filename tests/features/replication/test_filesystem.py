@@ -67,5 +67,5 @@ async def test_damage_that_needs_a_decision_is_left_and_reported(image, caplog):
     await image.repair()
     assert "Unattached inode 12" in caplog.text
     assert await image.debug("cat <12>") == "kept"
-    with pytest.raises(ReplicaError, match="its file system has errors"):
+    with pytest.raises(ReplicaError, match="a damaged file system cannot grow"):
         await image.grow()

@@ -16,6 +16,7 @@ from swarmpy.model.objects import Replica, ReplicaSupport, ReplicatedVolume
 from swarmpy.model.streams.replicas import CopyReport, NodeReport
 from swarmpy.plan.admission.admit import admit
 from swarmpy.plan.problem_types import Facts
+from swarmpy.plan.volumes import replica_notes
 from swarmpy.state.changes import Put
 from tests.features.rules import RULES
 from tests.plan.harness import GIB, PlanHarness, make_node
@@ -53,11 +54,10 @@ class Pair(PlanHarness):
     def copies(self):
         return [(copy.id, copy.current) for copy in self.volume.copies]
 
-    def hear(self, epoch=None, isolation="", **devices):
+    def hear(self, epoch=None, isolation="", write_error="", **devices):
+        fields = {"epoch": epoch or self.volume.epoch, "isolation": isolation, "write_error": write_error}
         reports = {
-            f"node-{key}": NodeReport(
-                (CopyReport(id=key, epoch=epoch or self.volume.epoch, device=device, isolation=isolation),)
-            )
+            f"node-{key}": NodeReport((CopyReport(id=key, device=device, **fields),))
             for key, device in devices.items()
         }
         self.put(*planner.plan(self.now, self.state, reports, "seed"))
@@ -143,6 +143,24 @@ def test_a_volume_over_85_percent_is_a_problem(used, labels):
     pair.hear(a=replace(IN_SYNC, primary=True, mounted=True, size=GIB, used=used, available=100 - used))
     facts = Facts(pair.now, pair.now, pair.state, None, frozenset(), {})
     assert [problem.label for problem in problems.volume_problems(facts)] == labels
+
+
+def test_a_damaged_file_system_is_a_problem_until_it_is_repaired():
+    pair = Pair()
+    for damaged, kinds in ((True, ["volume-damaged"]), (False, [])):
+        pair.hear(a=replace(IN_SYNC, primary=True, mounted=True, size=GIB, damaged=damaged))
+        facts = Facts(pair.now, pair.now, pair.state, None, frozenset(), {})
+        assert [problem.kind for problem in problems.volume_problems(facts)] == kinds
+        assert pair.volume.serving
+        assert not replica_notes.obstacle(pair.now, replace(pair.volume, phase="reverting"))
+
+
+def test_damage_is_also_reported_while_it_fails_writes():
+    pair = Pair()
+    device = replace(IN_SYNC, primary=True, mounted=True, size=GIB, damaged=True)
+    pair.hear(a=device, write_error="Read-only file system")
+    assert pair.volume.copies[0].is_damaged
+    assert "Read-only file system" in replica_notes.obstacle(pair.now, pair.volume)
 
 
 def create(*nodes, label="data=1G", **options):

@@ -83,6 +83,13 @@ class FileSystem:
         """Return the bytes on which the two copies have agreed."""
         return int(Path("/sys/block", self.device.name, "size").read_text()) * 512
 
+    def error_count(self) -> int:
+        """Return the errors since the last repair, or 0 unless it is mounted. This reads no disk."""
+        try:
+            return int(Path("/sys/fs/ext4", self.device.name, "errors_count").read_text())
+        except OSError:
+            return 0
+
     def is_at(self, path: Path) -> bool:
         """Return whether the file system is mounted at `path`."""
         try:
@@ -102,7 +109,7 @@ class FileSystem:
     async def repair(self) -> None:
         """Check the unmounted file system if it has errors, as a host does when it boots.
 
-        A failure is only logged, because the files cannot be exported unless it is mounted.
+        A failure raises nothing, because the files cannot be exported unless it is mounted.
         """
         try:
             if await self.has_errors():
@@ -143,9 +150,7 @@ class FileSystem:
     async def grow(self) -> int:
         """Grow the file system to the size of the device, and return that size."""
         if await self.has_errors():
-            raise ReplicaError(
-                "its file system has errors: to have it checked, switch copies with `swarmpy volume use`"
-            )
+            raise ReplicaError("a damaged file system cannot grow: see 'swarmpy status'")
         size = self.device_size()
         await programs.run("resize2fs", self.device, f"{size >> 10}K")
         await _shell('cd "$1"; echo "$2" >size.new; sync -f .; mv size.new size; sync -f .', self.root, size)

@@ -108,6 +108,7 @@ class DrbdReplicas:
             size=self._resources.runtimes.values[device.id].size,
             used=(usage.f_blocks - usage.f_bfree) * usage.f_frsize,
             available=usage.f_bavail * usage.f_frsize,
+            damaged=self._files(device.id).error_count() > 0,
         )
 
     async def changed(self) -> None:

@@ -37,11 +37,12 @@ def _problem(
 
 
 def volume_problems(facts: Facts) -> Iterator[Problem]:
-    """Yield the volumes that lack two current and safe copies, are filling up, or cannot be changed."""
+    """Yield the volumes that lack two current and safe copies, are damaged or full, or cannot change."""
     for volume in facts.state.replicated_volumes:
         if volume.is_active:
             yield from _copy_problems(facts.state, volume)
             yield from _storage_problems(facts.state, volume)
+            yield from _damage_problems(volume)
             yield from _size_problems(volume)
         is_changing = volume.phase in ("converting", "reverting")
         if is_changing and (error := replica_notes.obstacle(facts.now, volume)):
@@ -90,8 +91,18 @@ def _storage_problems(state: ClusterState, volume: ReplicatedVolume) -> Iterator
     yield _problem(volume, "volume-unsafe", "warning", "Unsafe file system", detail, fix)
 
 
+def _damage_problems(volume: ReplicatedVolume) -> Iterator[Problem]:
+    if volume.copies[0].is_damaged:
+        detail = "an ext4 error on both copies has not been repaired, so files may be missing or unreadable"
+        fix = (
+            "switch copies with 'swarmpy volume use', which checks it; if the error stays, see "
+            '"Repair a damaged file system" in the manual'
+        )
+        yield _problem(volume, "volume-damaged", "critical", "Damaged file system", detail, fix)
+
+
 def _size_problems(volume: ReplicatedVolume) -> Iterator[Problem]:
-    failing = [copy for copy in volume.copies if copy.error and copy.reserved]
+    failing = [copy for copy in volume.copies if copy.is_failing and copy.reserved]
     if volume.capacity and volume.capacity < volume.size and failing:
         detail = f"node {failing[0].node_name}: {failing[0].error}"
         fix = "remove the cause, such as a lack of space on that node, and it is tried again"

@@ -8,6 +8,7 @@ from swarmpy.features.replication.plan import placement
 from swarmpy.features.replication.plan.situation import Situation
 from swarmpy.model.drbd import Connection, DiskState
 from swarmpy.model.objects import Replica, ReplicaState, ReplicatedVolume
+from swarmpy.model.objects.replicas import DAMAGED
 from swarmpy.model.streams.replicas import CopyReport
 from swarmpy.plan.volumes.replicas import successor
 
@@ -56,6 +57,8 @@ def _as_reported(it: Situation, copy: Replica) -> Replica:
     error = report.error
     if report.write_error:
         error = f"a test write failed: {report.write_error}"
+    if device is not None and device.damaged:
+        error = f"{DAMAGED}; {error}" if error else DAMAGED
     copy = replace(copy, state=state, error=error[:MAX_ERROR_LENGTH], progress=0)
     if device is None:
         return replace(copy, incomplete=True, reserved=0)

@@ -60,6 +60,7 @@ STEPS = {
     "restore": Step("swarmpy snapshot restore --list", admin=True),
     "volume-copies": _VOLUMES,
     "volume-unsafe": _VOLUMES,
+    "volume-damaged": _VOLUMES,
     "volume-full": _VOLUMES,
     "volume-growth": Step("swarmpy system df", admin=True),
     "volume-conversion": _VOLUMES,
