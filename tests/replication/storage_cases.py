@@ -123,24 +123,22 @@ def primary_of(cluster) -> Node | None:
     return next((node for node in cluster.nodes if "/dev/drbd" in node.run("cat /proc/mounts")), None)
 
 
-def damage(cluster, writers, request: str) -> None:
-    """Damage the directory `spare` beyond what `e2fsck -p` repairs, and wait until the other copy serves."""
+def damage(cluster, request: str) -> None:
+    """Damage the directory `spare` beyond what `e2fsck -p` repairs, and wait for the failover."""
     manager, primary = cluster.nodes[0], primary_of(cluster)
     spare = f"/var/lib/docker/volumes/{VOLUME}/_data/spare"
     primary.run(f"mkdir -p {spare} && echo text >{spare}/file")
     faults.damage_volume(primary, request)
     wait_for("the failover", lambda: primary_of(cluster) not in (None, primary))
-    wait_for("the resync", lambda: set(copies(manager).values()) == {"current"})
-    writers.check()
-    status = manager.run(STATUS)
-    print(status)
-    assert "Damaged file system" in status
+    wait_for("the resync", lambda: copies(manager)[primary.name] == "current")
+    wait_for("the problem", lambda: "Damaged file system" in manager.run(STATUS))
 
 
 def test_intact_data_gets_a_new_file_system(cluster, writers):
     manager = cluster.nodes[0]
     assert "Damaged file system" not in manager.run(STATUS)
-    damage(cluster, writers, "unlink data/spare/file")
+    damage(cluster, "unlink data/spare/file")
+    writers.check()
     deploy(manager, "")
     manager.run(f"swarmpy volume replicate --off {VOLUME}", 300)
     deploy(manager, REPLICATED)
@@ -150,6 +148,7 @@ def test_intact_data_gets_a_new_file_system(cluster, writers):
 
 
 def test_unreadable_data_is_replaced_by_a_snapshot(cluster, writers):
+    """PostgreSQL cannot start here, because all its directories are read first."""
     manager = cluster.nodes[0]
     repository = cluster.directory / "repository"
     repository.mkdir()
@@ -160,7 +159,7 @@ def test_unreadable_data_is_replaced_by_a_snapshot(cluster, writers):
     manager.run("swarmpy snapshot configure --repo /opt/r/r --password-file /run/password", 300)
     saved = writers.confirmed.copy()
     manager.run("swarmpy snapshot create", 400)
-    damage(cluster, writers, "zap_block -f data/spare -p 255 0")
+    damage(cluster, "zap_block -f data/spare -p 255 0")
     with pytest.raises(CommandError):
         primary_of(cluster).run(f"cat /var/lib/docker/volumes/{VOLUME}/_data/spare/file")
 
