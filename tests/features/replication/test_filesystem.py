@@ -62,10 +62,11 @@ async def test_an_error_that_only_the_journal_has_recorded_is_found(image):
 
 
 async def test_damage_that_needs_a_decision_is_left_and_reported(image, caplog):
+    inode = (await image.debug("stat row")).split()[1]
     await image.debug("unlink row")
     await image.debug(FLAG_ERRORS)
     await image.repair()
-    assert "Unattached inode 12" in caplog.text
-    assert await image.debug("cat <12>") == "kept"
+    assert f"Unattached inode {inode}" in caplog.text
+    assert await image.debug(f"cat <{inode}>") == "kept"
     with pytest.raises(ReplicaError, match="a damaged file system cannot grow"):
         await image.grow()
