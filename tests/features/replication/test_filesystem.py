@@ -1,4 +1,6 @@
-"""The check of a file system with recorded errors, by the real e2fsprogs on an image."""
+"""The format of a file system and the check of its errors, by the real e2fsprogs on an image."""
+
+import shutil
 
 import pytest
 
@@ -32,6 +34,19 @@ async def image(tmp_path):
     (tmp_path / "row").write_text("kept")
     await made.debug(f"write {tmp_path}/row row")
     return made
+
+
+async def test_a_host_with_newer_defaults_makes_the_same_file_system(image, tmp_path, monkeypatch):
+    expected = await image.debug("features")
+    config, mkfs = tmp_path / "mke2fs.conf", tmp_path / "mkfs.ext4"
+    config.write_text("[fs_types]\next4 = {\nfeatures = has_journal,extent,orphan_file\n}\n")
+    mkfs.write_text(f'#!/bin/sh\nMKE2FS_CONFIG={config} {shutil.which(mkfs.name, path=programs.PATH)} "$@"')
+    mkfs.chmod(0o755)
+    monkeypatch.setattr(programs, "PATH", f"{tmp_path}:{programs.PATH}")
+    image.device.write_bytes(bytes(SIZE))
+    await image.format()
+    assert await image.debug("features") == expected
+    assert "has_journal" in expected
 
 
 async def test_a_crash_alone_causes_no_check(image):

@@ -21,6 +21,14 @@ from swarmpy.features.replication.port import ReplicaError
 logger = logging.getLogger(__name__)
 
 _MKFS = ("-q", "-F", "-T", "default", "-b", "4096", "-m", "0")
+_FEATURES = (
+    "none,has_journal,ext_attr,resize_inode,dir_index,filetype,extent,64bit,flex_bg,sparse_super,large_file,"
+    "huge_file,dir_nlink,extra_isize,metadata_csum"
+)
+"""Debian 12's defaults, because any node may get the other copy.
+
+Debian 13 adds `orphan_file`, which needs Linux 5.15 after a crash, and e2fsprogs 1.47 for a check.
+"""
 _ZEROED = "nodiscard,lazy_itable_init=1,lazy_journal_init=1"
 """The storage is zeroed already. Zeroing it through a loop device would punch holes into the reservation."""
 _MOUNT_OPTIONS = "noinit_itable,nodiscard,errors=remount-ro"
@@ -100,7 +108,7 @@ class FileSystem:
     async def format(self) -> None:
         """Make the file system, unless there is one. mkfs writes the superblock last."""
         if (await _shell(_HAS_FILE_SYSTEM, self.device)).split() != _EXT4_MAGIC:
-            await programs.run("mkfs.ext4", *_MKFS, "-E", _ZEROED, self.device)
+            await programs.run("mkfs.ext4", *_MKFS, "-O", _FEATURES, "-E", _ZEROED, self.device)
 
     async def has_errors(self) -> bool:
         """Return whether a kernel has recorded an error in the file system. A crash records none."""
