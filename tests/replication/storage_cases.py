@@ -31,8 +31,9 @@ STATUS = "swarmpy status || true"
 REPLICATED = "x-replicated: {size: 256M}"
 
 
-def deploy(node: Node, options: str) -> str:
+def deploy(node: Node, options: str, labels: str = "") -> str:
     stack = STACK.format(image=IMAGE, password=PASSWORD, data=postgres.DATA, options=options)
+    stack = stack.replace("  db:", f"  db:\n    deploy: {{labels: [{labels}]}}")
     command = "swarmpy stack deploy --resolve-image never -c /run/stack.yml site 2>&1"
     return node.run(f"cat >/run/stack.yml <<'END'{stack}END\n{command}", 300)
 
@@ -165,7 +166,7 @@ def test_unreadable_data_is_replaced_by_a_snapshot(cluster, writers):
 
     with writers.paused():
         print(manager.run(f"swarmpy snapshot restore --as restored {VOLUME} 2>&1", 400))
-        print(deploy(manager, f"name: restored, {REPLICATED}"))
+        print(deploy(manager, f"name: restored, {REPLICATED}", f"io.swarmpy.leave-volume={VOLUME}"))
         writers.confirmed = saved
     writers.check()
     manager.run(f"swarmpy volume rm --force {VOLUME}")
