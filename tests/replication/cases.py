@@ -411,15 +411,7 @@ def test_export_and_import_cover_both_copies(cluster, writers):
 
 def test_snapshot_is_restored_to_both_copies(cluster, writers):
     primary, secondary, _ = roles(cluster)
-    repository = cluster.directory / "repository"
-    repository.mkdir()
-    on_each(
-        cluster.nodes, lambda node: node.run(f"mkdir /opt/r && mount -t hostfs none /opt/r -o {repository}")
-    )
-    primary.run(
-        "echo secret >/run/password; swarmpy snapshot configure --repo /opt/r/r --password-file /run/password",
-        300,
-    )
+    cluster.configure_snapshots(primary)
     with writers.paused():
         primary.run("swarmpy snapshot create", 400)
         writers.query("DROP TABLE rows")

@@ -273,6 +273,15 @@ class Cluster:
         token = manager.api("/swarm")["JoinTokens"]["Manager"]
         node.run(f"swarmpy join --token {token} --advertise-addr {node.address} {manager.address}:2377")
 
+    def configure_snapshots(self, manager: Node) -> None:
+        """Keep snapshots in a directory of the host, which every node mounts until its next boot."""
+        repository = self.directory / "repository"
+        repository.mkdir()
+        mount = f"mkdir /opt/r && mount -t hostfs none /opt/r -o {repository}"
+        on_each(self.nodes, lambda node: node.run(mount))
+        manager.run("echo secret >/run/password")
+        manager.run("swarmpy snapshot configure --repo /opt/r/r --password-file /run/password", 300)
+
     def wait_ready(self) -> None:
         def all_ready() -> bool:
             return all(item["Status"]["State"] == "ready" for item in self.nodes[0].api("/nodes"))

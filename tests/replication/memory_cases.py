@@ -221,13 +221,7 @@ def test_a_steady_database_that_fills_a_node_survives_an_import_and_a_snapshot(c
         query(f"INSERT INTO big SELECT id, repeat(md5(id::text), 60) FROM {series} id")
         rows += 80_000
     print(f"\n{buffers} MiB of buffers on {node}, {available(node)} MiB available")
-    repository = cluster.directory / "repository"
-    repository.mkdir()
-    on_each(
-        cluster.nodes, lambda one: one.run(f"mkdir /opt/r && mount -t hostfs none /opt/r -o {repository}")
-    )
-    via.run("echo secret >/run/password")
-    via.run("swarmpy snapshot configure --repo /opt/r/r --password-file /run/password", 300)
+    cluster.configure_snapshots(via)
     via.run("swarmpy snapshot create", 600)
     assert int(query("SELECT max(id) FROM big")) == rows
 

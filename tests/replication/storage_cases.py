@@ -151,13 +151,7 @@ def test_intact_data_gets_a_new_file_system(cluster, writers):
 def test_unreadable_data_is_replaced_by_a_snapshot(cluster, writers):
     """PostgreSQL cannot start here, because all its directories are read first."""
     manager = cluster.nodes[0]
-    repository = cluster.directory / "repository"
-    repository.mkdir()
-    on_each(
-        cluster.nodes, lambda node: node.run(f"mkdir /opt/r && mount -t hostfs none /opt/r -o {repository}")
-    )
-    manager.run("echo secret >/run/password")
-    manager.run("swarmpy snapshot configure --repo /opt/r/r --password-file /run/password", 300)
+    cluster.configure_snapshots(manager)
     saved = writers.confirmed.copy()
     manager.run("swarmpy snapshot create", 400)
     damage(cluster, "zap_block -f data/spare -p 255 0")
