@@ -12,13 +12,22 @@ from swarmpy.features.notifications.plan.timers import Timers
 from swarmpy.model import commands as c
 from swarmpy.model.errors import InvalidArgument, OutOfSequence
 from swarmpy.model.lifecycle import UNHEALTHY, NodeState, TaskState
-from swarmpy.model.objects import Notification, Receiver, Snapshot, SnapshotSettings, User
+from swarmpy.model.objects import (
+    Notification,
+    Receiver,
+    Replica,
+    ReplicatedVolume,
+    Snapshot,
+    SnapshotSettings,
+    User,
+)
+from swarmpy.model.objects.replicas import DAMAGED
 from swarmpy.plan.problem_types import Problem
 from swarmpy.plan.problems.registry import find_problems
 from swarmpy.state.changes import Put
 from tests.features.rules import RULES
 from tests.features.snapshots.test_restore_planner import REPOSITORY
-from tests.plan.harness import SECOND, PlanHarness, make_node, spec
+from tests.plan.harness import GIB, SECOND, PlanHarness, make_node, spec
 from tests.plan.leader import describe_command
 from tests.plan.problems.harness import facts_of
 
@@ -91,6 +100,18 @@ def test_a_short_problem_and_a_daemon_restart_are_not_reported():
         + cluster.node("ready", 60)
         == []
     )
+
+
+def test_a_damaged_volume_and_its_repair_are_reported():
+    cluster = Watched()
+    volume = ReplicatedVolume(id="v", name="data", size=GIB, phase="replicated", serving=True)
+    for error, title in ((DAMAGED, "Damaged file system: data"), ("", "Recovered: data")):
+        copies = (
+            Replica(id="a", node_id="node-w1", current=True, error=error),
+            Replica(id="b", node_id="node-w2", current=True),
+        )
+        cluster.put(Put(replace(volume, copies=copies)))
+        assert cluster.wait(60) == [title]
 
 
 def test_fast_flapping_is_one_problem():
