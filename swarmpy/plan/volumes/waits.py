@@ -98,16 +98,21 @@ def for_restore(volume: Volume) -> Wait:
 
 
 def for_survey(state: ClusterState, name: str, *, all_nodes: bool) -> Wait:
-    """Return the wait for the nodes to say which has a volume. `all_nodes` includes those that are down."""
-    states = {NodeState.UNKNOWN, NodeState.DISCONNECTED, *([NodeState.DOWN] if all_nodes else [])}
-    silent = [node.hostname for node in state.nodes if node.status.state in states]
-    if not silent:
-        return Wait(f"volume {name}, which the nodes are being asked for")
-    return Wait(
-        f"volume {name}, which may be on node {listed(silent)}",
-        "start that node, remove it with 'swarmpy node rm', or choose a copy with "
-        f"'swarmpy volume use --node NODE {name}'",
-    )
+    """Return the wait for the nodes to say which has a volume. `all_nodes` includes those that are down.
+
+    Only those need a remedy. Any other node soon answers or is marked down.
+    """
+    down = [node.hostname for node in state.nodes if node.status.state == NodeState.DOWN]
+    if all_nodes and down:
+        return Wait(
+            f"volume {name}, which may be on node {listed(down)}",
+            "start that node, remove it with 'swarmpy node rm', or choose a copy with "
+            f"'swarmpy volume use --node NODE {name}'",
+        )
+    reconnecting = (NodeState.UNKNOWN, NodeState.DISCONNECTED)
+    if silent := [node.hostname for node in state.nodes if node.status.state in reconnecting]:
+        return Wait(f"volume {name}, which may be on node {listed(silent)}")
+    return Wait(f"volume {name}, which the nodes are being asked for")
 
 
 def for_choice(state: ClusterState, copies: Sequence[Volume]) -> Wait:

@@ -9,7 +9,7 @@ from swarmpy.model import commands as c
 from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import VolumeUser
 from swarmpy.model.streams.volumes import LocalVolume, Mark
-from swarmpy.plan.volumes import survey
+from swarmpy.plan.volumes import survey, waits
 from swarmpy.plan.volumes.copies import is_superseded
 from swarmpy.plan.volumes.mounts import new_volume
 from swarmpy.state.changes import Put
@@ -51,7 +51,7 @@ def test_external_volume_may_be_on_a_node_that_is_down(cluster):
     cluster.set_node("w1", state=NodeState.DOWN)
     cluster.deploy(external())
     cluster.deploy(stateful("other", mounts=[mount("other")]))
-    assert "may be on node w1" in reason(cluster)
+    assert "may be on node w1: start that node" in reason(cluster)
     assert cluster.where("other")
     cluster.set_node("w1", state=NodeState.READY)
     cluster.settle()
@@ -167,12 +167,14 @@ def test_data_that_moved_to_a_lost_node_after_the_backup_is_waited_for(cluster, 
     assert reason(cluster).startswith(f"waiting for volume data on node {target}, which")
 
 
-def test_nothing_starts_while_a_node_has_yet_to_reconnect(cluster):
+@pytest.mark.parametrize("state", [NodeState.UNKNOWN, NodeState.DISCONNECTED])
+def test_nothing_starts_or_is_advised_while_a_node_has_yet_to_reconnect(cluster, state):
     restored(cluster)
-    cluster.set_node("w3", state=NodeState.UNKNOWN)
+    cluster.set_node("w3", state=state)
     request = survey.next_survey(cluster.state)
     cluster.submit(replace(request, volumes={"node-w1": (DATA,), "node-w2": ()}))
-    assert "may be on node w3" in reason(cluster)
+    assert reason(cluster).endswith("may be on node w3")
+    assert not waits.is_blocked(cluster.slots()[0])
 
 
 SHARE = LocalVolume(name="data", on_disk=False, options={"type": "nfs", "o": "addr=192.0.2.9"})
