@@ -5,6 +5,7 @@ import fcntl
 import os
 import shutil
 import signal
+import socket
 import subprocess
 from contextlib import ExitStack, nullcontext, suppress
 from pathlib import Path
@@ -165,6 +166,29 @@ async def test_a_listing_that_fails_entirely_is_not_empty(restic, repository, mo
     directory.symlink_to(directory)
     with pytest.raises(ResticError):
         await restic.snapshots(repository)
+
+
+async def test_a_slow_cpu_is_not_a_silent_repository(restic, repository, tmp_path, monkeypatch):
+    monkeypatch.setattr(commands, "ANSWER_TIMEOUT", 3)
+    (slow := tmp_path / "restic").write_text(
+        f'#!/bin/bash\nwhile ((SECONDS < 5)); do :; done\nexec {shutil.which("restic", path=process.PATH)} "$@"'
+    )
+    slow.chmod(0o700)
+    expected = await restic.identify(repository)
+    monkeypatch.setattr(process, "PATH", f"{tmp_path}:{process.PATH}")
+    assert await restic.identify(repository) == expected
+
+    monkeypatch.setattr(process, "MAX_BUSY_SECONDS", 0)
+    with pytest.raises(ResticError, match="did not answer"):
+        await restic.identify(repository)
+
+
+async def test_a_silent_repository_times_out(restic, tmp_path, monkeypatch):
+    monkeypatch.setattr(commands, "ANSWER_TIMEOUT", 2)
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        location = f"rest:http://127.0.0.1:{silent.getsockname()[1]}/"
+        with pytest.raises(ResticError, match="did not answer within 2 seconds"):
+            await restic.identify(replace(servers.path_repository(tmp_path), location=location))
 
 
 @pytest.mark.root

@@ -483,7 +483,7 @@ class ResticCommands:
         """Return a command's output, and its warnings or ""."""
         async with self._run(repository, command, **options) as restic:
             try:
-                async with asyncio.timeout(limit):
+                async with restic.idle_timeout(limit):
                     output = await restic.stdout.read()
                     await restic.finish()
             except TimeoutError:

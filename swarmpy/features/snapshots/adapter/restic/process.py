@@ -29,6 +29,8 @@ from swarmpy.ports import MAX_CHUNK_BYTES
 PATH = "/usr/local/bin:/usr/bin:/bin"
 STOP_TIMEOUT = 5.0
 """Seconds that an interrupted restic has to remove its lock."""
+MAX_BUSY_SECONDS = 600
+"""By how much restic's need for the CPU can extend a timeout."""
 PYTHON = (sys.executable, "-I", "-S")
 _NAME_VARIABLE = "SWARMPY_RESTIC"
 _SSH_OPTIONS = (
@@ -104,6 +106,31 @@ class Process:
         if status or (self._lost_attribute and not live):
             raise self.error(f"restic ended with status {status}")
 
+    @asynccontextmanager
+    async def idle_timeout(self, seconds: float | None) -> AsyncIterator[None]:
+        """Like `asyncio.timeout`, but the time in which restic runs or waits for a CPU does not count.
+
+        Every command derives a key first, which can take longer than the timeout on an overloaded node.
+        """
+        async with asyncio.timeout(seconds) as timeout:
+            extending = asyncio.create_task(self._extend_while_busy(timeout))
+            try:
+                yield
+            finally:
+                extending.cancel()
+
+    async def _extend_while_busy(self, timeout: asyncio.Timeout) -> None:
+        if (deadline := timeout.when()) is None:
+            return
+        loop = asyncio.get_running_loop()
+        busy = 0.0
+        while busy < MAX_BUSY_SECONDS:
+            began = loop.time()
+            await asyncio.sleep(1)
+            if await asyncio.to_thread(_is_runnable, self._process.pid) and not timeout.expired():
+                busy += loop.time() - began
+                timeout.reschedule(deadline + busy)
+
     @property
     def has_warned(self) -> bool:
         """Whether restic printed any error output. It skips what it cannot read, and still exits with 0."""
@@ -158,6 +185,14 @@ class Process:
     async def _discard_output(self) -> None:
         while await self.stdout.read(MAX_CHUNK_BYTES):
             pass
+
+
+def _is_runnable(pid: int) -> bool:
+    """Return whether a thread of the process is running or waiting for a CPU."""
+    try:
+        return any(b"\nState:\tR" in path.read_bytes() for path in Path(f"/proc/{pid}/task").glob("*/status"))
+    except OSError:
+        return False
 
 
 def _has_vanished(item: str) -> bool:
