@@ -43,6 +43,21 @@ def test_read_index_lists_reachable_members_on_any_member() -> None:
     run_virtual(main())
 
 
+def test_member_whose_read_is_answered_is_reachable() -> None:
+    """After an interruption, its request can reach the leader before its next reply to a heartbeat."""
+
+    async def main() -> None:
+        cluster, leader, (asker, _) = await settled(**QUIET)
+        cluster.net.blocked.add((asker, leader))
+        await asyncio.sleep(QUIET["election_min"] + 0.1)
+        assert asker not in (await cluster.logs[leader].leader_read_index()).reachable
+        await asyncio.sleep(0.1)
+        cluster.net.blocked.clear()
+        assert asker in (await cluster.logs[asker].leader_read_index()).reachable
+
+    run_virtual(main())
+
+
 def test_one_follower_of_five_does_not_confirm_leadership() -> None:
     """The leader is partitioned with one follower, so the other three may have elected a new leader."""
 

@@ -88,7 +88,8 @@ class ReadIndexing(SnapshotTransfer):
 
     def _send_read_index(self, node: Node, number: int, index: int | None) -> None:
         if index is not None:
-            self.send(node, "index", number=number, index=index, reachable=sorted(self.reachable()))
+            reachable = self.reachable() | {str(node.id)}  # its request shows it, even after late heartbeats
+            self.send(node, "index", number=number, index=index, reachable=sorted(reachable))
 
     def confirm_reads(self) -> None:
         """Start a leadership confirmation round for new reads, or forward them to the leader.
