@@ -148,8 +148,9 @@ _SCRIPTS = {
     "job": "exit 0",
     "crash": "exit 3",
     "talker": f"echo out 1; echo err 1 >&2; sleep 0.5; echo out 2; {_STOPS}",
-    # The OOM event is delivered separately from the exit, so give it time to arrive.
-    "hungry": "busybox dd if=/dev/zero of=/dev/null bs=64M count=1; sleep 0.3; exit 137",
+    # containerd watches for OOM only once the process runs, and delivers the event separately from the exit.
+    "hungry": "for _ in 1 2 3 4 5; do busybox dd if=/dev/zero of=/dev/null bs=64M count=1; sleep 0.5; done; "
+    "exit 137",
     "broken": "",
     "probed": _STOPS,
     "sick": _STOPS,
