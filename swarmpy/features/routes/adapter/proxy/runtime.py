@@ -31,7 +31,7 @@ async def _connected(socket: Path) -> AsyncGenerator[tuple[asyncio.StreamReader,
             yield reader, writer
     except TimeoutError:
         raise ProxyError(f"HAProxy did not answer within {TIMEOUT:g} s") from None
-    except (OSError, ValueError) as error:
+    except (OSError, ValueError, RuntimeError) as error:  # uvloop raises the last for a closed connection
         raise ProxyError(f"cannot query HAProxy: {error}") from None
 
 
