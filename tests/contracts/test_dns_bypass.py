@@ -1,4 +1,4 @@
-"""Who gets a query for 127.0.0.11 while the Engine's resolver runs, is gone or hangs, on the real kernel."""
+"""Who gets a query for 127.0.0.11 while the Engine's resolver runs, is gone, hangs or refuses, on the real kernel."""
 
 from __future__ import annotations
 
@@ -9,6 +9,8 @@ from collections.abc import AsyncIterator
 from contextlib import ExitStack, closing
 from dataclasses import replace
 
+import dns.message
+import dns.rcode
 import pytest
 
 from swarmpy.adapters.linux.netns import run_in_netns
@@ -114,6 +116,33 @@ def test_resolver_that_waits_for_an_upstream_server_does_not_hang(site: Site) ->
     time.sleep(1.2)
     client.sendto(b"?", RESOLVER)
     assert select.select([client], [], [], 0.2)[0] == []
+
+
+def refuse(client: socket.socket, engine: socket.socket, rcode: dns.rcode.Rcode) -> None:
+    """Send a query, and have the resolver answer it with `rcode`."""
+    client.sendto(dns.message.make_query("web", "A").to_wire(), RESOLVER)
+    query, source = engine.recvfrom(100)
+    reply = dns.message.make_response(dns.message.from_wire(query))
+    reply.set_rcode(rcode)
+    engine.sendto(reply.to_wire(), source)
+
+
+async def test_servfail_on_internal_networks_is_retried_at_our_server(site: Site) -> None:
+    engine, client = site.udp(RESOLVER[0], ENGINE_PORT), site.udp()
+    refuse(client, engine, dns.rcode.SERVFAIL)
+    assert dns.message.from_wire(client.recv(100)).rcode() == dns.rcode.SERVFAIL
+    internal = SandboxTable(dns=DnsPath(CLIENT, SERVER, internal=True))
+    await DnsBypassBalancer(NftBalancer()).apply(site.task, internal, TABLE)
+    refuse(client, engine, dns.rcode.NXDOMAIN)
+    assert dns.message.from_wire(client.recv(100)).rcode() == dns.rcode.NXDOMAIN
+    refuse(client, engine, dns.rcode.SERVFAIL)
+    reply, source = client.recvfrom(100)
+    assert (reply.decode().split(), source) == (["ours", CLIENT], RESOLVER)
+    engine.close()
+    site.lab.server.listen(site.task, "engine", ENGINE_PORT)
+    assert call(site.task, *RESOLVER)[0] == "ours"
+    ask(site.udp(), (SERVER, 53))  # as a resolver that forwards
+    assert call(site.task, *RESOLVER)[0] == "engine"
 
 
 async def test_rules_are_adopted_replaced_and_removed(site: Site) -> None:

@@ -6,8 +6,11 @@ import asyncio
 import json
 import re
 from collections.abc import AsyncIterator, Iterator
+from functools import partial
 from pathlib import Path
 
+import dns.message
+import dns.query
 import docker
 import docker.errors
 import pytest
@@ -17,11 +20,15 @@ from swarmpy.adapters.dns import NetworkDnsServers
 from swarmpy.adapters.docker import DockerEngine
 from swarmpy.adapters.docker.networks import NETWORK_DRIVER, NETWORK_LABEL
 from swarmpy.adapters.driver import NetworkDriver
-from swarmpy.model.network.dataplane import DnsAnswer, DnsQuery
+from swarmpy.adapters.linux.netns import run_in_netns
+from swarmpy.adapters.nftables import NftBalancer
+from swarmpy.adapters.nftables.dns_bypass import DnsBypassBalancer
+from swarmpy.model.network.dataplane import DnsAnswer, DnsPath, DnsQuery
 from swarmpy.model.network.tables import Endpoint, NetworkTable, ServiceEntry
 from swarmpy.plan.agent.network.dns import Resolver
 from swarmpy.plan.agent.network.endpoints import dns_host_config, local_networks
-from swarmpy.ports import EngineError
+from swarmpy.plan.agent.network.local_tables import SandboxTables
+from swarmpy.ports import EngineError, SandboxTable
 from tests.contracts.netengine import DRIVER, NetEngine, VethHandler, create, options
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(120)]
@@ -81,6 +88,11 @@ async def output(client: docker.APIClient, container: str) -> str:
     await asyncio.to_thread(client.start, container)
     await asyncio.to_thread(client.wait, container)
     return (await asyncio.to_thread(client.logs, container)).decode()
+
+
+async def look_up(client: docker.APIClient, container: str, name: str) -> str:
+    command = client.exec_create(container, ["busybox", "nslookup", name])
+    return (await asyncio.to_thread(client.exec_start, command)).decode()
 
 
 def inside(engine: NetEngine, pid: int) -> str:
@@ -173,7 +185,10 @@ async def test_dns_queries_go_through_the_engine_resolver(client, engine, tmp_pa
 
 @pytest.mark.parametrize("more", [{}, {"io.swarmpy.isolated": "1"}], ids=["open", "isolated"])
 async def test_unknown_names_go_to_a_container_only_dns_server(client, engine, more) -> None:
-    """With `--dns 10.77.0.53`, the server is another container on the network."""
+    """With `--dns 10.77.0.53`, the server is another container on the network.
+
+    An Engine that forwards nothing from internal networks never asks it, but service names resolve there too.
+    """
     asked: set[str] = set()
 
     def others(query: DnsQuery) -> DnsAnswer:
@@ -192,18 +207,42 @@ async def test_unknown_names_go_to_a_container_only_dns_server(client, engine, m
     try:
         await ours.serve("net", engine.namespace, ["10.77.0.1"])
         await theirs.serve("net", f"/proc/{await started(client, server)}/ns/net", ["10.77.0.53"])
-        script = (
-            "for name in web db.corp; do busybox nslookup $name; done; busybox nslookup missing || echo none"
-        )
         told = dns_host_config({"Dns": ["10.77.0.53"]}, list(local_networks({"net": table}, "n").values()))
-        text = await output(client, create(client, {"ova": {**A, **more}}, script, **told))
+        container = create(client, {"ova": {**A, **more}}, **told)
+        sandbox = f"/proc/{await started(client, container)}/ns/net"
+        engine_forwards = "10.77.0.99" in await look_up(client, container, "web")
+        rules = SandboxTable(dns=SandboxTables({"net": table}).table("t").dns)
+        await DnsBypassBalancer(NftBalancer()).apply(sandbox, rules, None)
+        web, corp, missing = [
+            await look_up(client, container, name) for name in ("web", "db.corp", "missing")
+        ]
     finally:
         await ours.stop()
         await theirs.stop()
-    assert "10.77.0.99" in text
-    assert "192.0.2.7" in text
-    assert text.rstrip().endswith("none")
-    assert asked == {"db.corp", "missing"}
+    assert engine_forwards or more
+    assert "10.77.0.99" in web
+    assert ("192.0.2.7" if engine_forwards else "SERVFAIL") in corp
+    assert "can't find missing" in missing
+    assert asked == ({"db.corp", "missing"} if engine_forwards else set())
+
+
+async def test_large_answer_reaches_an_isolated_container(client, engine) -> None:
+    """It does not fit a datagram of 512 bytes, so the client asks again over TCP."""
+    addresses = tuple(f"10.77.0.{number}" for number in range(100, 160))
+    names = NetworkDnsServers(lambda _: DnsAnswer(addresses=addresses))
+    engine.run("ip", "addr", "replace", "10.77.0.1/24", "dev", "swbr")
+    container = create(client, {"ova": {**A, "io.swarmpy.isolated": "1"}})
+    sandbox = f"/proc/{await started(client, container)}/ns/net"
+    rules = SandboxTable(dns=DnsPath("10.77.0.5", "10.77.0.1", internal=True))
+    await DnsBypassBalancer(NftBalancer()).apply(sandbox, rules, None)
+    await names.serve("net", engine.namespace, ["10.77.0.1"])
+    ask = partial(dns.query.udp_with_fallback, dns.message.make_query("tasks.web", "A"), "127.0.0.11", 20)
+    try:
+        reply, used_tcp = await asyncio.to_thread(run_in_netns, sandbox, ask)
+    finally:
+        await names.stop()
+    assert used_tcp
+    assert {record.address for record in reply.answer[0]} == set(addresses)
 
 
 async def test_restarted_container_keeps_its_addresses(client, engine, plumber) -> None:

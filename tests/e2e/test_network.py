@@ -58,6 +58,23 @@ def test_service_discovery_and_load_balancing(cluster: Cluster, front: str) -> N
     wait_until_balanced(lambda: inside(cluster, "web", *request_loop(3)), 3, 3)
 
 
+def test_service_names_resolve_on_an_internal_network(cluster: Cluster) -> None:
+    """Each client looks the name up as it starts, as nginx does. Some Engines forward no query here."""
+    cluster.docker("network", "create", "-d", "overlay", "--internal", "--attachable", "back")
+    cluster.docker("service", "create", "-d", "--name", "web", "--network", "back", WEB_1)
+    cluster.wait_running("web", 1)
+    script = "nslookup web >/first; nslookup example.org >/outside; touch /done; exec sleep 600"
+    words = ["--name", "client", "--network", "back", "--entrypoint", "sh", WEB_1, "-c", script]
+    cluster.docker("service", "create", "-d", *words)
+    cluster.wait_running("client", 1)
+    wait_until(lambda: inside(cluster, "client", "ls", "/done"), 30, "the lookups have ended")
+    assert re.search(r"Address: 10\.\d", inside(cluster, "client", "cat", "/first"))
+    assert "NXDOMAIN" in inside(cluster, "client", "cat", "/outside")
+    wait_until_balanced(lambda: inside(cluster, "client", *request_loop(1)), 1, 1)
+    words = ["--rm", "--network", "back", "--entrypoint", "nslookup", WEB_1, "web"]
+    assert re.search(r"Address: 10\.\d", cluster.docker("run", *words).stdout)
+
+
 @pytest.mark.full
 def test_network_and_service_options(cluster: Cluster, front: str) -> None:
     """Covers egress, internal networks, aliases, names with several addresses, and host-mode ports."""

@@ -1,4 +1,4 @@
-"""Rules that take a container's DNS queries past the Engine's resolver while that is gone or hangs.
+"""Rules that take a container's DNS queries past the Engine's resolver if that is gone, hangs or refuses.
 
 The resolver is part of dockerd. It listens on random ports of 127.0.0.11 in each container, to which the
 Engine translates port 53. The kernel checks each query on arrival, so the switch in either direction needs no
@@ -25,6 +25,25 @@ logger = logging.getLogger(__name__)
 TABLE = "ip swarmpy_dns"
 _REMOVE = f"table {TABLE}\ndelete table {TABLE}\n"
 _RESOLVER, _LOOPBACK = "127.0.0.11", "127.0.0.1"
+_RETRY_REFUSED = f"""table {TABLE} {{
+ set refusing {{ type ipv4_addr; flags dynamic, timeout; gc-interval 1m; timeout 30s; }}
+ chain retry {{
+  update @refusing {{ ip saddr }}
+  ip saddr set {_LOOPBACK} ip daddr set {_RESOLVER} udp sport set udp dport @th,80,16 set 0x0100 goto bypass
+ }}
+ chain in {{
+  ip saddr {_RESOLVER} udp sport 53 @th,88,8 & 0x0f == 2 goto retry
+ }}
+}}
+insert rule {TABLE} listening ip daddr @refusing tcp flags syn goto bypass
+add rule {TABLE} direct delete @refusing {{ {_RESOLVER} }}
+"""  # noqa: S608 - nftables, not SQL
+"""More rules for a container on internal networks, for which some Engines forward nothing (moby#47822).
+
+Their resolver answers SERVFAIL (2, in the last four bits of the DNS flags) to what it does not know itself.
+That reply repeats the question, so with new flags (recursion desired) it is a query for our server. TCP
+follows a truncated answer, and goes there directly until the resolver is seen to forward.
+"""
 _install_lock = threading.Lock()
 """A container on several networks is programmed for each of them, concurrently."""
 
@@ -43,7 +62,7 @@ def render(path: DnsPath) -> str:
     client, server = validated(path.client), validated(path.server)
     port = "meta l4proto . th sport"
     expiring = "flags dynamic, timeout; gc-interval 1m; timeout"
-    return f"""table {TABLE} {{
+    rules = f"""table {TABLE} {{
  set bypassed {{ type inet_proto . inet_service; {expiring} 30s; }}
  set unanswered {{ type ipv4_addr; {expiring} 1h; }}
  set grace {{ type ipv4_addr; {expiring} 1s; }}
@@ -86,6 +105,7 @@ def render(path: DnsPath) -> str:
  }}
 }}
 """  # noqa: S608 - nftables, not SQL
+    return rules + _RETRY_REFUSED if path.internal else rules
 
 
 class DnsBypassBalancer:
@@ -149,7 +169,7 @@ def _is_supported() -> bool:
 
 def _load_sample() -> bool:
     try:
-        libnftables.run(render(DnsPath("192.0.2.2", "192.0.2.1")))
+        libnftables.run(render(DnsPath("192.0.2.2", "192.0.2.1", internal=True)))
     except NetworkError as error:
         logger.warning("nft_socket or nft_dup_ipv4 unavailable, so DNS needs the Engine: error=%s", error)
         return False

@@ -122,6 +122,8 @@ class DnsPath:
 
     client: str
     server: str
+    internal: bool = False
+    """Whether all of its overlays are internal, so that the Engine's resolver may forward no query."""
 
 
 @dataclass(frozen=True, slots=True)

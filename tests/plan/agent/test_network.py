@@ -390,3 +390,10 @@ def test_deferrable_actions_come_last():
     kernel.state = replace(kernel.state, tables={"n1": table(endpoint(2, serving=False), two, fresh)})
     balanced = [item.sandbox for item in kernel.run() if isinstance(item, p.ProgramBalancer)]
     assert balanced == ["/ns/t2", "/ns/t4"], "who would ask a task that goes is told at once"
+
+
+def test_dns_path_is_internal_only_if_every_network_is() -> None:
+    back = table(endpoint(2), endpoint(3), internal=True)
+    sandboxes = local_tables.SandboxTables({"n1": back, "ingress": mesh(endpoint(3))})
+    assert sandboxes.table("t2").dns.internal
+    assert not sandboxes.table("t3").dns.internal

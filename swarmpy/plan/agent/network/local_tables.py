@@ -244,13 +244,14 @@ def _return_routes(table: NetworkTable, *, ipv6: bool) -> tuple[Return, ...]:
     )
 
 
-def _dns_path(attachments: Iterable[tuple[NetworkTable, Endpoint]]) -> DnsPath | None:
+def _dns_path(attachments: Sequence[tuple[NetworkTable, Endpoint]]) -> DnsPath | None:
     """Return the path to the first network's DNS server. Each answers for all of a container's networks."""
+    internal = all(table.internal for table, _ in attachments)
     for table, endpoint in attachments:
         client = _first_address(4, endpoint.addresses)
         server = _first_address(4, dns_addresses(table))
         if client and server:
-            return DnsPath(client, server)
+            return DnsPath(client, server, internal)
     return None
 
 
