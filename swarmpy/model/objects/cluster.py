@@ -107,6 +107,8 @@ class Cluster(Object, frozen=True, kw_only=True, tag="cluster"):
     history_purges: tuple[HistoryPurge, ...] = ()
     memory_guard: bool = False
     """Whether nodes kill what is about to exhaust their memory. Off in a cluster from before 0.6.0."""
+    repairs_paused_until: int = 0
+    """When the operator's pause of repairs ends (cluster time, ns), or 0. Read it with `plan.pause`."""
 
     @property
     def view(self) -> SwarmSpec:

@@ -134,6 +134,8 @@ class Task(Object, frozen=True, kw_only=True, tag="task"):
     """Whether an early exit with 0 ends it for good; see `plan.orchestrator.completion`."""
     one_off: OneOff | None = None
     """Set for a one-off command. `service_id` is then its own ID, so it gets no replacement or traffic."""
+    withheld_repair: str = ""
+    """Why a repair would have stopped or moved it during the present pause; see `plan.pause`."""
 
     @property
     def source_id(self) -> str:

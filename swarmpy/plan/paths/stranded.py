@@ -5,6 +5,7 @@ from __future__ import annotations
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Node, Task
 from swarmpy.model.specs import SECOND
+from swarmpy.plan import pause
 from swarmpy.plan.nodes.status import unsuited_services
 from swarmpy.plan.orchestrator import moves
 from swarmpy.plan.orchestrator.enforcer import evict
@@ -38,7 +39,8 @@ def evict_stranded(now: int, state: ClusterState) -> Plan:
             if now < due:
                 deadlines.append(due)
             else:
-                changes.append(evict(task, REASON, error=f"moved, because {REASON}"))
+                move = evict(task, REASON, error=f"moved, because {REASON}")
+                changes += pause.unless_paused(state, task, REASON, move)
     return Plan(tuple(changes), earliest(deadlines))
 
 

@@ -12,6 +12,7 @@ from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Se
 from dataclasses import dataclass
 
 from swarmpy.model.objects import Node, Service, Task
+from swarmpy.plan import pause
 from swarmpy.plan.admission import held_services
 from swarmpy.plan.allocator import addresses, standalone
 from swarmpy.plan.allocator.address_queue import AddressQueue
@@ -274,6 +275,7 @@ def _reap(now: int, state: ClusterState, cached: ServiceCache, slot_key: SlotKey
 
 
 STEPS = (
+    Step(cluster=pause.expire),
     Step(node=check_node),
     Step(node=expire_findings),
     Step(removed_node=orphan_removed_node_tasks),

@@ -11,6 +11,7 @@ from typing import TypeVar
 from msgspec.structs import replace
 
 from swarmpy.features.history.plan import node_causes, records, subjects
+from swarmpy.features.history.plan.pause_events import withheld_repairs
 from swarmpy.features.history.plan.route_events import path_moves, route_events
 from swarmpy.model import status_text
 from swarmpy.model.kinds import REGISTRY
@@ -68,6 +69,7 @@ def between(old: ClusterState, new: ClusterState) -> list[Event]:
         _failovers,
         route_events,
         path_moves,
+        withheld_repairs,
     )
     return [event for source in sources for event in source(old, new)]
 
