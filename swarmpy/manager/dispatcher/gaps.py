@@ -15,7 +15,7 @@ from swarmpy.model.lifecycle import TERMINAL
 from swarmpy.model.messages import RouteGap
 from swarmpy.model.objects import Task
 from swarmpy.model.specs import SECOND
-from swarmpy.plan.lookup.behind import routed_in_front
+from swarmpy.plan.lookup.needs import routed_in_front
 from swarmpy.plan.network.draining import CLOCK_TOLERANCE
 from swarmpy.plan.network.gaps import gap_tasks
 from swarmpy.ports import Clock

@@ -44,7 +44,7 @@ from swarmpy.plan.canary.status import ROLLED_BACK
 from swarmpy.plan.declaration import Admitted, Declaration, Permission
 from swarmpy.plan.dependencies import holds
 from swarmpy.plan.lookup import references
-from swarmpy.plan.lookup.behind import affects_routes
+from swarmpy.plan.lookup.needs import affects_routes
 from swarmpy.plan.orchestrator.autoscale_policy import adopt_spec
 from swarmpy.plan.orchestrator.modes.registry import MODES, mode_of
 from swarmpy.plan.orchestrator.probe_history import has_regressed

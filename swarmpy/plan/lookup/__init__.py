@@ -1,1 +1,1 @@
-"""Lookups in the cluster state: users' references to objects and tasks, a stack's objects, and the routes."""
+"""Lookups in the cluster state: references to objects and tasks, stacks, routes, and what a service needs."""

@@ -13,7 +13,7 @@ from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task
 from swarmpy.model.objects.tasks import WITHDRAWN_LABEL
 from swarmpy.plan import levels
-from swarmpy.plan.lookup.behind import routed_in_front
+from swarmpy.plan.lookup.needs import routed_in_front
 from swarmpy.plan.orchestrator.probe_history import last_to_run
 from swarmpy.plan.orchestrator.slots import is_stopped, service_slots
 from swarmpy.plan.volumes import checkpoints

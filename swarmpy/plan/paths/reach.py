@@ -6,9 +6,7 @@ from collections import defaultdict
 from collections.abc import Iterator, Mapping, Set
 from typing import NamedTuple
 
-from swarmpy.model.labels import dependencies
 from swarmpy.model.network.paths import BrokenPath
-from swarmpy.model.objects import Service
 from swarmpy.plan.network import tables
 from swarmpy.state.cluster_state import ClusterState
 
@@ -52,16 +50,3 @@ def by_network(state: ClusterState, reports: Reports) -> Iterator[Reach]:
                     cut[key].add(path.peer)
                     cut[path.peer].add(key)
         yield Reach(network.view.ingress, backends, cut)
-
-
-def probably_needs(service: Service, other: Service) -> bool:
-    """Return whether `other` is a declared dependency, or looks like a database: a volume, but no route."""
-    if _depends_on(service, other):
-        return True
-    has_volume = any(mount.type == "volume" for mount in other.view.task_template.container.mounts)
-    return has_volume and not other.view.routes and not _depends_on(other, service)
-
-
-def _depends_on(service: Service, other: Service) -> bool:
-    labels = service.view.labels
-    return other.name.lower() in (*dependencies.from_labels(labels), *dependencies.predecessors(labels))

@@ -12,8 +12,9 @@ from dataclasses import dataclass, field
 from functools import cache
 
 from swarmpy.model.objects import Service
+from swarmpy.plan.lookup import needs
 from swarmpy.plan.nodes.status import is_usable
-from swarmpy.plan.paths.reach import Lacks, Reach, probably_needs
+from swarmpy.plan.paths.reach import Lacks, Reach
 from swarmpy.plan.rebalance import obstacles
 from swarmpy.state.cluster_state import ClusterState
 
@@ -55,16 +56,10 @@ def find(
 
 def _sites(state: ClusterState) -> dict[str, set[str]]:
     """Return the service IDs of each site with several, by its entry. No site is part of another."""
-    neighbours = defaultdict[str, list[Service]](list)
-    for service in state.services:
-        for network in service.view.task_template.networks:
-            neighbours[network.target].append(service)
 
     @cache
-    def needs(key: str) -> set[str]:
-        service = state.services[key]
-        others = (one for net in service.view.task_template.networks for one in neighbours[net.target])
-        return {one.id for one in others if not one.view.is_job and probably_needs(service, one)}
+    def needed(key: str) -> set[str]:
+        return {one.id for one in needs.needed(state, state.services[key])}
 
     sites: dict[str, set[str]] = {}
     for root in sorted(one.id for one in state.services if one.view.routes or one.view.ports):
@@ -72,7 +67,7 @@ def _sites(state: ClusterState) -> dict[str, set[str]]:
         added = {root}
         while added:
             members |= added
-            added = set[str]().union(*map(needs, added)) - members
+            added = set[str]().union(*map(needed, added)) - members
         if len(members) > 1 and not any(root in others for others in sites.values()):
             sites = {key: others for key, others in sites.items() if key not in members} | {root: members}
     return sites
@@ -88,7 +83,9 @@ def _stranded(state: ClusterState, members: Set[str], lacks: Lacks) -> Iterator[
 
 
 def _requirements(state: ClusterState, key: str, members: Set[str]) -> set[str]:
-    return {other for other in members if probably_needs(state.services[key], state.services[other])}
+    service = state.services[key]
+    guessed = {other for other in members if needs.probably_uses(service, state.services[other])}
+    return guessed | {one.id for one in needs.declared(state, service) if one.id in members}
 
 
 def _can_move(state: ClusterState, service: Service) -> bool:

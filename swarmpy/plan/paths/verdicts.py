@@ -13,9 +13,10 @@ from msgspec.structs import replace
 
 from swarmpy.model.network.paths import BrokenPath, PathVerdict
 from swarmpy.model.objects import Node, Service
+from swarmpy.plan.lookup import needs
 from swarmpy.plan.nodes import status
 from swarmpy.plan.paths import sides
-from swarmpy.plan.paths.reach import Lacks, Reach, Reports, by_network, probably_needs
+from swarmpy.plan.paths.reach import Lacks, Reach, Reports, by_network
 from swarmpy.plan.types import EMPTY_PLAN, Plan
 from swarmpy.state.changes import Put
 from swarmpy.state.cluster_state import ClusterState
@@ -123,7 +124,10 @@ def _worse_replicas(
     Nobody knows which of its neighbours a service calls. The lack of one that it probably needs counts
     first, and any other never takes more than half of its nodes out.
     """
-    needed = {key for key in set().union(*lacks.values()) if probably_needs(service, state.services[key])}
+    needed = {one.id for one in needs.declared(state, service)}
+    needed |= {
+        key for key in set().union(*lacks.values()) if needs.probably_uses(service, state.services[key])
+    }
     ranks = {key: (len(lacks[key] & needed), degree[key], len(lacks[key])) for key in sorted(lacks)}
     best = min(ranks, key=ranks.__getitem__)
     worse = {key for key in lacks if ranks[key] > ranks[best] and lacks[key] - lacks[best]}

@@ -12,13 +12,12 @@ from collections.abc import Iterator, Mapping
 from msgspec.structs import replace
 
 from swarmpy.model.commands import JudgeUpdate
-from swarmpy.model.labels import dependencies
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Release, Service, Task, TrafficCheck
 from swarmpy.model.specs import SECOND, service_view
 from swarmpy.model.streams.traffic import Outcomes, TaskTraffic
 from swarmpy.plan import levels
-from swarmpy.plan.nodes.status import is_reachable
+from swarmpy.plan.lookup.needs import MAX_START, is_neighbour_starting
 from swarmpy.plan.orchestrator.restart_policy import exited_on_its_own
 from swarmpy.plan.orchestrator.slots import service_slots
 from swarmpy.plan.orchestrator.update import COMPLETED, monitor_period
@@ -35,10 +34,6 @@ MAX_EXTENSION = 90 * SECOND
 """How long a suspicion may keep an update from completing."""
 NODE_WAIT = 10 * SECOND
 """How long a new leader waits for all nodes' counters before it passes an update."""
-RECONNECT, MAX_START = 3 * SECOND, 300 * SECOND
-"""Another service's new task excuses errors until it has run for RECONNECT, and for MAX_START at most."""
-RECOVERY = 60 * SECOND
-"""Replaces RECONNECT after the loss of a node, because a database then replays its log before it serves."""
 
 
 def due(now: int, state: ClusterState) -> Iterator[tuple[Service, TrafficCheck]]:
@@ -110,7 +105,7 @@ class UpdateJudge:
     ) -> JudgeUpdate | None:
         """Take in the tasks' totals, which are `complete` if all nodes answered. Return what to submit."""
         complete = complete or now >= self._began_at + NODE_WAIT
-        excused = _is_disturbed(now, state, service)
+        excused = is_neighbour_starting(now, state, service)
         if excused:
             self._excused_at = now
         previous = _previous_tasks(state, service, check.started_at)
@@ -240,39 +235,3 @@ def _served_at(task: Task, time: int) -> bool:
     if task.is_canary or exited_on_its_own(task):
         return False
     return task.status.state is TaskState.RUNNING or (task.ran_for > 0 and task.state_since >= time)
-
-
-def _is_disturbed(now: int, state: ClusterState, service: Service) -> bool:
-    """Return whether a service that this one may need, such as its database, is being replaced or migrated.
-
-    Restarts after a crash do not count, or one service that keeps failing would excuse every update.
-    """
-    stack = history.stack_of(service)
-    needed = dependencies.from_labels(service.view.labels)
-    if not stack and not needed:
-        return False
-    for other in state.services:
-        is_related = other.name.lower() in needed or (stack and history.stack_of(other) == stack)
-        if not is_related or other.id == service.id or other.runs is not None:
-            continue
-        if any(_is_starting(now, state, other, task) for task in state.tasks_of(other.id)):
-            return True
-    return False
-
-
-def is_restart(state: ClusterState, task: Task) -> bool:
-    """Return whether the task replaces one of the same version that has ended by itself."""
-    if task.not_before:
-        return True
-    replaced = state.tasks.get(task.replaces)
-    return replaced is not None and exited_on_its_own(replaced) and replaced.spec_version == task.spec_version
-
-
-def _is_starting(now: int, state: ClusterState, service: Service, task: Task) -> bool:
-    if task.desired > TaskState.RUNNING or now >= task.created_at + MAX_START or is_restart(state, task):
-        return False
-    ready = TaskState.COMPLETE if service.view.is_job else TaskState.RUNNING
-    replaced = state.tasks.get(task.replaces)
-    is_failover = replaced and replaced.node_id and not is_reachable(state.nodes.get(replaced.node_id))
-    wait = RECOVERY if is_failover else RECONNECT
-    return task.status.state < ready or now < task.state_since + wait

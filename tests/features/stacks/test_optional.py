@@ -14,7 +14,7 @@ from swarmpy.model import commands as c
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import User
 from swarmpy.plan.admission.held_services import hold_status
-from swarmpy.plan.lookup.behind import services_behind
+from swarmpy.plan.lookup.needs import declared_behind
 from swarmpy.state.changes import Put
 from tests.features.stacks.harness import StackHarness, node, service
 
@@ -307,5 +307,5 @@ def test_a_new_depends_on_puts_a_service_behind_the_route_and_restarts_nothing(t
     stage.up({"front": front, "app": {}})
     tasks = stage.tasks()
     stage.up({"front": front | {"depends_on": ["app"]}, "app": {}})
-    assert services_behind(stage.state, stage.named("front")) == [stage.named("app")]
+    assert declared_behind(stage.state, stage.named("front")) == [stage.named("app")]
     assert stage.tasks() == tasks

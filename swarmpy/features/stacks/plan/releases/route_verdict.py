@@ -12,7 +12,7 @@ from swarmpy.features.stacks.plan.releases.ledger import Ledger
 from swarmpy.features.stacks.plan.route_check.sample import serving_tasks
 from swarmpy.model.commands import JudgeRelease
 from swarmpy.model.objects import Release, Service
-from swarmpy.plan.lookup.behind import services_behind
+from swarmpy.plan.lookup.needs import declared_behind
 from swarmpy.plan.orchestrator.update import COMPLETED
 from swarmpy.plan.orchestrator.update_failures import (
     PAUSED,
@@ -46,7 +46,7 @@ def _suspects(state: ClusterState, release: Release, name: str) -> list[Service]
     Those that it does not require are spared if there is a likelier cause, unless they set an action.
     """
     routed = state.service_named(name)
-    parts = {one.name for one in (routed, *services_behind(state, routed))} if routed else set()
+    parts = {one.name for one in (routed, *declared_behind(state, routed))} if routed else set()
     updated = [
         one
         for one in filter(None, map(state.service_named, release.changed))

@@ -19,7 +19,7 @@ from swarmpy.model.route_probes import passes
 from swarmpy.model.specs import SECOND
 from swarmpy.model.streams.traffic import CHECKPOINT_INTERVAL, CHECKPOINTS, Outcomes, TaskTraffic
 from swarmpy.plan import levels
-from swarmpy.plan.lookup.behind import serves_routes
+from swarmpy.plan.lookup.needs import serves_routes
 from swarmpy.plan.lookup.stacks import owned
 from swarmpy.plan.orchestrator.update import ROLLBACK_COMPLETED
 from swarmpy.plan.releases import history

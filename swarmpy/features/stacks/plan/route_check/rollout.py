@@ -9,10 +9,9 @@ from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Release, Service, Task
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.agent.tasks import readiness
-from swarmpy.plan.lookup.behind import serves_routes, services_behind
+from swarmpy.plan.lookup.needs import MAX_START, declared_behind, is_restart, serves_routes
 from swarmpy.plan.lookup.stacks import owned
 from swarmpy.plan.orchestrator.update_failures import foreign_data, is_updating
-from swarmpy.plan.traffic.updates import MAX_START, is_restart
 from swarmpy.state.cluster_state import ClusterState
 
 UNSEEN_START = 60 * SECOND
@@ -49,7 +48,7 @@ class Rollout:
         return not any(one.view.is_scaled_to_zero for one in self._changed_parts(routed))
 
     def _changed_parts(self, routed: Service) -> list[Service]:
-        return [one for one in (routed, *services_behind(self.state, routed)) if one in self._changed]
+        return [one for one in (routed, *declared_behind(self.state, routed)) if one in self._changed]
 
     def new_tasks(self, routed: Service) -> Iterator[Task]:
         """Yield the other services' live tasks that are as new as the release, except for restarts."""
