@@ -282,6 +282,31 @@ keep_dns_providers() {
     done
 }
 
+# A distribution upgrade replaces Python with a version that the release's packages were not built for. So the release
+# keeps a copy of the interpreter, in a second virtual environment with the same packages. The copy gets no security
+# updates, and is used only once the original is gone.
+keep_spare_python() {
+    local program stdlib spare=$release/spare
+    program=$(realpath "$python")
+    stdlib=$("$python" -I -c 'import sysconfig; print(sysconfig.get_path("stdlib"))')
+    mkdir -p "$spare/bin" "$spare/base/bin" "$spare/base/lib"
+    tar -C "${stdlib%/*}" --exclude={test,site-packages,'config-3*'} -cf - "${stdlib##*/}" | tar -C "$spare/base/lib" -xf -
+    cp "$program" "$spare/base/bin/python"
+    ln -s ../base/bin/python "$spare/bin/python"
+    ln -s ../lib "$spare/lib"
+    printf 'home = %s\ninclude-system-site-packages = false\n' "$spare/base/bin" >"$spare/pyvenv.cfg"
+    rm "$release"/bin/python*
+    ln -s python "$release/bin/python3"
+    # Debian can remove most of the standard library and leave the program. `exec -a` keeps this script as
+    # sys.executable, which the systemd unit and the daemon's children run.
+    cat >"$release/bin/python" <<END
+#!/bin/bash -p
+[ -x ${program@Q} ] && [ -e ${stdlib@Q}/asyncio/__init__.py ] && exec -a "\$0" ${program@Q} "\$@"
+exec ${spare@Q}/bin/python "\$@"
+END
+    chmod 755 "$release/bin/python"
+}
+
 # Each version gets a virtual environment of its own, so the running daemon's files are never replaced.
 build_release() {
     local requirements=("$work"/source/*.whl)
@@ -300,6 +325,7 @@ build_release() {
         fail "pip could not install swarmpy; its message is above. A daemon that was running still is."
     fi
     keep_dns_providers
+    keep_spare_python
     touch "$release/complete"
 }
 

@@ -234,7 +234,8 @@ def test_an_upgrade_keeps_what_dns_providers_need(tmp_path: Path, modules, extra
         '*) echo "$*" >>asked; case "$*" in *"[oci]") exit 1 ;; esac ;; esac\n'
     )
     python.chmod(0o755)
-    script = f"source {INSTALL}; RELEASES=. release=new work=. kind=checkout python=./python; build_release"
+    script = f"source {INSTALL}; RELEASES=. release=new work=. kind=checkout python=./python"
+    script += "; keep_spare_python() { :; }; build_release"
     subprocess.run(["bash", "-c", script, "test"], cwd=tmp_path, check=True)
     asked = [word for word in (tmp_path / "asked").read_text().split() if word.startswith("dns-lexicon")]
     assert asked == [f"dns-lexicon[{extra}]" for extra in extras]

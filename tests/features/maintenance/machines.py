@@ -20,7 +20,9 @@ SYSTEMCTL = """
 case "$1" in
 cat) echo ExecStart=dockerd ;;
 is-system-running) echo running ;;
-reboot) touch {folder}/reboot ;;
+reboot)
+    if rm {folder}/inhibited 2>/dev/null; then echo Operation inhibited by APT >&2; exit 1; fi
+    touch {folder}/reboot ;;
 restart)
     touch {folder}/restart
     while [ -e {folder}/restart ]; do sleep 0.1; done

@@ -6,6 +6,7 @@ import os
 import signal
 import subprocess
 import sys
+import time
 from contextlib import closing, contextmanager, suppress
 
 import pytest
@@ -133,3 +134,23 @@ def test_an_interrupted_upgrade_leaves_no_manager_locked_and_no_broken_daemon(ma
     cluster.swarmpy("config", "rm", "swarmpy-maintenance")
     code, output = node(cluster, "upgrade", "w1")
     assert (code, "w1 is back on 0.3.0" in output, versions(cluster)) == (1, True, expected)
+
+
+def test_a_reboot_waits_for_apt_and_the_load_balancer_but_not_into_a_broken_installation(machines):
+    cluster, own = machines.cluster, machines.folder / "w1"
+    program = (own / "bin/swarmpy").read_text()
+    upgrade = "echo 'exec /usr/bin/python3 -I -m swarmpy' >/usr/local/bin/swarmpy"
+    code, output = node(cluster, "reboot", "w1", "--run", upgrade, "--timeout", "40s")
+    assert (code, machines.events, versions(cluster)) == (1, [], IN_SERVICE)
+    assert "swarmpy would not start on w1 after a reboot" in output
+    assert "No module named swarmpy" in output
+
+    (own / "bin/swarmpy").write_text(program)
+    (own / "inhibited").touch()
+    with started(cluster, "reboot", "w1", "--load-balancer-wait", "8s") as process:
+        lines = [(time.monotonic(), line.strip()) for line in process.stdout]
+        assert (process.wait(), machines.events, versions(cluster)) == (0, ["reboot w1"], IN_SERVICE)
+    at = {line: moment for moment, line in lines}
+    assert "w1: Trying again, because the reboot was refused: Operation inhibited by APT" in at
+    assert at["w1: Rebooting"] - at["w1: Moving its tasks away"] > 7
+    assert at["w1: Rebooted"] - at["w1: Waiting for the services"] > 7

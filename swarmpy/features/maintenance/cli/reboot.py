@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -26,8 +26,9 @@ from swarmpy.host.installation import REBOOT_REQUIRED
 from swarmpy.model.labels.reboot import Reboot
 from swarmpy.model.reasons import DepartureReason
 
-NOTICE_TIME = 5.0
-"""Seconds for a load balancer outside the cluster to notice that the node's health path answers 503."""
+NOTICE_TIME = 5 * 10**9
+"""The default of --load-balancer-wait."""
+RETRY_INTERVAL = 5.0
 _ANONYMOUS = (
     "docker -H unix:///var/run/docker.sock ps --no-trunc --filter label=io.swarmpy.cluster --format "
     """'{{.Label "com.docker.swarm.task.id"}} {{.Mounts}}' | grep -E '[ ,][0-9a-f]{64}(,|$)'"""
@@ -125,7 +126,8 @@ def _confirm(run: Rollout, cluster: Cluster, work: resume.Work, own: str) -> boo
     for number, node in enumerate(nodes, 1):
         if node.fault and node.id not in work.unfinished:
             raise order.Refusal(f"{node.name} is not Ready: {node.fault}. Repair it, or name the other nodes")
-        if not run.parsed.get_str("run"):  # which may install the module
+        if not run.parsed.get_str("run"):  # which may install the module, or repair the installation
+            _require_startable(run.machines[node.id])
             _require_drbd(run, node)
         steps.append(f"{number}. {node.name}: move its tasks away, {action}")
         repaired = work.unfinished | {item.id for item in nodes[: number - 1]}
@@ -165,6 +167,17 @@ def _require_drbd(run: Rollout, node: Node) -> None:
         )
 
 
+def _require_startable(machine: Machine) -> None:
+    """Refuse a reboot after which the daemon could not start. Printing its help imports all of it."""
+    result = machine.shell().run(["swarmpy", "daemon", "--help"])
+    if result.status:
+        cause = result.output.rpartition("\n")[2]
+        raise order.Refusal(
+            f"swarmpy would not start on {machine.name} after a reboot: {cause}. If an upgrade has replaced "
+            "its Python, run deploy/install.sh there again"
+        )
+
+
 def _take(run: Rollout, own: str, before: Cluster, node: Node) -> str:
     """Take one node through all steps, and return its state."""
     machine = run.machines[node.id]
@@ -182,8 +195,8 @@ def _take(run: Rollout, own: str, before: Cluster, node: Node) -> str:
     if is_needed:
         run.states[node.id] = "did not come back from its reboot"
         try:
-            _systemctl_reboot(machine)
-        except CommandError:  # after an interrupt it may be rebooting, and its tasks must go on waiting
+            _systemctl_reboot(machine, run.timeout, partial(_announce_reboot, run, node))
+        except (CommandError, order.Refusal):  # after an interrupt it may be rebooting, so its tasks wait on
             _call_off(run, node)
             raise
         wait_until(partial(_why_not_rebooted, machine), run.timeout, f"{node.name} did not come back")
@@ -220,6 +233,18 @@ def _return_to_service(run: Rollout, before: Cluster, node: Node, replicated: se
     wait_until(partial(_why_not_in_sync, run, replicated), run.timeout, "the volumes did not catch up")
     wait_for_nodes(run.api.client)
     run.api.announce(node.id, node.availability, None)
+    if run.parsed.has("load-balancer-wait"):
+        _await_load_balancer(run, node, time.monotonic(), lambda: None)
+
+
+def _await_load_balancer(run: Rollout, node: Node, since: float, renew: Callable[[], None]) -> None:
+    """Give an external load balancer time to notice that the node's health path changed at `since`."""
+    noticed_at = since + run.parsed.values.get("load-balancer-wait", NOTICE_TIME) / 10**9
+    if run.parsed.has("load-balancer-wait"):
+        run.machines[node.id].say("Waiting for the load balancer")
+    while (seconds := noticed_at - time.monotonic()) > 0:
+        renew()
+        time.sleep(min(seconds, run.timeout / 2))
 
 
 def _planned(run: Rollout, restore: str) -> Reboot:
@@ -245,12 +270,13 @@ def _prepare(run: Rollout, cluster: Cluster, node: Node) -> bool:
     machine.say("Moving its tasks away")
     availability = downtime.availability_for(cluster, node, workload)
     run.api.announce(node.id, availability, _planned(run, node.availability))
-    noticed_at = time.monotonic() + NOTICE_TIME
+    left_at = time.monotonic()
     wait_until(partial(_why_not_empty, run, node), run.timeout, f"the tasks did not leave {node.name}")
     wait_for_nodes(run.api.client)
     run_command(machine, _request(run))
+    _require_startable(machine)
     machine.unlock(run.unlock_key if node.manager else "")  # the command may have restarted the daemon
-    time.sleep(max(0.0, noticed_at - time.monotonic()))
+    _await_load_balancer(run, node, left_at, partial(_renew_announcement, run, node))
     return not run.parsed.get_bool("if-required") or machine.has_file(REBOOT_REQUIRED)
 
 
@@ -296,6 +322,7 @@ def _renew_announcement(run: Rollout, node: Node) -> None:
 
 def _announce_reboot(run: Rollout, node: Node) -> None:
     """Check again, since the user's command may have taken long or installed a kernel."""
+    _require_startable(run.machines[node.id])
     _require_drbd(run, node)
     cluster = run.api.cluster()
     order.quorum_outage(cluster, cluster.nodes[node.id])
@@ -303,15 +330,26 @@ def _announce_reboot(run: Rollout, node: Node) -> None:
     run.api.announce(node.id, cluster.nodes[node.id].availability, _planned(run, node.availability))
 
 
-def _systemctl_reboot(machine: Machine) -> None:
+def _systemctl_reboot(machine: Machine, seconds: float, check_again: Callable[[], None]) -> None:
+    """Ask for the reboot until systemd accepts it. From version 257 on, it refuses while apt runs dpkg."""
     machine.say("Rebooting")
-    shell = machine.shell()
-    try:
-        result = shell.run(["systemctl", "reboot"])
-    except CommandError:  # the shutdown has ended the session
-        return
-    if 0 < result.status < 128:
-        raise CommandError(f"`systemctl reboot` failed: {result.output}")
+    deadline = time.monotonic() + seconds
+    reported = None
+    while True:
+        shell = machine.shell()
+        try:
+            result = shell.run(["systemctl", "reboot"])
+        except CommandError:  # the shutdown has ended the session
+            return
+        if not 0 < result.status < 128:
+            return
+        if time.monotonic() > deadline:
+            raise CommandError(f"`systemctl reboot` failed for {seconds:g} s: {result.output}")
+        if result.output != reported:
+            reported = result.output
+            machine.say(f"Trying again, because the reboot was refused: {' '.join(reported.split())}")
+        time.sleep(RETRY_INTERVAL)
+        check_again()
 
 
 def _why_not_rebooted(machine: Machine) -> str:
@@ -343,5 +381,5 @@ def _reboot_this_machine(run: Rollout, key: str) -> int:
     echo(f"The others are done. Once {node.name} is back, repeat the command within a day to rebalance.")
     assert run.lock
     run.lock.release()
-    _systemctl_reboot(run.machines[key])
+    _systemctl_reboot(run.machines[key], run.timeout, partial(_require_startable, run.machines[key]))
     return 0

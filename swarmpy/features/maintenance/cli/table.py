@@ -35,6 +35,12 @@ COMMANDS = (
         flags=(
             *_FLAGS,
             Flag("if-required", BOOL, "Reboot only the machines that have /run/reboot-required"),
+            Flag(
+                "load-balancer-wait",
+                POSITIVE_DURATION,
+                "Time for an external load balancer to notice that a node has left, or is back",
+                default="5s",
+            ),
             Flag("move-volumes", BOOL, "Move local volumes to other nodes instead of waiting for the node"),
             Flag("run", STRING, "Shell command to run as root on each machine before its reboot"),
         ),
