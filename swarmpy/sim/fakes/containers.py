@@ -6,10 +6,23 @@ import asyncio
 import math
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, Protocol
 
 from swarmpy.model.streams.usage import Counters
 from swarmpy.ports import ObservedContainer
+
+
+class Application(Protocol):
+    """The program in an image's containers, where its answers depend on what else happens."""
+
+    def start(self, container: Container) -> float:
+        """Return the seconds until a container that has just started listens."""
+
+    def status(self, container: Container) -> int:
+        """Return the HTTP status with which a listening container answers now, or 0 if it hangs."""
+
+    def passes_check(self, container: Container) -> bool:
+        """Run the container's health check."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,6 +51,8 @@ class Behaviour:
     """Per-port overrides of `listen_delay`, in seconds, by TCP port."""
     statuses: tuple[tuple[float, int], ...] = ((0.0, 200),)
     """How it answers HTTP requests, as (seconds after start, status). With 0, they hang."""
+    application: Application | None = None
+    """If set, it decides when a container listens and what it answers, and its health check is repeated."""
 
     @staticmethod
     def for_image(image: str) -> Behaviour:
@@ -111,6 +126,9 @@ class Container:
     port_listens_at: Mapping[int, float] = field(default_factory=dict)
     statuses: tuple[tuple[float, int], ...] = ()
     """See `Behaviour.statuses`."""
+    application: Application | None = field(default=None, repr=False)
+    is_deadlocked: bool = False
+    """Whether its `application` hangs, and ignores the stop signal."""
     watchers: list[asyncio.Future[None]] = field(default_factory=list, repr=False)
     cores: float = 0.001
     """The CPU that it uses at present. See `set_load`."""
@@ -202,6 +220,8 @@ class Container:
 
     def status_at(self, now: float) -> int:
         """Return the HTTP status with which it answers at virtual time `now`, or 0 if it does not."""
+        if self.application is not None and self.state == "running":
+            return self.application.status(self)
         due = (status for after, status in reversed(self.statuses) if now >= self.start_time + after)
         return next(due, 0) if self.state == "running" else 0
 

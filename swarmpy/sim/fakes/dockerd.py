@@ -14,7 +14,7 @@ from typing import Any, Protocol, TypeVar
 
 from swarmpy.ports import EngineError, EngineEvent, EngineUnavailableError, NameConflictError
 from swarmpy.sim.fakes.calls import Hangable, resolve
-from swarmpy.sim.fakes.containers import Behaviour, Container, host_ports
+from swarmpy.sim.fakes.containers import Application, Behaviour, Container, host_ports
 from swarmpy.sim.runtime.clock import SimClock
 from swarmpy.sim.runtime.loop import SIMULATOR_CONTEXT, SimLoop
 from swarmpy.sim.runtime.trace import Trace
@@ -301,7 +301,9 @@ class Dockerd(Hangable):
             self.schedule(
                 self.rng.uniform(*behaviour.runs_for), self._exit_on_schedule, container, incarnation
             )
-        if container.health:
+        if container.health and behaviour.application is not None:
+            self.loop.spawn(None, self._monitor_health(container, behaviour.application))
+        elif container.health:
             self.schedule(
                 self.rng.uniform(*behaviour.first_check), self._run_healthcheck, container, incarnation
             )
@@ -319,7 +321,10 @@ class Dockerd(Hangable):
         now = container.start_time = self.loop.now
         rng = random.Random(f"{container.id} {container.incarnation} listens")  # noqa: S311  deterministic
         wait = math.inf if behaviour.listen_delay is None else rng.uniform(*behaviour.listen_delay)
-        container.listens_at = now + wait
+        container.application = behaviour.application
+        container.listens_at = now + (
+            behaviour.application.start(container) if behaviour.application else wait
+        )
         container.statuses = behaviour.statuses
         container.port_listens_at = {port: now + seconds for port, seconds in behaviour.port_delays.items()}
 
@@ -335,10 +340,41 @@ class Dockerd(Hangable):
     def _run_healthcheck(self, container: Container, incarnation: int) -> None:
         if container.incarnation != incarnation or container.state != "running":
             return
-        healthy = self.behaviour(container.image).healthy
-        container.health = "healthy" if healthy else "unhealthy"
-        container.health_log = "fine" if healthy else "check failed"
-        self.emit_event("health_status", container)
+        self._set_health(container, "healthy" if self.behaviour(container.image).healthy else "unhealthy")
+
+    async def _monitor_health(self, container: Container, application: Application) -> None:
+        """Repeat the health check with Docker's timing and defaults. Checks take no time."""
+        check = container.config.get("Healthcheck") or {}
+        interval = (check.get("Interval") or 30e9) / 1e9
+        start_interval = (check.get("StartInterval") or 5e9) / 1e9
+        start_period_end = self.loop.now + (check.get("StartPeriod") or 0) / 1e9
+        incarnation = container.incarnation
+        failures = 0
+
+        def is_in_start_period() -> bool:
+            return container.health == "starting" and self.loop.now < start_period_end
+
+        while True:
+            await asyncio.sleep(start_interval if is_in_start_period() else interval)
+            if container.incarnation != incarnation or container.state != "running":
+                return
+            if not self.up:
+                continue
+            if application.passes_check(container):
+                failures = 0
+                self._set_health(container, "healthy")
+            elif not is_in_start_period():
+                failures += 1
+                if failures >= (check.get("Retries") or 3):
+                    self._set_health(container, "unhealthy")
+
+    def _set_health(self, container: Container, health: str) -> None:
+        if health != container.health:
+            container.health = health
+            container.health_log = "fine" if health == "healthy" else "check failed"
+            if container.application is not None:
+                self.trace.emit(self.name, f"container is {health}: name={container.name}")
+            self.emit_event("health_status", container)
 
     def exit_container(
         self, container: Container, code: int, *, quiet: bool = False, oom: bool = False

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import AsyncIterator, Iterable, Mapping
 from datetime import UTC, datetime
 from typing import Any
@@ -178,7 +179,7 @@ class SimEngine:
             if daemon.on_signal is not None:
                 daemon.on_signal(container)
             behaviour = daemon.behaviour(container.image)
-            needed = daemon.rng.uniform(*behaviour.stop_time)
+            needed = math.inf if container.is_deadlocked else daemon.rng.uniform(*behaviour.stop_time)
             code = behaviour.stop_code if needed <= grace_seconds else 137
             wait = min(needed, grace_seconds)
             daemon.schedule(wait, _finish_stop, daemon, container, container.incarnation, code)
