@@ -19,6 +19,7 @@ from swarmpy.compose.scope import Scope, omit_empty
 from swarmpy.compose.service import PREDEFINED_NETWORKS, service_networks
 from swarmpy.model import platforms
 from swarmpy.model.labels import ROUTES_LABEL
+from swarmpy.model.labels.routes import NOT_HTTP
 from swarmpy.model.limits import MAX_ALIASES
 
 Json = dict[str, Any]
@@ -51,13 +52,14 @@ def convert(project: Project, scope: Scope, specs: dict[str, Json], warnings: li
 
 
 def _only_port(service: Section) -> int:
-    """Return the one TCP port in `ports` and `expose`, or 0."""
+    """Return the one TCP port in `ports` and `expose`, or else the one that may serve HTTP, or 0."""
     targets = {
         port["target"] for port in service.get("ports", ()) if port.get("protocol") in (None, "", "tcp")
     }
     for match in filter(None, map(_EXPOSED.fullmatch, service.get("expose", ()))):
         if (match[3] or "tcp").lower() == "tcp":
             targets |= {int(match[1]), int(match[2] or match[1])}
+    targets = (targets - NOT_HTTP) or targets
     if len(targets) != 1:
         return 0
     (port,) = targets

@@ -753,6 +753,8 @@ class ChangeVariables(Command, frozen=True, kw_only=True, tag="change-variables"
     confirm: tuple[str, ...] = ()
     """Names whose stored values are to replace those that the services have kept."""
     deploy: bool = True
+    content: bytes = b""
+    """What to store as the secret's file `path`."""
 
     def __repr__(self) -> str:
         return f"ChangeVariables(stack={self.stack!r})"

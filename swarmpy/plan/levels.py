@@ -126,6 +126,7 @@ COMPLETION = FeatureGate("services that complete without a restart policy", 5)
 PLACEHOLDERS = FeatureGate("volumes that start with a project's placeholder files", 5)
 EJECTION = FeatureGate("the settings and records of ejected tasks", 5)
 REPAIR_PAUSES = FeatureGate("pauses of repairs", 6)
+SECRET_FILES = FeatureGate("stored files of secrets", 6)
 
 LABEL_FEATURES = {
     ROUTES_LABEL: ROUTES,

@@ -37,6 +37,10 @@ _HEALTH = r"/(?:[A-Za-z0-9._~@:+/-]|%[0-9A-Fa-f]{2})*(?:\?(?:[A-Za-z0-9._~@:+/=&
 _SECRET_NAME = r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}"  # noqa: S105  a pattern for names
 # The proxy computes the hash for every request, so the cost is limited.
 _PASSWORD_HASH = r"\$[56]\$[./A-Za-z0-9]{1,16}\$[./A-Za-z0-9]{43,86}|\$2[aby]\$0[4-8]\$[./A-Za-z0-9]{53}"  # noqa: S105  a pattern
+NOT_HTTP = frozenset(
+    {21, 22, 25, 53, 110, 143, 465, 587, 993, 995, 1883, 2222, 3306, 5432, 5672, 6379, 27017}
+)
+"""The usual ports of SSH, mail, databases and brokers. A route gets one only if it names it."""
 
 
 class Route(NamedTuple):
@@ -98,7 +102,7 @@ class Route(NamedTuple):
         found = f"several ({', '.join(map(str, exposed))})" if exposed else "none"
         return (
             f"route {self.address} names no port, and the image exposes {found}: add the port that the "
-            f"service listens on, as in {self.address},port={exposed[0] if exposed else 8080}"
+            f"service listens on, as in {self.address},port={likely_port(exposed) or 8080}"
         )
 
 
@@ -432,3 +436,8 @@ def parse_settings(labels: Mapping[str, str]) -> Settings:
     if settings.http_port == settings.https_port:
         raise ValueError(f"routes cannot use port {settings.http_port} for both HTTP and HTTPS: change one")
     return settings
+
+
+def likely_port(ports: Iterable[int]) -> int:
+    """Return the first of the ports that may serve HTTP, or 0."""
+    return next((port for port in ports if port not in NOT_HTTP), 0)

@@ -41,6 +41,8 @@ class EnvSettings(StrictStruct, frozen=True, kw_only=True):
     """The variables that lie over `env_file: .env` even if that changes a service that runs."""
     removed: tuple[str, ...] = ()
     """The variables that an admin has removed by name, so that a deployment may do without them."""
+    secret_files: dict[str, bytes] = {}
+    """By path in the repository, the content that takes the place of a secret's `file`."""
 
     def __repr__(self) -> str:
         return f"EnvSettings(files={list(self.files)!r})"

@@ -6,6 +6,7 @@ from swarmpy import compose
 from swarmpy.features.git.plan import previews
 from swarmpy.model.errors import AlreadyExists, InvalidArgument
 from swarmpy.model.labels import ROUTES_LABEL
+from swarmpy.model.labels.routes import Route
 from tests.features.git.commits import commits
 
 __all__ = ["commits"]
@@ -234,3 +235,21 @@ def test_each_warning_is_under_its_own_service_once_and_names_keys(commits):
     output = commits.push(text.replace(":1", ":2"))
     assert "changed: image\n" in output
     assert output.count("cannot look up") == 1
+
+
+@pytest.mark.parametrize(
+    ("ports", "route"), [('"2222:22"', "shop.test"), ('"2222:22", "3000:3000"', "shop.test,port=3000")]
+)
+def test_a_new_route_does_not_lead_to_ssh(commits, ports, route):
+    commits.follow("git=shop.test")
+    commits.push(f"services: {{git: {{image: gitea, ports: [{ports}]}}}}")
+    assert routes(commits) == {"s_git": route}
+    assert Route("shop.test").port_error((22, 3000)).endswith("shop.test,port=3000")
+
+
+def test_a_route_keeps_the_unusual_port_that_it_has(commits):
+    commits.follow("web=shop.test,port=2222")
+    commits.push("services: {web: {image: app, expose: [2222]}}")
+    commits.follow("web=shop.test")
+    commits.push()
+    assert routes(commits) == {"s_web": "shop.test,port=2222"}

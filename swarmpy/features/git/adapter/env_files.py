@@ -10,10 +10,11 @@ from collections.abc import Iterator, Mapping
 
 from swarmpy import compose
 from swarmpy.compose.context import EnvFile, display_name
-from swarmpy.compose.errors import message
+from swarmpy.compose.errors import message, quote
 from swarmpy.compose.precedence import overruled
 from swarmpy.compose.problems import Problems
-from swarmpy.compose.scope import NAME_KEY
+from swarmpy.compose.schema import Variable
+from swarmpy.compose.scope import NAME_KEY, is_external
 from swarmpy.compose.variables import environment_of, names_referred_to
 from swarmpy.features.git.plan import variables
 from swarmpy.features.git.port import LoadOptions
@@ -28,6 +29,7 @@ class StoredEnvFiles:
         self._running = {name: environment_of(spec) for name, spec in options.deployed.items()}
         self._kept: set[str] = set()
         self._used: set[str] = set()
+        self._supplied: set[str] = set()
         self.missing: dict[str, str] = {}
         """By path, where the project requires a file that is neither committed nor stored."""
 
@@ -91,6 +93,30 @@ class StoredEnvFiles:
             text = f"env_file {path} is not committed: store it with `{command}`"
             problems.add(compose.ComposeError(where, text))
 
+    def supply_secrets(self, project: compose.Project) -> None:
+        """Give each secret the content that is stored for its `file`, and report those that have none.
+
+        Nothing is written to the checkout, where a build's context or a mount could include it.
+        """
+        services = project.model["services"].values()
+        users = (*services, *(service.get("build", {}) for service in services))
+        needed = {entry["source"] for user in users for entry in user.get("secrets", ())}
+        for key, secret in project.model.get("secrets", {}).items():
+            if "file" not in secret or "environment" in secret or is_external(secret):
+                continue
+            path = _relative(secret["file"])
+            content = self._options.env.secret_files.get(path)
+            if content is None and key in needed and not os.path.isabs(path) and not os.path.lexists(path):
+                command = self.command("set", "--path", path, "--value-file", "FILE", "--no-deploy")
+                text = f"the file {path} of secret {quote(key)} is not committed: store it with `{command}`"
+                project.problems.add(compose.ComposeError(secret.at("file"), text))
+                self.missing[path] = secret.at("file")
+                content = b"missing"  # so that loading goes on to the next error
+            if content is not None:
+                self._supplied.add(path)
+                del secret["file"]
+                secret["environment"] = Variable(path, os.fsdecode(content))
+
     def dropped(self, project: compose.Project) -> set[str]:
         """Return the names that running services got through `.env`, and that are about to be erased."""
         names = set()
@@ -150,6 +176,8 @@ class StoredEnvFiles:
             yield message("", f"{text}. {advice}")
         for path in sorted(options.env.files.keys() - self._used):
             yield message("", f"the stored file {path} has no effect on this commit: no `env_file` names it")
+        for path in sorted(options.env.secret_files.keys() - self._supplied):
+            yield message("", f"the stored file {path} has no effect on this commit: no secret names it")
 
 
 def _relative(path: str) -> str:

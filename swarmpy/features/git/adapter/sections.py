@@ -93,7 +93,7 @@ def _secrets(build: Build) -> dict[str, bytes]:
             raise ComposeError(
                 build.where, f"invalid build secret {name[:100]!r}: use letters, digits and ._-"
             )
-        found[name] = Path(source).read_bytes() if kind == "file" else source.encode()
+        found[name] = Path(source).read_bytes() if kind == "file" else os.fsencode(source)
         if len(found) > MAX_SECRETS or sum(map(len, found.values())) > MAX_SECRET_BYTES:
             limit = f"{MAX_SECRETS} secrets with {MAX_SECRET_BYTES >> 10} KiB in all"
             raise ComposeError(build.where, f"a build may have {limit}: remove some")

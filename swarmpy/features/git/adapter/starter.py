@@ -9,9 +9,11 @@ from swarmpy.compose.errors import message
 from swarmpy.compose.loader import DEFAULT_FILES
 from swarmpy.features.git.plan.instructions import MAX_LENGTH
 from swarmpy.features.git.port import LoadOptions
+from swarmpy.model.labels.routes import likely_port
 
 MAX_LISTED = 5
-_EXPOSE = re.compile(rb"^[ \t]*EXPOSE[ \t]+([0-9]{1,5})\b", re.IGNORECASE | re.MULTILINE)
+_EXPOSE = re.compile(rb"^[ \t]*EXPOSE[ \t]+(.*)", re.IGNORECASE | re.MULTILINE)
+_TCP_PORT = re.compile(rb"([0-9]{1,5})(?:/tcp)?", re.IGNORECASE)
 _VOLUME = re.compile(rb'^[ \t]*VOLUME[ \t\["]+(/[\w./-]{1,200})(?:["\s]|$)', re.IGNORECASE | re.MULTILINE)
 
 
@@ -45,7 +47,8 @@ def _other_files() -> str:
 
 def _compose_file(dockerfile: bytes, options: LoadOptions) -> list[str]:
     """Return the lines of a file that suits the stack's stored route and variables."""
-    port = [b"8000", *_EXPOSE.findall(dockerfile)][-1].decode()
+    exposed = (word for line in reversed(_EXPOSE.findall(dockerfile)) for word in line.split())
+    port = likely_port(int(match[1]) for match in map(_TCP_PORT.fullmatch, exposed) if match) or 8000
     folder = [b"/data", *_VOLUME.findall(dockerfile)][-1].decode()
     lines = ["services:", f"  {next(iter(options.routes), 'web')}:", "    build: ."]
     if options.variables:

@@ -33,6 +33,7 @@ class _Change(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     remove_file: bool = False
     confirm: tuple[str, ...] = ()
     deploy: bool = True
+    content: bytes = b""
 
 
 class EnvApi:
@@ -76,7 +77,7 @@ class EnvApi:
                 row["value"] = value
             rows.append(row)
         _, env = variables.stored(settings, previews=previews)
-        return render.json_response({"variables": rows, "files": sorted(env.files)})
+        return render.json_response({"variables": rows, "files": sorted([*env.files, *env.secret_files])})
 
     async def change(self, request: web.Request) -> web.Response:
         """Change some variables, unless the commit that runs refuses that. Return the builds that follow."""
@@ -85,7 +86,7 @@ class EnvApi:
         command = ChangeVariables(request_id=self._context.request_id(request), stack=stack, **fields)
         state = await self._context.control().read_state()
         with plain_errors():
-            levels.require(state, [levels.STORED_ENV])
+            levels.require(state, variables.features_of(command))
             old = variables.settings_of(state, stack)
             new = variables.changed(old, command)
             rules.check(new)

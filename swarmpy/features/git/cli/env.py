@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import posixpath
 from typing import Any
 
@@ -50,6 +51,10 @@ def ls(parsed: ParsedArgs) -> int:
 
 def set_variables(parsed: ParsedArgs) -> int:
     """Store the given variables, or with --use-stored apply those that are stored already."""
+    is_secret_file = parsed.has("path") and parsed.has("value-file") and not parsed.args[1:]
+    if is_secret_file and not parsed.has("use-stored", "env-file"):
+        content = env_input.read_content(parsed.get_str("value-file"))
+        return _change(parsed, {"content": base64.b64encode(content).decode()})
     if not parsed.get_bool("use-stored"):
         return _change(parsed, {"values": _given_values(parsed)})
     if parsed.has("env-file", "value-file", "path") or any("=" in word for word in parsed.args[1:]):
@@ -64,7 +69,10 @@ def _given_values(parsed: ParsedArgs) -> dict[str, str]:
     words = parsed.args[1:]
     if parsed.has("value-file"):
         if len(words) != 1 or "=" in words[0] or parsed.has("env-file"):
-            raise CommandError("--value-file sets one variable: give only its name after the stack")
+            raise CommandError(
+                "--value-file sets one variable or a secret's file: give only the variable's name after the "
+                "stack, or the file's --path"
+            )
         return {words[0]: env_input.read_value(parsed.get_str("value-file"))}
     values = env_input.read_variables(parsed.get_list("env-file"))
     for number, word in enumerate(words, 1):

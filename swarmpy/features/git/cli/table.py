@@ -39,7 +39,7 @@ _PREVIEWS = Flag("previews", BOOL, "Act on the variables that the stack's previe
 _CHANGE_FLAGS = (
     Flag("detach", BOOL, "Exit without waiting for the deployment", short="d"),
     Flag("no-deploy", BOOL, "Only store the change, unchecked, for the next deployment"),
-    Flag("path", STRING, "Act on the env file with this path from the repository's root"),
+    Flag("path", STRING, "Act on the env file or secret's file with this path from the repository's root"),
     _PREVIEWS,
 )
 
@@ -81,7 +81,11 @@ COMMANDS = (
             *_CHANGE_FLAGS,
             Flag("env-file", LIST, 'Read variables from a local file, or "-" for standard input'),
             Flag("use-stored", BOOL, "Switch from the committed to the stored values: of each NAME, or all"),
-            Flag("value-file", STRING, 'Read the value of one NAME from a file, or "-" for standard input'),
+            Flag(
+                "value-file",
+                STRING,
+                'File with the value of one NAME, or the content of --path; "-" is standard input',
+            ),
         ),
         completes="stack",
         examples={
@@ -89,6 +93,7 @@ COMMANDS = (
             "Store an env file that is not committed": (
                 "swarmpy stack env set --path api/.env --env-file api.env shop"
             ),
+            "Store a secret's file": "swarmpy stack env set --path db/password.txt --value-file pw.txt shop",
         },
     ),
     Command(

@@ -385,7 +385,9 @@ def _settle(now: int, state: ClusterState, _command: c.SettleBuilds) -> Admitted
 
 COMMANDS = (
     Declaration(c.FollowStack, _follow, feature=_features_of_follow),
-    Declaration(c.ChangeVariables, _change_variables, feature=STORED_ENV, audit="stack variables changed"),
+    Declaration(
+        c.ChangeVariables, _change_variables, feature=variables.features_of, audit="stack variables changed"
+    ),
     Declaration(c.UnfollowStack, _unfollow),
     Declaration(c.RequestPoll, _request_poll, audit=ROUTINE),
     Declaration(c.RecordPoll, _record_poll, audit=ROUTINE),

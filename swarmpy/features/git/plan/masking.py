@@ -45,7 +45,7 @@ class Mask:
     ) -> Mask:
         """Return the mask for a stack, with the names that are known before its commit is loaded."""
         entries = variables.entries(settings, previews=bool(follow.parent))
-        secrets = [value for _, name, value in entries if not is_harmless(name, value)]
+        secrets = [value for _, name, value in entries if not name or not is_harmless(name, value)]
         mask = cls(
             [*secrets, repository.token],
             ["swarmpy", follow.id, follow.parent, follow.branch, *settings.files],

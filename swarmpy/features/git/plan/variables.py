@@ -46,9 +46,12 @@ def _store(
 
 
 def entries(settings: FollowSettings, *, previews: bool) -> list[tuple[str, str, str]]:
-    """Return the path, name and value of all that is stored. The variables themselves have the path ""."""
+    """Return the path, name and value of all that is stored. The variables themselves have the path "", and
+    a secret's file has the name "".
+    """
     values, env = stored(settings, previews=previews)
     files = {"": values, **env.files}
+    files |= {path: {"": data.decode(errors="replace")} for path, data in env.secret_files.items()}
     return sorted((path, name, value) for path, file in files.items() for name, value in file.items())
 
 
@@ -93,6 +96,9 @@ def running(state: ClusterState, follows: Iterable[Follow]) -> dict[str, dict[st
 def changed(settings: FollowSettings, change: ChangeVariables) -> FollowSettings:
     """Return the settings after `stack env set` or `unset`. Raises ClusterError."""
     values, env = stored(settings, previews=change.previews)
+    if change.content or _checked_path(change.path) in env.secret_files:
+        env = replace(env, secret_files=_changed_secret_files(env, change))
+        return _store(settings, values, env, previews=change.previews)
     _check_place(settings, change)
     if path := _place(settings, change):
         env = replace(env, files=_changed_files(env.files, path, change))
@@ -107,6 +113,26 @@ def changed(settings: FollowSettings, change: ChangeVariables) -> FollowSettings
         removed=tuple(sorted({*env.removed, *change.remove} - new.keys())),
     )
     return _store(settings, new, env, previews=change.previews)
+
+
+def features_of(change: ChangeVariables) -> list[levels.FeatureGate]:
+    """Return the features that a change uses."""
+    return [levels.SECRET_FILES if change.content else levels.STORED_ENV]
+
+
+def _changed_secret_files(env: EnvSettings, change: ChangeVariables) -> dict[str, bytes]:
+    path = _checked_path(change.path)
+    if not path:
+        raise InvalidArgument("a secret's file needs its --path from the repository's root")
+    is_whole = bool(change.content) != change.remove_file
+    if path in env.files or change.values or change.remove or change.confirm or not is_whole:
+        unset = command_line("unset", change.stack, "--path", path, previews=change.previews)
+        raise InvalidArgument(
+            f"{path[:100]} is stored either as variables or as a secret's file: to switch, run `{unset}`"
+        )
+    if change.content:
+        return env.secret_files | {path: change.content}
+    return {other: data for other, data in env.secret_files.items() if other != path}
 
 
 def _place(settings: FollowSettings, change: ChangeVariables) -> str:
@@ -216,7 +242,7 @@ def replaced(state: ClusterState, stack: str, settings: FollowSettings, *, previ
         if is_new and set(in_use.get(name, {}).values()) <= {value, before.get(name)}:
             confirmed.add(name)
     removed = tuple(name for name in env.removed if name not in values)
-    env = EnvSettings(files=env.files, confirmed=tuple(sorted(confirmed)), removed=removed)
+    env = replace(env, reads_dotenv=None, confirmed=tuple(sorted(confirmed)), removed=removed)
     return _store(settings, values, env, previews=previews)
 
 

@@ -127,6 +127,20 @@ class ServiceBinds:
             self._old_constraints(), self._state.nodes[node_id]
         )
 
+    def must_do_without(self, mount: Mount) -> bool:
+        """Return whether a node lacks a file that is optional. Tasks that can keep it are not restarted.
+
+        Compose leaves a directory where it missed the file.
+        """
+        lacking = {key for key in self.nodes - self._unchecked(mount) if not self._is_file(key, mount)}
+        if self._mounted_before(mount):
+            running = {task.node_id for task in self._tasks if task.status.state == TaskState.RUNNING}
+            return bool(lacking & running if running else lacking)
+        return bool(lacking or (self.old and self._unchecked(mount)))
+
+    def _is_file(self, node_id: str, mount: Mount) -> bool:
+        return self._known(node_id, mount).kind == "file"
+
     def place(self) -> Placement:
         """Decide where the service runs. Raises StackError if it can run nowhere, or not safely."""
         for mount in self.spec.task_template.container.mounts:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field, replace
+from typing import Any
 
 from swarmpy.features.stacks.plan.deploy.bind_placement import (
     Placement,
@@ -22,6 +23,8 @@ from swarmpy.model.specs import Mount, ServiceSpec, compact_json, parse_spec, se
 from swarmpy.model.streams.bind_sources import Source
 from swarmpy.plan import levels
 from swarmpy.state.cluster_state import ClusterState
+
+_TIME_ZONE_FILES = ("/etc/localtime", "/etc/timezone", "/etc/TZ")
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,7 +65,7 @@ def resolve(state: ClusterState, stack: Stack, survey: Survey) -> Resolution:
     for service in sorted(services, key=ServiceBinds.precedence):
         name = service.spec.name
         spec = parse_spec(texts[name])
-        notes = []
+        notes = list(_leave_out_time_zones(service, spec)) if stack.name in state.follows else []
         for mount, bind in _deliverable(stack, service.spec):
             if _needs_shipping(state, stack.name, service, mount, bind):
                 service.mounts.remove(mount)
@@ -80,6 +83,19 @@ def resolve(state: ClusterState, stack: Stack, survey: Survey) -> Resolution:
     specs = tuple((texts[service_view(text).name], auth) for text, auth in stack.services)
     resolved = replace(stack, services=specs, files=(*stack.files, *delivery.files.values()))
     return Resolution(resolved, tuple(directories), placements)
+
+
+def _leave_out_time_zones(service: ServiceBinds, spec: dict[str, Any]) -> Iterator[str]:
+    """Remove the mounts of time zone files that nodes lack, and yield a note for each.
+
+    Debian 13 has no /etc/timezone. Compose starts such a service all the same.
+    """
+    container = spec["TaskTemplate"]["ContainerSpec"]
+    for mount in [one for one in service.mounts if one.source in _TIME_ZONE_FILES]:
+        if service.must_do_without(mount):
+            service.mounts.remove(mount)
+            container["Mounts"] = [one for one in container["Mounts"] if one["Target"] != mount.target]
+            yield f"{mount.source} is not mounted, because not all nodes have it: set the variable TZ instead"
 
 
 def ship(stack: Stack, wanted: Callable[[ServiceSpec, Mount], bool]) -> Stack:

@@ -245,12 +245,17 @@ def _route_ports(
 ) -> Iterator[_Setting]:
     if not keys.route_port:
         return
+    from swarmpy.model.labels.routes import NOT_HTTP
+
     old_routes = old.view.routes if old else ()
     before = {route.address: route for route in old_routes if not route.redirect}
     tasks = list(draft.state.tasks_of(old.id)) if old else []
     running = any(task.status.state == TaskState.RUNNING for task in tasks)
     for route in view.routes:
         if route.port or route.redirect:
+            continue
+        is_in_use = route.address in before and before[route.address].port == keys.route_port
+        if keys.route_port in NOT_HTTP and not is_in_use:
             continue
         title = f"port {keys.route_port} for route {route.address}"
         obstacle = ""
