@@ -30,7 +30,7 @@ def route(node: Node, path: str, context: Context) -> Any:
     """
     value = readers.short_or_long(readers.string, _options)(node, path, context)
     for key in routes.REPEATABLE:
-        if isinstance(node.value, dict) and key in node.value and value.get(key, []) == []:
+        if key != "deny" and isinstance(node.value, dict) and key in node.value and value.get(key, []) == []:
             raise ComposeError(
                 node.where, f"{path}.{key} is empty, which would admit everyone: fill or remove it"
             )

@@ -127,6 +127,7 @@ PLACEHOLDERS = FeatureGate("volumes that start with a project's placeholder file
 EJECTION = FeatureGate("the settings and records of ejected tasks", 5)
 REPAIR_PAUSES = FeatureGate("pauses of repairs", 6)
 SECRET_FILES = FeatureGate("stored files of secrets", 6)
+ROUTE_LIMITS = FeatureGate("routes with max-requests or deny", 6)
 
 LABEL_FEATURES = {
     ROUTES_LABEL: ROUTES,
@@ -175,12 +176,14 @@ def used_by_routes(spec: ServiceSpec) -> list[FeatureGate]:
     """Return the features that a service's routes use, beyond ROUTES."""
     if not spec.routes:
         return []
-    from swarmpy.model.labels.older_routes import new_options, option_names
+    from swarmpy.model.labels.older_routes import LIMITS, new_options, option_names
 
     names = new_options(spec.labels[ROUTES_LABEL])
     used = [FeatureGate(f"routes with {name}", ROUTE_OPTIONS.level) for name in names]
     if "eject" in option_names(spec.labels[ROUTES_LABEL]):
         used.append(FeatureGate("routes with eject", EJECTION.level))
+    if option_names(spec.labels[ROUTES_LABEL]).intersection(LIMITS):
+        used.append(ROUTE_LIMITS)
     return used
 
 

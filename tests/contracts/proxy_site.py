@@ -82,6 +82,7 @@ class Site:
         self.namespace = namespace
         self.entered, self.release = asyncio.Event(), asyncio.Event()
         """A request for /slow has reached its task, and may finish."""
+        self.slow_requests = 0
         self.faults: dict[int, str] = {}
         """By port, the path whose behaviour a task has for every request."""
         self.fatal: list[str] = []
@@ -147,14 +148,18 @@ class Site:
         if self.faults.get(port, request.path) == "/error":
             return web.Response(status=500)
         if self.faults.get(port, request.path) == "/slow":
+            self.slow_requests += 1
             self.entered.set()
             await self.release.wait()
         seen = {key.lower(): ",".join(request.headers.getall(key)) for key in request.headers}
         task = next((name for name, number in TASKS.items() if number == port), DEAD)
         seen["peer-port"] = request.transport.get_extra_info("peername")[1]
-        return web.json_response(
+        response = web.json_response(
             {**seen, "task": task, "path": request.raw_path, "size": len(await request.content.read())}
         )
+        if "close" in request.query:
+            response.force_close()
+        return response
 
     async def start_curl(self, url: str, *options: str, to: str = "127.0.0.1") -> asyncio.subprocess.Process:
         return await asyncio.create_subprocess_exec(

@@ -5,6 +5,7 @@ import os
 import shutil
 import subprocess
 import tempfile
+from dataclasses import replace
 from pathlib import Path
 
 import aiohttp
@@ -121,3 +122,41 @@ AT_ONCE = f"{A},hold-timeout=0"
 async def outcomes(site, task: str) -> tuple[int, int, int]:
     total = (await site.proxy.task_counters())[task].total
     return total.requests, total.errors, total.unanswered
+
+
+TIMEOUT = 8
+OTHER = {"b.test": "t3"}
+"""Adding this route takes a reload."""
+versions = pytest.mark.parametrize("version", ["--http1.1", "--http2"])
+
+
+async def logged(site):
+    entries = [entry async for entry in site.proxy.access_log(follow=False)]
+    return [(entry.path, entry.status, entry.task_id, entry.reason) for entry in entries]
+
+
+async def until_logged(site, count):
+    """HAProxy logs a request after it has sent the response."""
+    async with asyncio.timeout(TIMEOUT):
+        while len(entries := await logged(site)) < count:
+            await asyncio.sleep(0.02)
+    return entries
+
+
+async def until_open(site, count):
+    """Wait until the current worker has so many requests to routes."""
+    async with asyncio.timeout(TIMEOUT):
+        while True:
+            lines = await runtime.ask_worker(site.process.socket, (await site.workers())[0], ["show sess"])
+            if sum(" be=web:" in line for line in lines) >= count:
+                return
+            await asyncio.sleep(0.02)
+
+
+async def hold(site, routes, seconds=60):
+    """Apply `routes` with a hold on the first."""
+    plain = config(routes)
+    first = replace(plain.backends[0], held_until=asyncio.get_running_loop().time() + seconds)
+    held = replace(plain, backends=(first, *plain.backends[1:]))
+    await site.proxy.apply(getattr(site, "namespace", ""), held)
+    return first.name

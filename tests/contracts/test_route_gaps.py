@@ -6,50 +6,33 @@ import contextlib
 import socket
 import ssl
 import time
-from dataclasses import replace
 
 import aiohttp
 import pytest
 
-from swarmpy.features.routes.adapter.proxy import runtime
 from swarmpy.model.routes import Certificates
 from swarmpy.model.streams.access_log import HELD_TOO_LONG, NO_TASK
-from tests.contracts.proxy_site import DEAD, REMOTE, REMOTE_ADDRESS, Reply, config, self_signed
-from tests.contracts.route_sites import AT_ONCE, A, both, outcomes, root, site
+from tests.contracts.proxy_site import DEAD, REMOTE, REMOTE_ADDRESS, Reply, self_signed
+from tests.contracts.route_sites import (
+    AT_ONCE,
+    OTHER,
+    TIMEOUT,
+    A,
+    both,
+    hold,
+    outcomes,
+    root,
+    site,
+    until_logged,
+    until_open,
+    versions,
+)
 
 __all__ = ["site"]
-
-TIMEOUT = 8
-OTHER = {"b.test": "t3"}
-"""Adding this route takes a reload."""
-versions = pytest.mark.parametrize("version", ["--http1.1", "--http2"])
 
 
 def certificates():
     return Certificates({"a.test": self_signed("a.test")})
-
-
-async def logged(site):
-    entries = [entry async for entry in site.proxy.access_log(follow=False)]
-    return [(entry.path, entry.status, entry.task_id, entry.reason) for entry in entries]
-
-
-async def until_logged(site, count):
-    """HAProxy logs a request after it has sent the response."""
-    async with asyncio.timeout(TIMEOUT):
-        while len(entries := await logged(site)) < count:
-            await asyncio.sleep(0.02)
-    return entries
-
-
-async def until_open(site, count):
-    """Wait until the current worker has so many requests to routes."""
-    async with asyncio.timeout(TIMEOUT):
-        while True:
-            lines = await runtime.ask_worker(site.process.socket, (await site.workers())[0], ["show sess"])
-            if sum(" be=web:" in line for line in lines) >= count:
-                return
-            await asyncio.sleep(0.02)
 
 
 async def until_ended(site, task, routes, **options):
@@ -253,15 +236,6 @@ async def test_after_a_burst_the_proxy_closes_idle_connections_before_the_task_d
 
 
 # ---------------------------------------------------------------- gaps behind a route
-
-
-async def hold(site, routes, seconds=60):
-    """Apply `routes` with a hold on the first."""
-    plain = config(routes)
-    first = replace(plain.backends[0], held_until=asyncio.get_running_loop().time() + seconds)
-    held = replace(plain, backends=(first, *plain.backends[1:]))
-    await site.proxy.apply(getattr(site, "namespace", ""), held)
-    return first.name
 
 
 @both

@@ -95,11 +95,15 @@ def _expected_answers(
 def _labels_for(node: Node | None, spec: ServiceSpec) -> dict[str, str]:
     """Return a service's labels as the node can read them, so that it still waits for the routes' ports."""
     level = levels.node_level(node.description) if node else levels.FEATURE_LEVEL
-    if level >= levels.EJECTION.level or all(level >= used.level for used in levels.used_by_routes(spec)):
+    if level >= levels.FEATURE_LEVEL or all(level >= used.level for used in levels.used_by_routes(spec)):
         return spec.labels
-    from swarmpy.model.labels.older_routes import label_without_eject, older_label
+    from swarmpy.model.labels.older_routes import label_without_eject, label_without_limits, older_label
 
-    render = older_label if level < levels.ROUTE_OPTIONS.level else label_without_eject
+    render = label_without_limits
+    if level < levels.ROUTE_OPTIONS.level:
+        render = older_label
+    elif level < levels.EJECTION.level:
+        render = label_without_eject
     return spec.labels | {ROUTES_LABEL: render(spec.routes)}
 
 

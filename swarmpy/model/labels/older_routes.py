@@ -9,6 +9,8 @@ from swarmpy.model.labels.routes import ANY_HOST, Route, format_routes, parse
 
 NEW_OPTIONS = ("health", "hold-timeout", "compress", "hsts", "rate-limit")
 """The options that 0.4.0 added."""
+LIMITS = ("max-requests", "deny")
+"""The options that 0.7.0 added."""
 HTTPS, CATCH_ALL = "protocol=https", f"the host {ANY_HOST}"
 ESSENTIAL = (HTTPS, CATCH_ALL, "rate-limit")
 """What a route is broken or unprotected without."""
@@ -20,9 +22,14 @@ def option_names(text: str) -> set[str]:
     return {field.partition("=")[0].strip() for field in re.split(r"[,;\n]", text) if "=" in field}
 
 
+def label_without_limits(routes: Iterable[Route]) -> str:
+    """Return the label's value for a node with 0.6.0."""
+    return format_routes(route._replace(max_requests=0, deny=()) for route in routes)
+
+
 def label_without_eject(routes: Iterable[Route]) -> str:
     """Return the label's value for a node with 0.4.0 or 0.5.0."""
-    return format_routes(route._replace(eject=True) for route in routes)
+    return label_without_limits(route._replace(eject=True) for route in routes)
 
 
 def new_options(text: str) -> list[str]:

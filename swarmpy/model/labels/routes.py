@@ -21,6 +21,9 @@ MAX_ROUTES = 100
 """Routes per service."""
 MAX_LIST = 100
 """Values of an option that can be repeated."""
+MAX_REQUESTS = 10_000
+NONE = "none"
+"""The value that takes back `max-requests`, or the `deny` options before it."""
 DEFAULT_IDLE_TIMEOUT, MAX_IDLE_TIMEOUT = 300, 24 * 3600
 DEFAULT_HOLD_TIMEOUT, MAX_HOLD_TIMEOUT = 30, 300
 ANY_HOST = "*"
@@ -79,6 +82,10 @@ class Route(NamedTuple):
     """The requests that one client may send to each node, and in how many seconds."""
     eject: bool = True
     """Whether a task that fails while its siblings work stops getting requests, and may be replaced."""
+    max_requests: int = 0
+    """The requests that each node may have in progress with one task, or 0 for any number."""
+    deny: tuple[str, ...] = ()
+    """The client networks (CIDR) that are refused, even if `allow` includes them."""
 
     @property
     def needs_tasks(self) -> bool:
@@ -257,6 +264,16 @@ def _rate_limit(text: str) -> tuple[int, int]:
     return int(match[1]), _PERIODS[match[2]]
 
 
+def _max_requests(text: str) -> int:
+    if text == NONE:
+        return 0
+    if not re.fullmatch(r"[1-9][0-9]{0,4}", text) or int(text) > MAX_REQUESTS:
+        raise ValueError(
+            f"{_quoted(text)} is not valid: use a number from 1 to {MAX_REQUESTS}, or {NONE} for no limit"
+        )
+    return int(text)
+
+
 def _user(text: str) -> str:
     if not re.fullmatch(rf"[A-Za-z0-9._@-]{{1,64}}:(?:{_PASSWORD_HASH})", text):
         raise ValueError(
@@ -286,9 +303,13 @@ _OPTIONS: dict[str, Callable[[str], Any]] = {
     "hsts": _hsts,
     "rate-limit": _rate_limit,
     "eject": _switch,
+    "max-requests": _max_requests,
+    "deny": lambda text: text if text == NONE else _network(text),
 }
 OPTIONS = tuple(_OPTIONS)
-REPEATABLE = ("allow", "basic-auth")
+REPEATABLE = ("allow", "basic-auth", "deny")
+EDITABLE = ("maintenance", "max-requests", "deny")
+"""The options that, given without any other, change an existing route instead of replacing it."""
 
 
 def parse_route(text: str) -> Route:
@@ -318,7 +339,9 @@ def from_options(options: Iterable[tuple[str, str]]) -> Route:
         except ValueError as error:
             raise ValueError(str(error) if key in ("host", "path") else f"{key}: {error}") from None
         name = key.replace("-", "_")
-        if key in REPEATABLE:
+        if key == "deny" and value == NONE:
+            value = ()
+        elif key in REPEATABLE:
             value = (*values.get(name, ()), value)
             if len(value) > MAX_LIST:
                 raise ValueError(f"{key} is given more than {MAX_LIST} times: use fewer")
@@ -335,6 +358,21 @@ def from_options(options: Iterable[tuple[str, str]]) -> Route:
     if is_catch_all and route.tls in (AUTO, INTERNAL):
         raise ValueError("no certificate can be issued for the host *: use tls=off or tls=secret:NAME")
     return route
+
+
+def edit(route: Route, text: str) -> Route | None:
+    """Return `route` with the options in a valid `text`, or None unless it has some and all are EDITABLE.
+
+    `deny` adds to the route's list.
+    """
+    named = [(key, value) for key, value in split_options(text) if key not in ("host", "path")]
+    if not named or any(key not in EDITABLE for key, _ in named):
+        return None
+    given = parse_route(text)
+    if ("deny", NONE) not in named:
+        given = given._replace(deny=tuple(dict.fromkeys(route.deny + given.deny)))
+    fields = {key.replace("-", "_") for key, _ in named}
+    return route._replace(**{name: getattr(given, name) for name in fields})
 
 
 @lru_cache(maxsize=2048)

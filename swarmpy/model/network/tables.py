@@ -88,6 +88,8 @@ class ServiceEntry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
     """The addresses of the routes with `eject=false`."""
     stack: str = ""
     """The name of its stack, if it has one and the leader is from 0.5.0 on."""
+    limited_routes: str = ""
+    """The routes with all their options, if any has `max-requests` or `deny`."""
 
 
 class RouteSettings(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
@@ -228,9 +230,16 @@ def digest(table: NetworkTable) -> str:
     return hashlib.blake2b(codec.encode(table), digest_size=8).hexdigest()
 
 
+def before_limits(table: NetworkTable) -> NetworkTable:
+    """Return what a node with 0.6.0 keeps of `table`."""
+    replace = msgspec.structs.replace
+    return replace(table, services=tuple(replace(one, limited_routes="") for one in table.services))
+
+
 def before_ejection(table: NetworkTable) -> NetworkTable:
     """Return what a node with 0.5.0 keeps of `table`."""
     replace = msgspec.structs.replace
+    table = before_limits(table)
     return replace(table, services=tuple(replace(one, no_ejection=()) for one in table.services))
 
 
@@ -251,7 +260,7 @@ def before_full_routes(table: NetworkTable) -> NetworkTable:
         trusted_proxies=table.routing.trusted_proxies,
         proxy_protocol=table.routing.proxy_protocol,
     )
-    services = tuple(replace(one, full_routes="", no_ejection=()) for one in table.services)
+    services = tuple(replace(one, full_routes="") for one in before_ejection(table).services)
     return replace(before_versions(table), services=services, routing=routing, isolated=False)
 
 

@@ -33,11 +33,15 @@ class Override(StrictStruct, frozen=True, kw_only=True):
     """A manual change to a service of a followed stack that outlasts commits."""
 
     service: str
-    kind: Literal["maintenance", "stopped", "suspended"]
+    kind: Literal["maintenance", "stopped", "suspended", "max-requests", "deny"]
     route: str = ""
-    """The address of the route that shows the maintenance page."""
+    """The address of the route whose option `kind` is changed."""
     replicas: int = 0
     """The count that a stopped service has in its file."""
+    value: str = ""
+    """The route's `max-requests`, or one network that its `deny` has gained."""
+    declared: int = 0
+    """The `max-requests` that the route has in its file."""
 
 
 class PassedProbe(StrictStruct, frozen=True, kw_only=True):

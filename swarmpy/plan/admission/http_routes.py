@@ -121,6 +121,9 @@ def _check_older_proxies(state: ClusterState, spec: ServiceSpec) -> None:
     added = [name for name in new_options(spec.labels[LABEL]) if name in ESSENTIAL and name not in present]
     if added:
         _require_newer_proxies(state, f"routes with {added[0]} need")
+    denied = {network for route in old.view.routes for network in route.deny} if old else set()
+    if any(not denied.issuperset(route.deny) for route in spec.routes):
+        _require_newer_proxies(state, "routes with deny need", features.ROUTE_LIMITS)
 
 
 def _require_newer_proxies(
@@ -166,6 +169,9 @@ def warnings(state: ClusterState, old: Service | None, new: Service) -> Iterator
     names = new_options(new.view.labels[LABEL])
     if names and (older := _older_proxies(state)):
         yield f"these nodes cannot apply {' and '.join(names)} to routes until they are upgraded: {older}"
+    is_limited = any(route.max_requests for route in new.view.routes)
+    if is_limited and (older := _older_proxies(state, features.ROUTE_LIMITS)):
+        yield f"these nodes cannot apply max-requests to routes until they are upgraded: {older}"
     if old is None or not old.view.routes:
         level = features.ROUTES.level
         outdated = sorted(one.hostname for one in state.nodes if features.node_level(one.description) < level)

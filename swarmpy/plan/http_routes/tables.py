@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from msgspec.structs import replace
 
 from swarmpy.model.labels.older_routes import label_without_eject, older_label
-from swarmpy.model.labels.routes import Route
+from swarmpy.model.labels.routes import Route, format_routes
 from swarmpy.model.network.tables import Endpoint, NetworkTable, RouteSettings, ServiceEntry
 from swarmpy.model.objects import Service, Task
 from swarmpy.model.specs import endpoint_view, service_view
@@ -34,6 +34,8 @@ def with_routes(state: ClusterState, table: NetworkTable) -> NetworkTable:
         entries[key] = replace(
             entry, routes=older, full_routes="" if full == older else full, no_ejection=no_ejection
         )
+        if any(route.max_requests or route.deny for route in own):
+            entries[key] = replace(entries[key], limited_routes=format_routes(own))
     draining = (one.id for one in state.nodes if is_draining(one))
     return replace(
         table,

@@ -21,13 +21,14 @@ from swarmpy.model.network.tables import (
     NetworkTable,
     before_ejection,
     before_full_routes,
+    before_limits,
     before_routes,
     before_versions,
     digest,
 )
 from swarmpy.model.objects import Node
 from swarmpy.plan.allocator import ports as published
-from swarmpy.plan.levels import EJECTION, PAGE_VERSIONS, ROUTE_OPTIONS, ROUTES, node_level
+from swarmpy.plan.levels import EJECTION, PAGE_VERSIONS, ROUTE_LIMITS, ROUTE_OPTIONS, ROUTES, node_level
 from swarmpy.plan.network import host_conflicts, tables
 from swarmpy.state.cluster_state import ClusterState
 
@@ -255,6 +256,7 @@ def _check_stale_tables(data: DiagnosticInput) -> Iterable[Finding]:
                 (before_full_routes, ROUTE_OPTIONS),
                 (before_versions, PAGE_VERSIONS),
                 (before_ejection, EJECTION),
+                (before_limits, ROUTE_LIMITS),
             )
             for item in data.leader_tables[network_id]
         }

@@ -43,6 +43,30 @@ def test_switching_maintenance_keeps_the_routes_other_options():
     assert add("a.test/x;b.test,maintenance=true") == "a.test/x; b.test,maintenance=true"
 
 
+def test_max_requests_and_deny_edit_a_route_and_can_be_taken_back():
+    before = f"a.test/x,port=81,basic-auth=ann:$6$salt${'x' * 86}"
+    spec = build_spec(parsed(create_flags(), "--route", before, "i"))
+
+    def add(*options):
+        flags = [word for one in options for word in ("--route-add", f"a.test/x,{one}")]
+        apply_update_flags(spec, parsed(update_flags(), *flags))
+        return spec["Labels"][LABEL].removeprefix(before)
+
+    assert add("max-requests=4") == ",max-requests=4"
+    assert add("deny=192.0.2.7", "max-requests=2") == ",max-requests=2,deny=192.0.2.7/32"
+    assert add("deny=::1,deny=192.0.2.7") == ",max-requests=2,deny=192.0.2.7/32,deny=::1/128"
+    assert add("deny=none,deny=::1") == ",max-requests=2,deny=::1/128"
+    assert add("max-requests=none,deny=none") == ""
+    with pytest.raises(CommandError, match="more than 100 networks"):
+        add(*(f"deny=192.0.2.{n}" for n in range(101)))
+
+
+@pytest.mark.parametrize("option", ["max-requests=0", "max-requests=10001", "max-requests=", "deny=a.test"])
+def test_a_bad_limit_is_refused(option, capsys):
+    assert main(["service", "update", "--route-add", f"a.test,{option}", "web"])
+    assert f"{option.partition('=')[0]}: " in capsys.readouterr().err
+
+
 def test_other_update_flags_do_not_choose_an_order():
     spec = build_spec(parsed(create_flags(), "--route", "a.test", "--update-delay", "1s", "i"))
     apply_update_flags(spec, parsed(update_flags(), "--rollback-parallelism", "2"))

@@ -296,3 +296,43 @@ def test_a_failed_or_removed_migration_is_not_repeated_but_a_crashed_server_retu
     h.roll_back(1)
     assert h.images("s_server") == {"app:1"}
     assert h.migrations == ["migrate:1", "migrate:2-crash", "migrate:3-crash"]
+
+
+def limited(version, options=""):
+    return (member("web", f"app:{version}", labels={ROUTES_LABEL: ROUTE + options}),)
+
+
+def limits(cluster):
+    (route,) = cluster.state.service_named("s_web").view.routes
+    return route.max_requests, route.deny
+
+
+def test_max_requests_and_deny_outlast_commits_and_rollbacks_until_they_are_taken_back():
+    cluster = Followed(level=6)
+    cluster.push(*limited(1))
+    assert not cluster.edit("web", labels={ROUTES_LABEL: f"{ROUTE},max-requests=4,deny=192.0.2.7"})
+    for version in (2, 3):
+        log = cluster.push(*limited(version))
+        assert limits(cluster) == (4, ("192.0.2.7/32",))
+        assert "--route-add shop.test,max-requests=none s_web' ends it" in log
+        assert "reverts" not in log
+    cluster.roll_back()
+    assert cluster.state.service_named("s_web").view.task_template.container.image == "app:2"
+    assert limits(cluster) == (4, ("192.0.2.7/32",))
+    assert not cluster.edit("web", labels={ROUTES_LABEL: f"{ROUTE},max-requests=2"})
+    cluster.push(*limited(4))
+    assert limits(cluster) == (2, ())
+    assert not cluster.edit("web", labels={ROUTES_LABEL: ROUTE})
+    cluster.push(*limited(5))
+    assert (limits(cluster), overrides.active(cluster.state, "s")) == ((0, ()), ())
+
+
+def test_a_commit_replaces_a_manual_max_requests_and_adds_to_a_manual_deny():
+    cluster = Followed(level=6)
+    cluster.push(*limited(1, ",max-requests=8"))
+    cluster.edit("web", labels={ROUTES_LABEL: f"{ROUTE},deny=192.0.2.7"})
+    cluster.push(*limited(2, ",max-requests=8"))
+    assert limits(cluster) == (0, ("192.0.2.7/32",))
+    log = cluster.push(*limited(3, ",max-requests=9,deny=192.0.2.8"))
+    assert "replaces a manual change (shop.test with max-requests=none)" in log
+    assert limits(cluster) == (9, ("192.0.2.8/32", "192.0.2.7/32"))

@@ -12,7 +12,7 @@ from swarmpy.model.errors import ClusterError
 from swarmpy.model.labels.routes import LABEL, Route, Settings
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.network.host_usage import HostPort, HostUsage
-from swarmpy.model.network.tables import before_full_routes
+from swarmpy.model.network.tables import before_full_routes, before_limits
 from swarmpy.model.specs import service_view
 from swarmpy.model.specs.defaults import service_with_defaults
 from swarmpy.plan.admission.admit import admit
@@ -185,6 +185,29 @@ def test_a_node_with_0_3_gets_routes_without_the_options_that_it_cannot_read():
     sent = {one.node_id: build_assignment(one, web, cluster.state) for one in cluster.tasks()}
     assert sent["node-a"].service_labels[LABEL] == full
     assert sent["node-old"].service_labels[LABEL] == "a.test,port=80"
+
+
+def test_a_node_with_0_6_gets_routes_without_max_requests_and_prevents_deny():
+    cluster = Cluster(make_node("a", feature_level=6), make_node("old", feature_level=5))
+    older = "a.test,port=80,eject=false"
+    warnings = cluster.deploy("web", f"{older},max-requests=4", 2)
+    assert "cannot apply max-requests to routes until they are upgraded: old" in warnings
+    assert cluster.state.cluster.feature_level == 6
+    for table, limit in ((cluster.table(), 4), (before_limits(cluster.table()), 0)):
+        assert [one.route.max_requests for one in proxy_config(table, None).backends] == [limit]
+    web = cluster.state.services["web"]
+    sent = {one.node_id: build_assignment(one, web, cluster.state) for one in cluster.tasks()}
+    assert sent["node-old"].service_labels[LABEL] == older
+    with pytest.raises(ClusterError, match=r"deny need swarmpy 0\.7\.0 or later on every node: upgrade old"):
+        cluster.deploy("web", f"{older},deny=192.0.2.7")
+
+
+def test_changing_a_routes_limits_replaces_no_task():
+    cluster = Cluster(make_node("a", feature_level=6))
+    cluster.deploy("web", "a.test,port=80", 2)
+    before = {(task.id, task.desired) for task in cluster.tasks()}
+    cluster.deploy("web", "a.test,port=80,max-requests=4,deny=192.0.2.7", 2)
+    assert {(task.id, task.desired) for task in cluster.tasks()} == before
 
 
 def test_new_options_need_upgraded_managers():

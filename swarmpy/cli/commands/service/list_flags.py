@@ -181,7 +181,8 @@ LIST_FLAGS: tuple[tuple[str, FlagType, str, str, str, str, FlagType], ...] = (
         ROUTES,
         "",
         "Serve HOST[/PATH][,OPTION=VALUE...] over HTTPS on every node (swarmpy extension)",
-        "Add or replace a route, HOST[/PATH][,OPTION=VALUE...] (swarmpy extension)",
+        "Add or replace a route, HOST[/PATH][,OPTION=VALUE...]; maintenance, max-requests or deny alone "
+        "edits one (swarmpy extension)",
         "Remove a route by its HOST[/PATH] (swarmpy extension)",
         ROUTES,
     ),

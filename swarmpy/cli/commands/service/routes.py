@@ -37,23 +37,22 @@ def apply_route_flags(spec: dict[str, Any], parsed: ParsedArgs) -> None:
         if current.pop(address, None) is None:
             raise CommandError(f"--route-rm: {address} is not a route of the service; it has: {present}")
     texts = [*parsed.get_list("route"), *parsed.get_list("route-add")]
-    added = [_added_route(text, current) for text in texts]
-    for address in (route.address for route in added):
-        current.pop(address, None)
+    added: list[Route] = []
+    for text in texts:
+        route = routes.parse_route(text)
+        if route.address in current and (edited := routes.edit(current[route.address], text)):
+            if len(edited.deny) > routes.MAX_LIST:
+                raise CommandError(
+                    f"--route-add: {route.address} would deny more than {routes.MAX_LIST} networks: "
+                    "begin with deny=none, and give fewer, larger ones"
+                )
+            current[route.address] = edited
+        else:
+            current.pop(route.address, None)
+            added.append(route)
     labels[routes.LABEL] = routes.format_routes([*current.values(), *added])
     if not labels[routes.LABEL]:
         del labels[routes.LABEL]
-
-
-def _added_route(text: str, current: dict[str, Route]) -> Route:
-    """Return the route to store. Switching only `maintenance` keeps the port, certificate and passwords."""
-    from swarmpy.model.labels import routes
-
-    route = routes.parse_route(text)
-    named = {key for key, _ in routes.split_options(text)} - {"host", "path"}
-    if named == {"maintenance"} and route.address in current:
-        return current[route.address]._replace(maintenance=route.maintenance)
-    return route
 
 
 def _setting(name: str, metavar: str, help_text: str) -> Flag:

@@ -36,6 +36,8 @@ def apply(project: compose.Project, options: LoadOptions) -> None:
             text = f"the stack's stored routes override services.{key}.{file_routes.KEY}"
             if any(route.allow or route.basic_auth for route in written[key] if route not in wanted):
                 text += ", including its `allow` and `basic-auth`"
+            elif any(route.deny for route in written[key] if route not in wanted):
+                text += ", including its `deny`"
             project.warnings.append(message(service.at(file_routes.KEY), text))
         _set_routes(service, wanted)
 

@@ -39,6 +39,10 @@ def route_status(now: int, state: ClusterState, service: Service, route: Route) 
     parts = [_answer(state, service, route)]
     if route.allow:
         parts.append(f"clients outside {', '.join(route.allow)} get 403")
+    if route.deny:
+        parts.append(f"clients in {', '.join(route.deny)} get 403")
+    if route.max_requests:
+        parts.append(f"each node limits a task's requests in progress to {route.max_requests}")
     if route.basic_auth:
         parts.append("it asks for a password")
     return "; ".join([*parts, *_certificate(now, state, service, route)])

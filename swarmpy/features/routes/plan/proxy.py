@@ -42,7 +42,7 @@ def proxy_config(
     backends = (
         backend(service, route._replace(eject=route.address not in service.no_ejection))
         for service in table.services
-        if (text := service.full_routes or service.routes)
+        if (text := service.limited_routes or service.full_routes or service.routes)
         for route in routes_of({LABEL: text})
     )
     settings = Settings(*(getattr(table.routing, field) for field in Settings._fields))

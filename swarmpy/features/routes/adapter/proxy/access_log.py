@@ -16,7 +16,9 @@ _LINE = re.compile(
 _UNANSWERED = "the task ended the connection without an answer"
 _IDLE = "the task sent nothing for the route's idle-timeout"
 _LEFT = "the client left"
+_BUSY = "the tasks had the route's max-requests in progress for too long"
 _REASONS = {
+    "max-requests": _BUSY,
     "hold-timeout": HELD_TOO_LONG,
     "hold-limit": "no task was ready, and too many requests were waiting already",
     "hops": "the tasks kept refusing connections",
@@ -38,6 +40,7 @@ _REFUSALS = {
 }
 """By the status with which the proxy answered before it chose a task."""
 _STATES = {
+    "sQ": _BUSY,
     "SC": NO_TASK,
     "sC": "the task did not accept the connection in time",
     "SH": _UNANSWERED,

@@ -5,6 +5,9 @@ wait where they are: after a task has refused them, and in a worker that a reloa
 the same backend of the current worker, where they skip the options and wait again.
 
 A backend with tasks holds its requests until its time in HOLDS_FILE, for a service behind the route.
+
+With `max-requests`, requests wait in HAProxy's queue. Two kinds wait in requests.lua for a free slot instead:
+held ones, which may wait longer, and uploads, whose clients could leave the queue unnoticed.
 """
 
 from __future__ import annotations
@@ -30,9 +33,15 @@ MAX_AWAITED_BODY = 16_384
 """Bytes. A larger body is passed on as it arrives."""
 MAX_RATED_CLIENTS = 100_000
 """Clients whose request rate a route remembers. Each takes about 200 bytes."""
+QUEUE_TIMEOUT = 2
+"""Seconds for which a request waits for a task that has `max-requests` in progress."""
+RETRY_AFTER = 5
+RESUME_SLOTS = 1_000_000_000
 _SECURE = "{ var(txn.scheme) -m str https }"
-_VACANT = "{ be_conn_free ge 0 }"
-"""The backend has no task. Tasks have no limit on connections, which makes this -1, and RESUME has one."""
+_VACANT = f"{{ be_conn_free ge {RESUME_SLOTS // 2} }}"
+"""The backend has no task. Only then do the slots of RESUME count, which are far more than all tasks have."""
+_FULL = ("{ be_conn_free eq 0 }", "{ queue gt 0 }")
+"""With `max-requests`, either means that a request may have to wait."""
 _PROTOCOLS = {"http": "", "h2c": " proto h2", "https": " ssl verify none sni var(txn.host)"}
 _COMPRESSED_TYPES = (
     "text/html text/plain text/css text/csv text/javascript text/xml image/svg+xml application/javascript"
@@ -66,7 +75,9 @@ def server_arguments(backend: Backend, server: Server) -> str:
     """Return what follows a server's name, in the file and in `add server`."""
     check = f" {_PASSIVE_CHECK}" if is_checked(backend.route) else ""
     protocol = _PROTOCOLS[backend.route.protocol]
-    return f"{word(server.address)}:{server.port:d} {_CONNECTION_POOL}{check}{protocol}"
+    slots = backend.route.max_requests
+    limit = f" minconn {slots:d} maxconn {slots:d}" if slots else ""  # `add server` may leave minconn at 0
+    return f"{word(server.address)}:{server.port:d} {_CONNECTION_POOL}{check}{protocol}{limit}"
 
 
 def weight(backend: Backend, server: Server) -> int:
@@ -89,22 +100,29 @@ def render(backend: Backend, settings: Settings, directory: str) -> Iterator[str
             yield f" user {word(user)} password '{word(password)}'"
     resumed = "{ var(txn.hops) -m found }"
     held = f"{{ be_name,map_str_int({directory}/{HOLDS_FILE}),sub(txn.start) -m int gt 0 }}"
+    waits = [_VACANT, held] if route.hold_timeout else []
+    if route.max_requests:
+        waits += _FULL
     for pool, servers in backend.pools_with_standby.items():
         yield f"backend {pool}"
         yield f" description {word(route.address)} {word(route.protocol)}"
         yield f" timeout server {route.idle_timeout:d}s"
         yield f" timeout tunnel {max(route.idle_timeout, MIN_TUNNEL_TIMEOUT):d}s"
+        if route.max_requests:
+            yield from _queue(route)
         if route.hold_timeout:
-            yield from with_lua(_hold(route, f" if {resumed} {_VACANT} or {resumed} {held}"))
+            yield from with_lua(_hold(route, " if " + " or ".join(f"{resumed} {one}" for one in waits)))
         yield f" http-request allow if {resumed}"
         yield from _restrictions(backend, settings, has_table=pool == name)
         yield _await_small_body(route)
         yield from _rewrites(backend)
         if backend.canary and pool != name:
             yield from _canary_headers(backend, backend.canary.version)
+        if waits:
+            yield f" http-request allow unless {' or '.join(waits)}"
+            yield from with_lua(_hold(route))
         if route.hold_timeout:
-            yield f" http-request allow unless {_VACANT} or {held}"
-            yield from with_lua([*_hold(route), *_resume_server(route, directory)])
+            yield from with_lua(_resume_server(route, directory))
         yield from with_lua(_unanswered(route))
         yield " use-server %[var(txn.server)] if { var(txn.server) -m found }"
         for server in servers:
@@ -119,6 +137,9 @@ def _restrictions(backend: Backend, settings: Settings, *, has_table: bool) -> I
     if route.allow:
         yield from (f" acl allowed var(txn.client) -m ip {word(network)}" for network in route.allow)
         yield " http-request deny unless allowed"
+    if route.deny:
+        yield from (f" acl denied var(txn.client) -m ip {word(network)}" for network in route.deny)
+        yield " http-request deny if denied"
     yield from _redirects(route, settings)
     if route.rate_limit:
         requests, seconds = route.rate_limit
@@ -185,6 +206,13 @@ def _https_only(route: Route) -> bool:
     return route.tls != OFF and route.https_redirect
 
 
+def _queue(route: Route) -> Iterator[str]:
+    yield f" # max-requests {route.max_requests:d}"  # so that a change reloads the servers
+    yield f" timeout queue {QUEUE_TIMEOUT}s"
+    busy = page(503, "Service unavailable", "Please try again in a moment.", directive="http-error")
+    yield f"{busy} hdr Retry-After {RETRY_AFTER} hdr Cache-Control no-store"
+
+
 def _hold(route: Route, condition: str = "") -> Iterator[str]:
     yield f" http-request lua.hold {route.hold_timeout:d}{condition}"
     yield " http-request deny deny_status 400 if { var(txn.reason) -m found }"  # the client has left
@@ -193,7 +221,7 @@ def _hold(route: Route, condition: str = "") -> Iterator[str]:
 def _resume_server(route: Route, directory: str) -> Iterator[str]:
     yield " retries 10"  # each takes one task out, and several may have been lost at once
     yield (
-        f" server {RESUME} unix@{directory}/run/{RESUME}.sock backup maxconn 65536 pool-max-conn 0"
+        f" server {RESUME} unix@{directory}/run/{RESUME}.sock backup maxconn {RESUME_SLOTS} pool-max-conn 0"
         f" send-proxy-v2 proxy-v2-options unique-id{' proto h2' if route.protocol == 'h2c' else ''}"
     )
 

@@ -173,6 +173,9 @@ def _globals(directory: str, settings: Settings) -> list[str]:
         f" tune.http.maxhdr {MAX_HEADERS}",
         f" setenv MAX_HELD {MAX_HELD}",
         f" setenv MAX_HELD_PER_ROUTE {MAX_HELD_PER_ROUTE}",
+        f" setenv QUEUE_TIMEOUT {route_backends.QUEUE_TIMEOUT}",
+        f" setenv RETRY_AFTER {route_backends.RETRY_AFTER}",
+        f" setenv RESUME_SLOTS {route_backends.RESUME_SLOTS}",
         f" setenv HOLDS_FILE {directory}/{HOLDS_FILE}",
         *with_lua([f" lua-load {directory}/{SCRIPT_FILE}"]),
         *versions.global_lines(directory),
@@ -244,7 +247,9 @@ def _forwarded_headers(settings: Settings) -> Iterator[str]:
 
 
 def _read_request(settings: Settings) -> Iterator[str]:
-    """Set `txn.host` if the host is valid, and `txn.last` if the request gets no second attempt."""
+    """Set `txn.host` if the host is valid, `txn.last` if the request gets no second attempt, and `txn.upload`
+    if its body is large or of unknown length.
+    """
     yield (
         " http-request set-var(txn.host) req.fhdr(host),field(1,:),rtrim(.),lower"
         f" if {{ req.fhdr(host) {_IS_HOST} }}"
@@ -259,6 +264,12 @@ def _read_request(settings: Settings) -> Iterator[str]:
         " or !METH_GET or { req.body_size gt 0 }"
     )
     yield _NO_RETRY
+    yield (
+        " http-request set-var(txn.upload) str(/upload)"
+        f" if {{ req.hdr_val(content-length) gt {route_backends.MAX_AWAITED_BODY} }}"
+        " or { req.hdr(transfer-encoding) -m found }"
+        " or { method POST PUT PATCH } !{ req.hdr(content-length) -m found }"  # HTTP/2 needs neither header
+    )
 
 
 def _lookup(directory: str) -> str:

@@ -3,6 +3,8 @@
 local POLL_MS, CLOCK_TOLERANCE_MS = 100, 20
 local MAX_HELD = tonumber(os.getenv("MAX_HELD"))
 local MAX_HELD_PER_ROUTE = tonumber(os.getenv("MAX_HELD_PER_ROUTE"))
+local QUEUE_MS = tonumber(os.getenv("QUEUE_TIMEOUT")) * 1000
+local RETRY_AFTER, RESUME_SLOTS = os.getenv("RETRY_AFTER"), os.getenv("RESUME_SLOTS")
 local HOLDS = Map.new(os.getenv("HOLDS_FILE"), Map._str)
 local MAX_SOCKET_LIST = 4000000 -- bytes, or about 25,000 sockets
 local ENOENT = 2
@@ -19,6 +21,9 @@ local function fail(txn, status, reason, title, text)
   reply:add_header("content-type", "text/html")
   reply:add_header("cache-control", "no-store")
   reply:add_header("connection", "close")
+  if status == 503 then
+    reply:add_header("retry-after", RETRY_AFTER)
+  end
   txn:set_var("txn.reason", reason)
   txn:done(reply)
 end
@@ -93,8 +98,31 @@ local function has_left(txn, since)
 end
 
 local function is_vacant(txn)
-  return txn.f:be_conn_free() >= 0
+  return txn.f:be_conn_free() >= tonumber(RESUME_SLOTS) // 2
 end
+
+-- Whether `max-requests` would put a request in HAProxy's queue.
+local function is_full(txn)
+  return (txn.f:be_conn_free() == 0 and txn.f:nbsrv() > 0) or txn.f:queue() > 0
+end
+
+-- When a backend loses its last task, HAProxy leaves its queue to time out. Setting the limit of the backup
+-- server makes that take the queue, if it is in use, and so those requests are held too.
+local queued_at = {}
+
+core.register_task(function()
+  while true do
+    core.msleep(QUEUE_MS // 8)
+    local recent = {}
+    for backend, at in pairs(queued_at) do
+      recent[backend] = core.now().sec <= at + 2 * QUEUE_MS // 1000 and at or nil
+    end
+    queued_at = recent
+    for backend in pairs(recent) do
+      core.backends[backend].servers.resume:set_maxconn(RESUME_SLOTS)
+    end
+  end
+end)
 
 local function has_gap_behind(txn, backend)
   return now_ms(txn) < (tonumber(HOLDS:lookup(backend) or "") or 0)
@@ -103,25 +131,48 @@ end
 -- Waits until the backend has a task and no gap behind it, for at most `seconds` since the request began. A
 -- request that cannot wait is passed on if there is a task. The action also returns in a worker that a reload
 -- has replaced, whose backup server then passes the request to the new one.
+--
+-- A request that was held then waits as long for a free slot, and an upload does so for QUEUE_MS.
 core.register_action("hold", { "http-req" }, function(txn, seconds)
   local backend, deadline = txn.f:be_name(), txn:get_var("txn.start") + tonumber(seconds) * 1000
+  local function is_in_gap()
+    return is_vacant(txn) or (has_gap_behind(txn, backend) and now_ms(txn) < deadline)
+  end
+  local was_held = is_in_gap() or txn:get_var("txn.hops") ~= nil
+  local queue_deadline = now_ms(txn) + QUEUE_MS
+  if seconds ~= "0" and is_full(txn) then
+    queued_at[backend] = core.now().sec
+  end
+  if not was_held and not txn:get_var("txn.upload") then
+    return
+  end
   advance()
   if held(ALL) >= MAX_HELD or held(backend) >= MAX_HELD_PER_ROUTE then
     if is_vacant(txn) then
       unavailable(txn, "hold-limit")
+    elseif is_full(txn) then
+      unavailable(txn, "max-requests")
     end
     return
   end
   count(last_second, backend)
   txn:set_var("txn.reason", "left") -- stays if HAProxy drops the action
   local counted_in, slept_at
-  while is_vacant(txn) or (has_gap_behind(txn, backend) and now_ms(txn) < deadline) do
-    if txn.f:stopping() ~= 0 then
+  while true do
+    local in_gap = is_in_gap()
+    if not in_gap and not is_full(txn) then
+      break
+    end
+    was_held = was_held or in_gap
+    if was_held and txn.f:stopping() ~= 0 then
       txn:set_var("txn.server", "resume")
       break
     end
     if now_ms(txn) >= deadline and is_vacant(txn) then
       return unavailable(txn, "hold-timeout")
+    end
+    if not in_gap and now_ms(txn) >= math.max(queue_deadline, was_held and deadline or 0) then
+      return unavailable(txn, "max-requests")
     end
     advance()
     if counted_in ~= second then
@@ -129,7 +180,8 @@ core.register_action("hold", { "http-req" }, function(txn, seconds)
       count(this_second, backend)
     end
     slept_at = now_ms(txn)
-    core.msleep(POLL_MS)
+    -- The fewer wait for a slot, the more often each looks, so that none stays free for long.
+    core.msleep(in_gap and POLL_MS or math.random(5, math.min(10 + held(backend), 2 * POLL_MS)))
   end
   if not (slept_at and has_left(txn, slept_at)) then
     txn:unset_var("txn.reason")

@@ -44,7 +44,10 @@ class ServerReading(NamedTuple):
 
 
 class ServerStats(NamedTuple):
-    """A row of `show stat`. `broken` and `aborted` include exchanges that had a response already."""
+    """A row of `show stat`. `broken` and `aborted` include exchanges that had a response already.
+
+    With `max-requests`, `broken` lacks the failures to connect, since HAProxy counts queue timeouts as such.
+    """
 
     enabled: bool
     sent: int
@@ -91,7 +94,7 @@ def parse_stats(lines: Sequence[str]) -> dict[str, ServerStats]:
             answered=_sum(row, "hrsp_other", *(f"hrsp_{status}" for status in STATUS_CLASSES)),
             errors=_sum(row, "hrsp_5xx"),
             retried=_sum(row, "wretr", "wredis"),
-            broken=_sum(row, "econ", "eresp"),
+            broken=_sum(row, "eresp") if row.get("slim") else _sum(row, "econ", "eresp"),
             aborted=_sum(row, "cli_abrt"),
             sessions=_sum(row, "scur"),
         )

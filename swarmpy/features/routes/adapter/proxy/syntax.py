@@ -22,10 +22,10 @@ def word(text: str) -> str:
     return text
 
 
-def page(status: int, title: str, text: str) -> str:
+def page(status: int, title: str, text: str, *, directive: str = "http-request return") -> str:
     """Return the rule that answers with a page."""
     html = f"<!doctype html><title>{title}</title><h1>{title}</h1><p>{text}</p>"
-    return f" http-request return status {status:d} content-type text/html string '{html}'"
+    return f" {directive} status {status:d} content-type text/html string '{html}'"
 
 
 def with_lua(lines: Iterable[str]) -> list[str]:

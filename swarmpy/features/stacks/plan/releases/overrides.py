@@ -1,5 +1,5 @@
-"""The manual changes to a followed stack that outlast its commits and rollbacks: a maintenance page, a
-service that is scaled to 0, and a suspended schedule.
+"""The manual changes to a followed stack that outlast its commits and rollbacks: a route's `maintenance`,
+`max-requests` and `deny`, a service that is scaled to 0, and a suspended schedule.
 
 They are found by comparing specs with their baseline, the last release that a commit or a rollback made. It
 therefore does not matter which client made one, or ended it. A baseline records the overrides that it kept.
@@ -7,7 +7,9 @@ therefore does not matter which client made one, or ended it. A baseline records
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable, Iterator, Mapping
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
+
+from msgspec.structs import replace
 
 from swarmpy.model.labels import cron, routes
 from swarmpy.model.objects import Override, Release
@@ -69,18 +71,36 @@ def between(state: ClusterState, declared: str, actual: str) -> list[Override]:
     """Return the overrides by which a service's `actual` spec departs from the one in its file."""
     if not levels.is_available(state, levels.OVERRIDES):
         return []
-    return [item for item in _possible(service_view(declared)) if _is_set(service_view(actual), item)]
+    spec = service_view(actual)
+    possible = _possible(service_view(declared), list(_limits(spec)))
+    return [item for item in possible if _is_set(spec, item)]
 
 
 def carried(found: Iterable[Override], texts: Iterable[str]) -> tuple[Override, ...]:
     """Return the overrides as they apply to other specs, without those whose setting is gone or is on."""
+    found = list(found)
     wanted = {(item.service, item.kind, item.route) for item in found}
-    possible = (item for text in texts for item in _possible(service_view(text)))
+    possible = (item for text in texts for item in _possible(service_view(text), found))
     return tuple(item for item in possible if (item.service, item.kind, item.route) in wanted)
 
 
-def _possible(spec: ServiceSpec) -> Iterator[Override]:
+def _limits(spec: ServiceSpec) -> Iterator[Override]:
+    """Yield the values of the routes' `max-requests` and `deny`, as if all were overrides."""
     for route in spec.routes:
+        yield Override(
+            service=spec.name, kind="max-requests", route=route.address, value=str(route.max_requests)
+        )
+        for network in route.deny:
+            yield Override(service=spec.name, kind="deny", route=route.address, value=network)
+
+
+def _possible(spec: ServiceSpec, limits: Sequence[Override]) -> Iterator[Override]:
+    """Yield the overrides that would change `spec`. Those with a value are taken from `limits`."""
+    for route in spec.routes:
+        for item in limits:
+            is_own = (item.service, item.route) == (spec.name, route.address)
+            if item.value and is_own and _switch_route(route, item, on=True) != route:
+                yield replace(item, declared=route.max_requests if item.kind == "max-requests" else 0)
         if not route.maintenance:
             yield Override(service=spec.name, kind="maintenance", route=route.address)
     if spec.mode.api_name == "replicated" and spec.replicas and not policy_of(spec):
@@ -90,8 +110,10 @@ def _possible(spec: ServiceSpec) -> Iterator[Override]:
 
 
 def _is_set(spec: ServiceSpec, item: Override) -> bool:
-    if item.kind == "maintenance":
-        return any(route.maintenance and route.address == item.route for route in spec.routes)
+    if item.route:
+        return any(
+            one.address == item.route and _switch_route(one, item, on=True) == one for one in spec.routes
+        )
     if item.kind == "stopped":
         return spec.mode.api_name == "replicated" and spec.replicas == 0
     return is_suspended(spec.labels)
@@ -121,12 +143,12 @@ def _switch(text: str, found: Iterable[Override], *, on: bool) -> str:
         return text
     spec = parse_spec(text)
     labels = spec["Labels"]
+    by_address = {route.address: route for route in routes.routes_of(labels)}
     for item in own:
-        if item.kind == "maintenance":
-            labels[routes.LABEL] = routes.format_routes(
-                route._replace(maintenance=on) if route.address == item.route else route
-                for route in routes.routes_of(labels)
-            )
+        if item.route:
+            if item.route in by_address:
+                by_address[item.route] = _switch_route(by_address[item.route], item, on=on)
+                labels[routes.LABEL] = routes.format_routes(by_address.values())
         elif item.kind == "stopped":
             spec["Mode"] = {"Replicated": {"Replicas": 0 if on else item.replicas}}
         elif on:
@@ -134,6 +156,16 @@ def _switch(text: str, found: Iterable[Override], *, on: bool) -> str:
         else:
             labels.pop(SUSPEND_LABEL, None)
     return compact_json(spec)
+
+
+def _switch_route(route: routes.Route, item: Override, *, on: bool) -> routes.Route:
+    if item.kind == "maintenance":
+        return route._replace(maintenance=on)
+    if item.kind == "max-requests":
+        return route._replace(max_requests=int(item.value) if on else item.declared)
+    if on:
+        return route._replace(deny=tuple(dict.fromkeys((*route.deny, item.value))))
+    return route._replace(deny=tuple(network for network in route.deny if network != item.value))
 
 
 def comparable(text: str, ignored_routes: Container[str] = ()) -> ServiceSpec:
@@ -152,6 +184,8 @@ def describe(item: Override) -> str:
     """Return a short phrase for a list."""
     if item.kind == "maintenance":
         return f"{item.route} in maintenance"
+    if item.route:
+        return f"{item.route} with {item.kind}={routes.NONE if item.value == '0' else item.value}"
     if item.kind == "stopped":
         return f"{item.service} scaled to 0"
     return f"{item.service} suspended"
@@ -161,9 +195,11 @@ def notes(service: str, kept: Iterable[Override]) -> Iterator[str]:
     """Yield the notes for a service's step: which overrides stay, and how to end them."""
     for item in kept:
         if item.service == service:
-            reopened = f"{item.route},maintenance=false"
+            edit = f"'swarmpy service update --route-add {item.route},{item.kind}="
             remedy = {
-                "maintenance": f"'swarmpy service update --route-add {reopened} {service}'",
+                "maintenance": f"{edit}false {service}'",
+                "max-requests": f"{edit}{item.declared or routes.NONE} {service}'",
+                "deny": f"{edit}{routes.NONE} {service}'",
                 "stopped": f"'swarmpy service scale {service}={item.replicas}'",
                 "suspended": f"'swarmpy service update --schedule-suspend false {service}'",
             }[item.kind]

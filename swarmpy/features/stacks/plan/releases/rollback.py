@@ -97,7 +97,8 @@ def _differs(state: ClusterState, target: Release, current: Release, *, with_job
     if any(with_jobs or not run_once.is_unscheduled_job(spec) for spec in added):
         return True
     # A route that is added again for its maintenance page often loses its other options.
-    ignored = {item.route for release in (target, current) for item in overrides.of_release(state, release)}
+    manual = (item for release in (target, current) for item in overrides.of_release(state, release))
+    ignored = {item.route for item in manual if item.kind == "maintenance"}
     return any(
         name not in new
         or changed_paths(overrides.comparable(text, ignored), overrides.comparable(new[name], ignored))

@@ -1,0 +1,168 @@
+"""Contract tests for the route options `max-requests` and `deny`, on HAProxy."""
+
+import asyncio
+
+import pytest
+
+from swarmpy.model.routes import Certificates
+from tests.contracts.proxy_site import DEAD, self_signed
+from tests.contracts.route_sites import (
+    OTHER,
+    A,
+    hold,
+    outcomes,
+    root,
+    site,
+    until_logged,
+    until_open,
+    versions,
+)
+
+__all__ = ["site"]
+
+pytestmark = root
+ONE = f"{A},max-requests=1"
+BUSY = "the tasks had the route's max-requests in progress for too long"
+
+
+async def occupy(site, *options, url="http://a.test/slow"):
+    """Start a request that keeps its slot until `site.release`."""
+    site.entered.clear()
+    request = asyncio.create_task(site.curl(url, *options))
+    await site.entered.wait()
+    return request
+
+
+async def test_denied_clients_get_403_even_if_they_are_allowed(site):
+    routes = f"{A},allow=192.0.2.0/24,deny=192.0.2.7,deny=2001:db8::/32; b.test,tls=off,deny=2001:db8::/32"
+    await site.apply({routes: "t1"}, trusted_proxies=("127.0.0.1",))
+    cases = [("a", "192.0.2.6"), ("a", "192.0.2.7"), ("b", "192.0.2.7"), ("b", "2001:db8::1")]
+    replies = [await site.curl(f"http://{host}.test", "-H", f"X-Forwarded-For: {ip}") for host, ip in cases]
+    assert [reply.status for reply in replies] == [200, 403, 200, 403]
+
+
+@pytest.mark.parametrize("added", [False, True], ids=["file", "runtime"])
+@pytest.mark.parametrize("options", ["", ",hold-timeout=0"])
+async def test_a_request_beyond_the_limit_waits_and_then_gets_503(site, added, options):
+    route = f"{A},max-requests=2{options}"
+    await site.apply({route: "t2" if added else "t1"})
+    await site.apply({route: "t1"})
+    slow = [await occupy(site), await occupy(site)]
+    bodies = ((), ("-d", "x"), ("-H", "Expect:", "-d", "x" * 100_000))
+    for reply in await asyncio.gather(*(site.curl("http://a.test", *body) for body in bodies)):
+        assert (reply.status, "retry-after: 5" in reply.head.lower()) == (503, True)
+    assert await until_logged(site, 3) == [("/", 503, "", BUSY)] * 3
+    waiting = [asyncio.create_task(site.curl("http://a.test", *body)) for body in bodies]
+    await until_open(site, 5)
+    site.release.set()
+    assert [(await one).task for one in slow + waiting] == ["t1"] * 5
+    assert await outcomes(site, "t1") == (5, 0, 0)
+
+
+async def test_the_limit_can_be_set_changed_and_lifted(site):
+    await site.apply({A: "t1"})
+    await site.apply({ONE: "t1"})
+    slow = [await occupy(site)]
+    assert (await site.get("a.test")).status == 503
+    for route in (f"{A},max-requests=2", A):
+        await site.apply({route: "t1"})
+        slow.append(await occupy(site))
+        assert (await site.get("a.test")).status == 200
+    site.release.set()
+    assert [(await one).status for one in slow] == [200] * 3
+
+
+async def test_an_open_stream_takes_a_slot(site):
+    await site.apply({ONE: "t1"})
+    websocket = await site.websocket()
+    assert (await site.get("a.test")).status == 503
+    websocket.cancel()
+    assert (await site.get("a.test")).status == 200
+
+
+async def test_a_sticky_client_waits_for_its_own_task_which_is_not_blamed(site):
+    await site.apply({f"{ONE},sticky=true": "t1 t2"})
+    first = await site.get("a.test")
+    cookie = ("-b", first.head.lower().partition("set-cookie: ")[2].partition(";")[0])
+    slow = await occupy(site, *cookie)
+    assert (await site.curl("http://a.test", *cookie)).status == 503
+    assert (await site.get("a.test")).task not in ("", first.task)
+    site.release.set()
+    assert (await slow).task == first.task
+    assert await outcomes(site, first.task) == (2, 0, 0)
+
+
+async def test_a_canary_has_slots_of_its_own(site):
+    await site.apply({ONE: "t1 | 0% t2"})
+    slow = await occupy(site)
+    assert await site.answers(1, preview=True) == ["t2"]
+    site.release.set()
+    assert (await slow).task == "t1"
+
+
+@pytest.mark.parametrize("gap", ["no task", "reload", "behind"])
+async def test_held_requests_go_on_a_few_at_a_time_and_outlast_the_queue_timeout(site, gap):
+    route = f"{A},max-requests=2"
+    if gap == "behind":
+        await hold(site, {route: "t1"})
+    else:
+        await site.apply({route: ""})
+    held = [asyncio.create_task(site.get("a.test", "/slow")) for _ in range(8)]
+    await until_open(site, 8)
+    await site.apply({route: "t1", **(OTHER if gap == "reload" else {})})
+    await site.entered.wait()
+    await asyncio.sleep(2.5)
+    assert site.slow_requests == 2
+    site.release.set()
+    assert [(await one).task for one in held] == ["t1"] * 8
+
+
+@pytest.mark.parametrize("cause", ["removed", "crashed"])
+async def test_queued_requests_are_held_when_a_gap_begins(site, cause):
+    listener = await site.listen(9)
+    await site.apply({ONE: DEAD})
+    slow = await occupy(site, "-H", "Connection: close", url="http://a.test/slow?close")
+    queued = [asyncio.create_task(site.curl("http://a.test", "-d", "x")) for _ in range(3)]
+    await until_open(site, 4)
+    if cause == "removed":
+        await site.apply({ONE: ""})
+    else:
+        await listener.stop()
+    site.release.set()
+    await slow
+    await asyncio.sleep(2.5)
+    await site.apply({ONE: "t2"})
+    assert [(await one).task for one in queued] == ["t2"] * 3
+
+
+@versions
+@pytest.mark.parametrize("size", [1, 16_000, 100_000])
+@pytest.mark.parametrize("sticky", [False])
+async def test_a_queued_request_whose_client_has_left_is_not_passed_on(site, version, size, sticky):
+    route = f"a.test,max-requests=1,sticky={str(sticky).lower()}"
+    await site.apply({route: "t1 t2" if sticky else "t1"}, Certificates({"a.test": self_signed("a.test")}))
+    head = (await site.curl("https://a.test")).head.lower()
+    cookie = ("-b", head.partition("set-cookie: ")[2].partition(";")[0] or "a=b")
+    slow = await occupy(site, *cookie, url="https://a.test/slow")
+    options = (version, *cookie, "-H", "Expect:", "-d", "x" * size)
+    leaving = await site.start_curl("https://a.test/die", *options)
+    await until_open(site, 2)
+    await asyncio.sleep(0.3)  # for the rest of the body
+    leaving.terminate()
+    await leaving.communicate()
+    await asyncio.sleep(0.1)
+    site.release.set()
+    await slow
+    assert (await site.curl("https://a.test/", *options)).seen["size"] == size
+    await until_logged(site, 4)
+    assert site.fatal == []
+
+
+@versions
+async def test_a_queued_request_whose_task_dies_is_not_repeated(site, version):
+    await site.apply({"a.test,max-requests=1": "t1"}, Certificates({"a.test": self_signed("a.test")}))
+    slow = await occupy(site, url="https://a.test/slow")
+    queued = asyncio.create_task(site.curl("https://a.test/die", version, "-d", "x"))
+    await until_open(site, 2)
+    site.release.set()
+    assert [(await slow).status, (await queued).status, site.fatal] == [200, 502, ["POST"]]
