@@ -114,6 +114,12 @@ def _by_node(item: Task | StandaloneContainer | Volume) -> tuple[str, ...]:
     return (item.node_id,) if item.node_id else ()
 
 
+def _by_health(item: Task) -> tuple[str, ...]:
+    if item.health is None or max(item.desired, item.status.state) > TaskState.RUNNING:
+        return ()
+    return ("",) if item.status.unhealthy or item.health.action else ()
+
+
 def _by_requirement(item: Service) -> tuple[str, ...]:
     if dependencies.LABEL not in item.spec and dependencies.ORDER_LABEL not in item.spec:
         return ()
@@ -156,6 +162,7 @@ TASK: Kind[Task] = Kind(
         "network": _by_network,
         "one-off": lambda item: ("",) if item.one_off else (),
         "out-of-memory": lambda item: ("",) if is_memory_kill(item.status.err) else (),
+        "unhealthy": _by_health,
         "unplaced": lambda item: ("",) if item.status.state < TaskState.ASSIGNED else (),
     },
     redacted=("auth",),

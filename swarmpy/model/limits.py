@@ -33,6 +33,8 @@ MIN_FAILING_SECONDS = 30
 """A deployment has failed once a service's tasks have failed that often over this long. Services often crash
 a few times while their database starts.
 """
+UNHEALTHY_TIMEOUT = 300
+"""Seconds after which a deployment fails for a task that is left running but has never been healthy."""
 PENDING_TIMEOUT = 60
 """Seconds that a task of a deployment may remain unschedulable."""
 SICK_NODE_TIMEOUT = 30

@@ -78,6 +78,8 @@ class AssignedTask(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """That count of the task that it replaces, or None while it has not been reported."""
     must_listen: bool = False
     """Whether it fails if it never listens, because the task that it replaces still serves."""
+    keeps_unhealthy: bool = False
+    """Whether the node only reports a failing health check. Otherwise it stops the container."""
 
     @property
     def name(self) -> str:

@@ -10,6 +10,7 @@ class ProblemReason(StrEnum):
 
     OTHER = ""
     FAILING = "failing"
+    UNHEALTHY = "unhealthy"
     LAST_RUN_FAILED = "last-run-failed"
     # What the loss of nodes would do:
     LOSES_QUORUM = "loses-quorum"

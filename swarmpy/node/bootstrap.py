@@ -28,6 +28,7 @@ from swarmpy.plan.admission.cluster import validate_pools, validate_spec
 from swarmpy.plan.admission.node import AVAILABILITIES
 from swarmpy.plan.allocator.pools import DEFAULT_POOL
 from swarmpy.plan.cluster import disk_settings as disks
+from swarmpy.plan.cluster.switches import HEALTH_GRACE
 from swarmpy.plan.levels import FEATURE_LEVEL
 from swarmpy.plan.network import host_usage, isolation
 from swarmpy.ports import Clock, Entropy, InitRequest, Sockets
@@ -74,6 +75,7 @@ def cluster(clock: Clock, entropy: Entropy, request: InitRequest) -> NewCluster:
         ingress_isolation=True,
         feature_level=FEATURE_LEVEL,
     )
+    cluster_object = HEALTH_GRACE.for_new_cluster(cluster_object)
     if request.auto_lock:
         cluster_object = _with_autolock(cluster_object, entropy)
     return NewCluster(node_id, cluster_object, NodeIdentity(certificate, key, authority.cert_pem))

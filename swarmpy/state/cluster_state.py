@@ -181,6 +181,10 @@ class ClusterState:
         """Return the sorted IDs of removed nodes that still have tasks."""
         return sorted(self.indexes["task", "node"].keys() - self.nodes.rows.keys())
 
+    def unhealthy_tasks(self) -> Iterable[Task]:
+        """Return the live tasks that fail their health check, or are being stopped for having failed it."""
+        return self.indexes["task", "unhealthy"].get("", {}).values()
+
     def unassigned_tasks(self) -> list[Task]:
         """Return the tasks whose observed state is before ASSIGNED, sorted by ID."""
         rows = self.indexes["task", "unplaced"].get("", _EMPTY)

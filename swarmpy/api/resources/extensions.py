@@ -94,6 +94,7 @@ class ExtensionsApi:
             "ingress_isolation": is_ingress_isolated(state),
             "memory_guard": bool(state.cluster and state.cluster.memory_guard),
             "replace_ejected": bool(state.cluster and state.cluster.replace_ejected),
+            "health_grace": bool(state.cluster and state.cluster.health_grace),
             "history_bytes": state.cluster.history_bytes if state.cluster else 0,
         }
         return render.json_response(result)

@@ -8,7 +8,7 @@ from typing import Any
 
 from swarmpy.compose.export.source import Json, dig
 from swarmpy.compose.export.values import duration
-from swarmpy.model.labels import disks, ejection, history, ingress, memory
+from swarmpy.model.labels import disks, ejection, health, history, ingress, memory
 
 _AFFINITY_LABEL = "io.swarmpy.volume-affinity"
 _SETTINGS: dict[tuple[str, ...], tuple[object, str]] = {
@@ -22,6 +22,7 @@ _SETTINGS: dict[tuple[str, ...], tuple[object, str]] = {
     ("Spec", "Labels", ingress.ISOLATION_LABEL): (ingress.ON, "swarm update --ingress-isolation"),
     ("Spec", "Labels", memory.GUARD_LABEL): (memory.ON, "swarm update --memory-guard"),
     ("Spec", "Labels", ejection.REPLACE_LABEL): (ejection.ON, "swarm update --replace-ejected"),
+    ("Spec", "Labels", health.GRACE_LABEL): (health.ON, "swarm update --health-grace"),
     ("Spec", "Orchestration", "TaskHistoryRetentionLimit"): (5, "swarm update --task-history-limit"),
     ("Spec", "Dispatcher", "HeartbeatPeriod"): (5 * 10**9, "swarm update --dispatcher-heartbeat"),
     ("Spec", "CAConfig", "NodeCertExpiry"): (90 * 86400 * 10**9, "swarm update --cert-expiry"),

@@ -20,6 +20,7 @@ from swarmpy.plan import levels
 from swarmpy.plan.cluster import disk_settings as disks
 from swarmpy.plan.dependencies.holds import is_awaited
 from swarmpy.plan.network.gaps import NO_DUTIES, ListenerDuties, listener_duties
+from swarmpy.plan.orchestrator.health import is_left_to_leader
 from swarmpy.plan.volumes import checkpoints, replicas
 from swarmpy.plan.volumes.missing import expected_volumes
 from swarmpy.plan.volumes.shared import guarded_volumes
@@ -72,6 +73,7 @@ def build_assignment(task: Task, service: Service | None, state: ClusterState) -
         rotate_logs=disks.rotates_logs(state),
         awaited=service is not None and task.status.state < TaskState.RUNNING and is_awaited(state, service),
         expected_answers=_expected_answers(state, service, task),
+        keeps_unhealthy=is_left_to_leader(state, service, task),
     )
 
 
@@ -173,6 +175,8 @@ class Session:
                 entry = self.assignment_cache.get(key)
                 if entry is not None and entry[2].desired is not _desired_state(state, task):
                     entry = None
+                if entry is not None and entry[2].keeps_unhealthy != is_left_to_leader(state, service, task):
+                    entry = None
                 if entry is None or entry[0] is not task or entry[1] is not service:
                     entry = (task, service, build_assignment(task, service, state))
                 if task.source_id not in duties:  # they depend on the slot's other tasks
@@ -253,4 +257,5 @@ def _duties_of(task: m.AssignedTask) -> tuple[bool, int | None, bool]:
 
 
 def _significant_fields(task: m.AssignedTask) -> tuple[object, ...]:
-    return task.desired, task.template, task.auth, task.endpoint, task.networks, task.service_labels
+    spec = (task.template, task.auth, task.endpoint, task.networks, task.service_labels)
+    return task.desired, task.keeps_unhealthy, spec

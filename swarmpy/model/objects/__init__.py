@@ -92,9 +92,11 @@ from swarmpy.model.objects.tasks import (
     RESUMABLE_LABEL,
     RUN_ACTIVE,
     RUN_ENDED,
+    HealthAction,
     OneOff,
     PortStatus,
     Task,
+    TaskHealth,
     TaskStatus,
 )
 from swarmpy.model.objects.users import Credential, StackGrants, User, UserRole
@@ -149,6 +151,7 @@ __all__ = [
     "Follow",
     "FollowSettings",
     "GitRepository",
+    "HealthAction",
     "HistoryPurge",
     "Image",
     "ImageVolume",
@@ -204,6 +207,7 @@ __all__ = [
     "StoredFile",
     "Subnet",
     "Task",
+    "TaskHealth",
     "TaskStatus",
     "TrafficCheck",
     "UpdateStatus",

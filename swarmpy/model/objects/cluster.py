@@ -102,6 +102,8 @@ class Cluster(Object, frozen=True, kw_only=True, tag="cluster"):
     underlay_change: UnderlayChange | None = None
     replace_ejected: bool = False
     """Whether a task that stays ejected from its route is replaced. Off in a cluster from before 0.6.0."""
+    health_grace: bool = False
+    """Whether the leader decides when an unhealthy task is stopped. Off in a cluster from before 0.7.0."""
     history_bytes: int = 0
     """The size of the logs that each node keeps. 0 turns the history off, as in a cluster before 0.5.0."""
     history_purges: tuple[HistoryPurge, ...] = ()

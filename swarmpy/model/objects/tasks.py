@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Literal
+
 import msgspec
 
 from swarmpy.model.codec import StrictStruct
@@ -71,6 +73,23 @@ class TaskStatus(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, 
     """How many listeners it had when it was to be replaced. Counted only for a task behind a route. A
     starting one has a count if it waits only for an infrequent health check.
     """
+    unhealthy: bool = False
+    """Whether its container fails its health check and was left running. `err` then has the output."""
+
+
+HealthAction = Literal["", "stop", "replace"]
+
+
+class TaskHealth(StrictStruct, frozen=True, kw_only=True, gc=False):
+    """The leader's record of a task that has failed its health check, or that replaces such a task."""
+
+    since: int = 0
+    """When `status.unhealthy` last changed (cluster time, ns)."""
+    action: HealthAction = ""
+    restarts: int = 0
+    """How often in a row the slot's task was restarted or replaced as unhealthy, to no lasting effect."""
+    start_allowance: int = 0
+    """How long (ns) the task may take to become healthy, if the Engine gives up earlier."""
 
 
 class OneOff(StrictStruct, frozen=True, kw_only=True, gc=False):
@@ -136,6 +155,8 @@ class Task(Object, frozen=True, kw_only=True, tag="task"):
     """Set for a one-off command. `service_id` is then its own ID, so it gets no replacement or traffic."""
     withheld_repair: str = ""
     """Why a repair would have stopped or moved it during the present pause; see `plan.pause`."""
+    health: TaskHealth | None = None
+    """See `plan.orchestrator.health`."""
 
     @property
     def source_id(self) -> str:
@@ -177,6 +198,21 @@ class Task(Object, frozen=True, kw_only=True, tag="task"):
             and self.desired is TaskState.SHUTDOWN
             and self.status.state is TaskState.RUNNING
         )
+
+    @property
+    def is_healthy(self) -> bool:
+        """Whether the task runs, is meant to, and does not fail its health check."""
+        return self.desired is self.status.state is TaskState.RUNNING and not self.status.unhealthy
+
+    @property
+    def health_changed_at(self) -> int:
+        """When the task last changed its state or its health (cluster time, ns)."""
+        return max(self.state_since, self.health.since if self.health else 0)
+
+    @property
+    def is_stopped_as_unhealthy(self) -> bool:
+        """Whether the leader has told its node to stop it if it still fails its health check."""
+        return self.health is not None and self.health.action == "stop"
 
     @property
     def view(self) -> TaskTemplate:

@@ -40,7 +40,7 @@ CLUSTER_FIELDS = (
     *("id", "version", "created_at", "updated_at", "spec", "root_cert", "root_rotation", "feature_level"),
     *("address_pools", "subnet_size", "data_path_port", "volume_affinity", "disk_threshold", "log_rotation"),
     *("acme", "internal_ca", "wireguard", "ingress_isolation", "history_bytes", "memory_guard"),
-    *("replace_ejected", "repairs_paused_until"),
+    *("replace_ejected", "health_grace", "repairs_paused_until"),
 )
 """The fields of the cluster object that reports need. All others have their defaults in a view."""
 _PASSWORD_HASH = re.compile(r"(basic-auth *= *[^:,;\n]*:)[^,;\n]*")

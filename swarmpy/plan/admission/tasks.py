@@ -19,8 +19,9 @@ from swarmpy.model.lifecycle import (
     is_valid_transition,
 )
 from swarmpy.model.limits import MAX_EXPOSED_PORTS, MAX_PROBES
-from swarmpy.model.objects import Task, TaskStatus
+from swarmpy.model.objects import Task, TaskHealth, TaskStatus
 from swarmpy.model.objects.tasks import WITHDRAWN_LABEL
+from swarmpy.model.specs import SECOND
 from swarmpy.plan.admission.validate import is_container_id
 from swarmpy.plan.declaration import ROUTINE, Admitted, Declaration
 from swarmpy.plan.volumes import missing
@@ -40,6 +41,8 @@ MAX_KEPT_VOLUMES = 16
 """How many of its image's volumes a task can keep."""
 MAX_ROUTE_LENGTH = 253 + 200
 """The longest host and path of a route."""
+HEALTHY_RESET = 600 * SECOND
+"""A task that has been healthy for this long starts `TaskHealth.restarts` again."""
 
 
 def report(now: int, state: ClusterState, command: ReportTasks) -> Admitted:
@@ -121,6 +124,8 @@ def apply_status(now: int, task: Task, status: TaskStatus) -> Task:
     enforced = task.status.message == MESSAGE_ENFORCED
     if enforced:  # keep the eviction reason
         status = replace(status, message=MESSAGE_ENFORCED, err=task.status.err)
+    if status.unhealthy != task.status.unhealthy and status.state not in TERMINAL:
+        task = _with_health_change(now, task)
     if status.state == task.status.state:
         return replace(task, status=status)
     if enforced and status.state in TERMINAL:
@@ -130,6 +135,13 @@ def apply_status(now: int, task: Task, status: TaskStatus) -> Task:
         status = replace(status, state=TaskState.SHUTDOWN)
     ran_for = max(0, now - task.state_since) if task.status.state == TaskState.RUNNING else task.ran_for
     return replace(task, status=status, state_since=now, ran_for=ran_for)
+
+
+def _with_health_change(now: int, task: Task) -> Task:
+    health = replace(task.health or TaskHealth(), since=now)
+    if task.is_healthy and now - task.health_changed_at >= HEALTHY_RESET:
+        health = replace(health, restarts=0)
+    return replace(task, health=health)
 
 
 def withdraw(_now: int, state: ClusterState, command: WithdrawTask) -> Admitted:

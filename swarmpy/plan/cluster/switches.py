@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from swarmpy.model.commands import AnyCommand, UpdateCluster
 from swarmpy.model.errors import InvalidArgument
+from swarmpy.model.labels.health import GRACE_LABEL
 from swarmpy.model.objects import Cluster
 from swarmpy.plan import levels
 from swarmpy.plan.declaration import Admitted
@@ -53,3 +54,6 @@ class Switch:
                     cluster = replace(cluster, feature_level=max(cluster.feature_level, self.feature.level))
                 return Put(self.store(cluster, is_on), cause)
         return change
+
+
+HEALTH_GRACE = Switch(GRACE_LABEL, levels.HEALTH_GRACE, lambda cluster, on: replace(cluster, health_grace=on))

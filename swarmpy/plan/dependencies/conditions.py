@@ -142,8 +142,14 @@ def _remedy(dependency: Service) -> str:
 def _count(state: ClusterState, service: Service, condition: str) -> tuple[int, int]:
     """Return how many slots meet the condition with the current spec, and how many must."""
     counts = progress.compute_progress(state, service)
-    if condition != STARTED:
-        return (counts.completed if condition == COMPLETED else counts.current), counts.total
+    if condition == COMPLETED:
+        return counts.completed, counts.total
+    if condition == HEALTHY:
+        unhealthy = sum(
+            task.service_id == service.id and task.status.unhealthy and task.status.state is TaskState.RUNNING
+            for task in state.unhealthy_tasks()
+        )
+        return max(0, counts.current - unhealthy), counts.total
     started = {
         task.slot_key
         for task in state.tasks_of(service.id)

@@ -50,7 +50,9 @@ def _is_failing(now: int, state: ClusterState, service: Service) -> bool:
     if failing := find_failing(now, state, service, service_slots(state, service)):
         return failing.looping or not compute_progress(state, service).converged
     live = (task for task in state.tasks_of(service.id) if task.desired <= TaskState.RUNNING)
-    if any(task.status.state is TaskState.PENDING and task.status.err for task in live):
+    if any(
+        task.status.unhealthy or (task.status.state is TaskState.PENDING and task.status.err) for task in live
+    ):
         return True
     update = service.update
     is_stuck = update is not None and update.state in (PAUSED, ROLLBACK_PAUSED) and not update.by_user

@@ -20,6 +20,7 @@ from swarmpy.plan.canary.notes import canary_notes
 from swarmpy.plan.cron.notes import schedule_notes, status_line
 from swarmpy.plan.diagnostics import node_waits
 from swarmpy.plan.diagnostics.outages import outage_of
+from swarmpy.plan.diagnostics.unhealthy import health_notes
 from swarmpy.plan.explanation import Explanation, TaskReport
 from swarmpy.plan.lookup import references
 from swarmpy.plan.network import host_conflicts
@@ -59,6 +60,7 @@ NOTES: tuple[Notes, ...] = (
     hold_notes,
     canary_notes,
     sharing_notes,
+    health_notes,
 )
 """The core's own; see `Rules.notes`."""
 
@@ -367,6 +369,8 @@ def _agent_waits(task: Task, hostname: str, labels: Mapping[str, str]) -> list[s
         return [f"preparing on node {hostname} (pulling image {container.image} if it is missing)"]
     if state == TaskState.READY and task.desired >= TaskState.RUNNING:
         return [f"about to start on node {hostname}"]
+    if task.status.unhealthy and state is TaskState.RUNNING:
+        return [f"running on node {hostname}, but fails its health check"]
     if waiting := readiness.reported_wait(task):
         return [f"started on node {hostname}, but gets no requests yet: {waiting}"]
     if state == TaskState.STARTING:

@@ -11,7 +11,7 @@ from swarmpy.model.objects import Release, ReleaseSpec, Service
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.admission.held_services import hold_status
 from swarmpy.plan.canary import notes as canary_notes
-from swarmpy.plan.diagnostics import earlier_failures, node_waits
+from swarmpy.plan.diagnostics import earlier_failures, node_waits, unhealthy
 from swarmpy.plan.orchestrator import completion, progress
 from swarmpy.plan.orchestrator.failures import Failing, failure_message, find_failing, update_failures
 from swarmpy.plan.orchestrator.slots import service_slots
@@ -173,6 +173,9 @@ def _problem(now: int, state: ClusterState, service: Service, failing: Failing |
             return wait.text
     for task in live:
         waited = min(elapsed, now - task.created_at)
+        is_hung = task.status.unhealthy and task.status.state is TaskState.STARTING
+        if is_hung and elapsed >= limits.UNHEALTHY_TIMEOUT * SECOND:
+            return unhealthy.summary(state, service)
         if (
             task.status.state == TaskState.PENDING
             and task.status.err

@@ -7,7 +7,7 @@ traffic or excuse errors, but never holds a request or rolls anything back.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 
 from swarmpy.model.conditions import ENGINE_FIREWALL, printable
 from swarmpy.model.labels import NAMESPACE_LABEL, dependencies
@@ -31,6 +31,31 @@ RECOVERY = 60 * SECOND
 def declared(state: ClusterState, service: Service) -> list[Service]:
     """Return the services that `service` itself declares, in any stack, sorted by name."""
     return list(filter(None, map(state.service_named, dependencies.required(service.view.labels))))
+
+
+def failing_dependency(state: ClusterState, service: Service) -> Service | None:
+    """Return a service that `service` declares, directly or not, and most of whose slots are not healthy."""
+    for other, live in _declared_tasks(state, service):
+        healthy = {task.slot_key for task in live if task.is_healthy}
+        if 2 * len(healthy) < len({task.slot_key for task in live}):
+            return other
+    return None
+
+
+def recovered_at(state: ClusterState, service: Service) -> int:
+    """Return since when each of those services has had a healthy task (cluster time, ns), or 0."""
+    times = (
+        min((task.health_changed_at for task in live if task.is_healthy), default=0)
+        for _, live in _declared_tasks(state, service)
+    )
+    return max(times, default=0)
+
+
+def _declared_tasks(state: ClusterState, service: Service) -> Iterator[tuple[Service, list[Task]]]:
+    for other in closure(service, lambda one: declared(state, one)):
+        if not other.view.is_job:
+            tasks = state.tasks_of(other.id)
+            yield other, [task for task in tasks if task.desired <= TaskState.RUNNING and not task.is_canary]
 
 
 def serves_routes(service: Service) -> bool:

@@ -29,6 +29,7 @@ from swarmpy.plan.network import target_ports
 from swarmpy.plan.network.gaps import interim_backends
 from swarmpy.plan.network.isolation import is_ingress_isolated
 from swarmpy.plan.nodes.status import is_unavailable
+from swarmpy.plan.orchestrator.health import with_traffic
 from swarmpy.plan.template import NodeContext, TemplateContext, expand_hostname
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.state.table import changed_ids
@@ -321,7 +322,7 @@ def serving_tasks(cluster_state: ClusterState, tasks: Collection[Task]) -> froze
     If all of a service's tasks are on suspect nodes they are kept, because they may still respond. After a
     restore, a node that has not reconnected is suspect for services that have changed since the backup. Of
     two such tasks in one slot, the older one is on standby (see `plan.orchestrator.standby`). The last
-    choice are the resumable tasks of down nodes.
+    choice are the resumable tasks of down nodes. For unhealthy tasks, see `plan.orchestrator.health`.
     """
     changed = {task.service_id for task in tasks if ADOPTED_LABEL in task.labels}
     healthy: dict[str, list[Task]] = {}
@@ -347,7 +348,8 @@ def serving_tasks(cluster_state: ClusterState, tasks: Collection[Task]) -> froze
             suspect.setdefault(task.service_id, []).append(task)
     for service_id, own in (*suspect.items(), *resumable.items()):
         healthy.setdefault(service_id, own)
-    return frozenset(task.id for own in healthy.values() for task in _without_standby(own))
+    chosen = (with_traffic(cluster_state, _without_standby(own)) for own in healthy.values())
+    return frozenset(task.id for own in chosen for task in own)
 
 
 def _without_standby(tasks: list[Task]) -> list[Task]:

@@ -126,8 +126,11 @@ def has_run_out_of_attempts(slot: Slot) -> bool:
 
 def _outlasts(service: Service, replacement: Task) -> bool:
     """Return whether the old task stays although `replacement` has failed or timed out. Without routes, it is
-    enough that the replacement got a container: it may be unable to run beside the old task.
+    enough that the replacement got a container: it may be unable to run beside the old task. An unhealthy
+    task stays for as long as its replacement is no better.
     """
+    if replacement.health is not None and replacement.health.restarts:
+        return True
     state = replacement.status.state
     is_prepared = state >= TaskState.READY and state is not TaskState.REJECTED
     return not moves.is_bounded(service) and (bool(service.view.routes) or not is_prepared)

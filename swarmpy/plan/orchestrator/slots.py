@@ -16,7 +16,7 @@ import msgspec
 from swarmpy.model import decoding, ids
 from swarmpy.model.labels import ROUTES_LABEL
 from swarmpy.model.lifecycle import TERMINAL, TaskState
-from swarmpy.model.objects import RUN_ACTIVE, Node, Service, Task, TaskStatus
+from swarmpy.model.objects import RUN_ACTIVE, Node, Service, Task, TaskHealth, TaskStatus
 from swarmpy.model.specs import compact_json, endpoint_view, service_view, template_view
 from swarmpy.plan import constraints
 from swarmpy.plan.nodes.status import is_reachable
@@ -186,7 +186,17 @@ def new_task(
         replaces=replaces,
         created_at=max(now, newest_at + 1),
         run_state="" if service.runs is None else RUN_ACTIVE,
+        health=_inherited_health(service, state.tasks.get(replaces)),
     )
+
+
+def _inherited_health(service: Service, old: Task | None) -> TaskHealth | None:
+    """Pass on the record of a task that was stopped as unhealthy or never ran. The reaper may delete it."""
+    if old is None or old.health is None or old.spec_version != service.spec_version:
+        return None
+    if not (old.ran_for or old.status.state is TaskState.RUNNING):
+        return TaskHealth(restarts=old.health.restarts, start_allowance=old.health.start_allowance)
+    return TaskHealth(restarts=old.health.restarts) if old.health.action else None
 
 
 def _slot_number(job: str, slot_key: SlotKey) -> int:

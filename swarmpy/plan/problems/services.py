@@ -17,6 +17,7 @@ from swarmpy.plan.canary.status import BY_USER
 from swarmpy.plan.cron import runs
 from swarmpy.plan.cron.notes import status_line
 from swarmpy.plan.dependencies.conditions import Wait
+from swarmpy.plan.diagnostics import unhealthy
 from swarmpy.plan.diagnostics.outages import outage_of
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.orchestrator.failures import find_failing, is_failure
@@ -45,6 +46,7 @@ class ServiceHealth:
     finished: int
     """Slots whose task has exited with 0 and is not restarted."""
     failing: str
+    unhealthy: str
     pending: str
     volume_wait: str
     stopped: str
@@ -61,7 +63,7 @@ class ServiceHealth:
         """Whether the status can change as time passes, or with other services."""
         is_short = self.counts.running + self.finished < self.counts.total
         is_starting = is_short and mode_of(self.service).rolling and not self.pending
-        return bool(self.failing or self.held or is_starting)
+        return bool(self.failing or self.unhealthy or self.held or is_starting)
 
     @property
     def status(self) -> Status:
@@ -76,6 +78,8 @@ class ServiceHealth:
             )
         if self.converged and not mode_of(self.service).rolling:
             return self._ended_job()
+        if self.unhealthy:
+            return Status(tone, "Unhealthy", self.unhealthy, ProblemReason.UNHEALTHY)
         if self.failing:
             return Status(
                 "bad" if self.counts.running < self.counts.total else "warn",
@@ -144,6 +148,7 @@ def assess(now: int, state: ClusterState, service: Service) -> ServiceHealth:
         counts=counts,
         finished=finished,
         failing=failing.summary if failing else "",
+        unhealthy=unhealthy.summary(state, service),
         pending=next((task.status.err for task in live if task.status.state < TaskState.ASSIGNED), ""),
         volume_wait=next((task.status.err for task in tasks if is_blocked(task)), ""),
         stopped=_why_stopped(now, tasks, live, counts.total - finished) if is_short else "",

@@ -171,6 +171,22 @@ def test_health_check_output_is_one_bounded_line() -> None:
     assert report.stop_reason == f"unhealthy container: health check output: {'x' * 100}...{'x' * 89} refused"
 
 
+@pytest.mark.parametrize("state", [TaskState.STARTING, TaskState.RUNNING])
+def test_unhealthy_is_reported_once_if_the_leader_decides(state: TaskState) -> None:
+    task = local(state)
+    task = msgspec.structs.replace(task, assigned=msgspec.structs.replace(task.assigned, keeps_unhealthy=True))
+    [sick] = decide(task, container("running", health="unhealthy", health_log="refused"))
+    assert (sick.status.state, sick.status.unhealthy, sick.stop_reason) == (state, True, "")
+    assert sick.status.err == "unhealthy container: health check output: refused"
+    assert ("start_period" in sick.status.message) == (state is TaskState.STARTING)
+    task = msgspec.structs.replace(task, status=sick.status)
+    assert decide(task, container("running", health="unhealthy", health_log="refused again")) == []
+    [well] = decide(task, container("running", health="healthy"))
+    assert (well.status.state, well.status.unhealthy, well.status.err) == (TaskState.RUNNING, False, "")
+    [gone] = decide(task)
+    assert (gone.status.state, gone.status.unhealthy) == (TaskState.FAILED, False)
+
+
 def test_unhealthy_is_stopped_and_then_failed() -> None:
     task = local(TaskState.RUNNING)
     said, stop = decide(task, container("running", health="unhealthy"))

@@ -24,6 +24,7 @@ from swarmpy.client.errors import (
 from swarmpy.host.versions import kernel_problem
 from swarmpy.model.labels import releases
 from swarmpy.model.labels.ejection import REPLACE_LABEL
+from swarmpy.model.labels.health import GRACE_LABEL
 from swarmpy.model.labels.ingress import ISOLATION_LABEL
 from swarmpy.model.labels.memory import GUARD_LABEL
 
@@ -77,7 +78,7 @@ def report_interrupted(action: str, advice: str = "") -> int:
 
 
 def _apply_switches(spec: dict[str, Any], parsed: ParsedArgs) -> None:
-    for label in (ISOLATION_LABEL, GUARD_LABEL, REPLACE_LABEL):
+    for label in (ISOLATION_LABEL, GUARD_LABEL, REPLACE_LABEL, GRACE_LABEL):
         flag = label.removeprefix("io.swarmpy.")
         if parsed.has(flag):
             ensure_section(spec, "Labels")[label] = parsed.get_str(flag)

@@ -6,7 +6,7 @@ from swarmpy.cli.commands.service.routes import SETTING_FLAGS
 from swarmpy.cli.commands.swarm.disks import FLAGS as DISK_FLAGS
 from swarmpy.cli.parser.definitions import Command, CommandGroup, Flag, FlagType
 from swarmpy.cli.parser.values import BOOL, DURATION, INT, LIST, STRING, STRINGS, UINT, UINT32, choice
-from swarmpy.model.labels import ejection, ingress, memory
+from swarmpy.model.labels import ejection, health, ingress, memory
 
 
 def _parse_api_port(text: str) -> int:
@@ -66,6 +66,11 @@ SPEC_FLAGS = (
         "replace-ejected",
         choice(ejection.ON, ejection.OFF),
         'Replace a routed task that keeps failing while its siblings work ("on", "off"; swarmpy extension)',
+    ),
+    Flag(
+        "health-grace",
+        choice(health.ON, health.OFF),
+        'Leave unhealthy tasks running where stopping them would not help ("on", "off"; swarmpy extension)',
     ),
     Flag(
         "max-snapshots",

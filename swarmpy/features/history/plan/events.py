@@ -19,9 +19,11 @@ from swarmpy.model.lifecycle import TERMINAL, NodeState, TaskState
 from swarmpy.model.objects import Node, Object, Release, Task
 from swarmpy.model.streams.records import MINUTE, Event, MemoryKill, Record
 from swarmpy.plan.nodes.status import is_reachable
+from swarmpy.plan.orchestrator.enforcer import is_evicted
 from swarmpy.plan.orchestrator.failures import failure_message, is_failure, log_task
 from swarmpy.plan.problems.nodes import outage_reason
 from swarmpy.plan.releases.history import releases_of
+from swarmpy.plan.volumes.mounts import node_name
 from swarmpy.plan.volumes.waits import is_blocked
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.state.table import Table, changed_ids
@@ -32,6 +34,7 @@ RELEASE = "release"
 BUILD = "build-failed"
 UPDATE = "update"
 TASK = "task-failed"
+UNHEALTHY = "task-unhealthy"
 STRANDED = "task-not-replaced"
 MEMORY = "out-of-memory"
 NODE_DOWN = "node-down"
@@ -42,7 +45,7 @@ FAILOVER = "failover"
 LEADER = "leader"
 REQUESTS = "requests-failed"
 
-COUNTED = (TASK, MEMORY)
+COUNTED = (TASK, MEMORY, UNHEALTHY)
 WINDOW = 5 * MINUTE
 """The repeats of a `COUNTED` kind share a record for this long, so a crash loop takes little space."""
 MAX_TEXT = 300
@@ -62,6 +65,7 @@ def between(old: ClusterState, new: ClusterState) -> list[Event]:
         _builds,
         _updates,
         _tasks,
+        _unhealthy,
         _nodes,
         _node_faults,
         _addresses,
@@ -202,6 +206,30 @@ def _tasks(old: ClusterState, new: ClusterState) -> Iterator[Event]:
             text = "out of memory: the memory guard killed a task"
             event = replace(event, kind=MEMORY, variant="guard", text=text, details=_details(*kill))
         yield event
+
+
+def _unhealthy(old: ClusterState, new: ClusterState) -> Iterator[Event]:
+    """Yield the tasks that begin to fail their health check, and those that are evicted for it."""
+    for task in sorted(new.unhealthy_tasks(), key=lambda task: task.id):
+        before = old.tasks.get(task.id)
+        service = new.services.get(task.service_id)
+        if before is None or service is None:
+            continue
+        if is_evicted(task) and not is_evicted(before) and task.health and task.health.action:
+            text = f"a task was to be replaced: {task.status.err}"
+        elif task.status.unhealthy and not before.status.unhealthy:
+            text = "a task began to fail its health check"
+        else:
+            continue
+        event = Event(
+            kind=UNHEALTHY,
+            subject=subjects.of_service(service),
+            variant=text,
+            at=task.updated_at,
+            end=task.updated_at,
+            text=text,
+        )
+        yield replace(event, failed=True, nodes=(node_name(new, task.node_id),))
 
 
 def _node_event(kind: str, node: Node, at: int, text: str) -> Event:

@@ -213,6 +213,7 @@ def _print_new_defaults(run: Rollout) -> None:
         ("history", "on", status.get("history_bytes") == 0),
         ("memory-guard", "on", status.get("memory_guard") is False),
         ("replace-ejected", "on", status.get("replace_ejected") is False),
+        ("health-grace", "on", status.get("health_grace") is False),
     )
     flags = [
         f"--{name} {on}" for name, on, is_off in defaults if is_off and f"io.swarmpy.{name}" not in labels

@@ -242,13 +242,20 @@ def _next_status(
     old = local.status
     err = _shorten(err, MAX_ERROR_LENGTH)
     if container is None:
-        return msgspec.structs.replace(old, state=state, at=now, message=message, err=err, pid=0, ports=())
+        return msgspec.structs.replace(
+            old, state=state, at=now, message=message, err=err, pid=0, ports=(), unhealthy=False
+        )
     counted = old.listeners
     if state is TaskState.RUNNING:
         counted = listeners.to_report(local.assigned, counted, container.listeners)
     elif state is TaskState.STARTING and container.network_ready:
         counted = counted or listeners.early_count(local.assigned, container, container.listeners)
     ended = not container.alive and container.state != "created"
+    unhealthy = state not in TERMINAL and container.health == "unhealthy" and local.assigned.keeps_unhealthy
+    if unhealthy:  # only the first output, because every new status is a write to the Raft log
+        err = old.err if old.unhealthy else _unhealthy_reason(container)
+    elif old.unhealthy and state not in TERMINAL:
+        err = ""
     return TaskStatus(
         state=state,
         at=now,
@@ -269,6 +276,7 @@ def _next_status(
         else (),
         answers=answers.merge(old.answers, container.answers),
         listeners=counted,
+        unhealthy=unhealthy,
     )
 
 
@@ -428,7 +436,8 @@ def _is_leaving(node_state: WorkerState, container: Container, volumes: tuple[st
 
 
 def _plan_alive(now: int, local: LocalTask, container: Container, violation: str) -> tuple[Action, ...]:
-    reason = _unhealthy_reason(container) if container.health == "unhealthy" else container.link_error
+    must_stop = container.health == "unhealthy" and not local.assigned.keeps_unhealthy
+    reason = _unhealthy_reason(container) if must_stop else container.link_error
     reason = violation or reason
     if local.stop_reason or reason:
         return _plan_failure(now, local, container, reason)
@@ -471,7 +480,8 @@ def _plan_readiness(now: int, local: LocalTask, container: Container, warning: s
         return (ports, *_report_starting(now, local, container, note))
     checked = container.health in ("", "healthy") and container.state != "paused"  # it then has no health
     if not (checked and container.network_ready):
-        reports = _report_starting(now, local, container, "")
+        note = f"its health check fails; {status_text.START_PERIOD_ADVICE}"
+        reports = _report_starting(now, local, container, note if container.health == "unhealthy" else "")
         return reports or _report_details(now, local, container, local.status.message)
     verdict = answers.judge(local.assigned, container)
     if verdict.error:
@@ -492,7 +502,8 @@ def _report_starting(now: int, local: LocalTask, container: Container, note: str
     message = _noted(TaskState.STARTING, note)
     if local.status.state < TaskState.STARTING:
         return (Report(local.id, _next_status(now, local, TaskState.STARTING, message, container)),)
-    if note == status_text.starting_note(local.status.message):
+    is_reported = local.status.unhealthy == (container.health == "unhealthy")
+    if is_reported and note == status_text.starting_note(local.status.message):
         return ()
     return _report_details(now, local, container, message)
 

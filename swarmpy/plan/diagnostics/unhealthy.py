@@ -1,0 +1,45 @@
+"""What is said about the tasks that fail their health check and have been left running."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from swarmpy.model.lifecycle import TaskState
+from swarmpy.model.objects import Service, Task
+from swarmpy.model.status_text import START_PERIOD_ADVICE
+from swarmpy.plan.orchestrator import health
+from swarmpy.state.cluster_state import ClusterState
+
+
+def summary(state: ClusterState, service: Service) -> str:
+    """Describe the service's unhealthy tasks, or return "". The text may leave the cluster, so it has none of
+    the check's output.
+    """
+    unhealthy = [task for task in state.unhealthy_tasks() if task.service_id == service.id]
+    if not any(task.status.unhealthy and not task.is_canary for task in unhealthy):
+        return ""
+    replicas = health.Replicas(state, service)
+    running = [task for task in replicas.unhealthy if task.status.state is TaskState.RUNNING]
+    cause = replicas.failing_dependency
+    if not running:
+        advice = f"service {cause.name} is failing too" if cause else START_PERIOD_ADVICE
+        return f"{_subject(replicas.unhealthy)} not passed the health check since starting; {advice}"
+    is_writer = health.is_only_writer(state, service, running[0])
+    text = f"{_subject(running)} begun to fail the health check"
+    if replicas.are_most_failing or is_writer:
+        text += ", and traffic continues"
+    if cause is not None:
+        return f"{text}; service {cause.name} is failing too, so a restart would not help"
+    if is_writer and any(task.health and task.health.restarts and not task.health.action for task in running):
+        return f"{text}; one restart has not helped, and 'swarmpy service restart {service.name}' tries again"
+    return text
+
+
+def _subject(tasks: list[Task]) -> str:
+    return "1 task has" if len(tasks) == 1 else f"{len(tasks)} tasks have"
+
+
+def health_notes(_now: int, state: ClusterState, service: Service) -> Iterator[str]:
+    """Yield the lines for `explain`."""
+    if text := summary(state, service):
+        yield text

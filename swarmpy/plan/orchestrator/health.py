@@ -1,0 +1,272 @@
+"""Health checks: when a task that fails its check is stopped, and whether it gets traffic until then.
+
+Checks are written for Compose, which stops nothing. Many ask a database or a cache, and few allow for a slow
+start. A node therefore only reports an unhealthy task, and the leader compares it with its siblings:
+
+    it has not been healthy yet      stopped when its allowance ends, which then doubles
+    it is a volume's only writer     keeps its traffic, and is restarted once
+    most replicas are healthy        loses its traffic, and is stopped
+    most replicas are unhealthy      all keep their traffic; one is replaced, and the rest if that has helped
+
+To stop a task, the leader lets its node do what Swarm's always does. The task then fails, and its restart
+policy applies. To replace one, it evicts it, and the drainer follows the service's update order.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+
+from msgspec.structs import replace
+
+from swarmpy.model.lifecycle import TaskState
+from swarmpy.model.objects import HealthAction, Service, Task, TaskHealth
+from swarmpy.model.specs import SECOND
+from swarmpy.plan import pause
+from swarmpy.plan.lookup import needs
+from swarmpy.plan.orchestrator.enforcer import evict, is_evicted
+from swarmpy.plan.orchestrator.restart_policy import may_restart
+from swarmpy.plan.orchestrator.slots import service_slots, with_state
+from swarmpy.plan.orchestrator.update_failures import UPDATING, is_updating
+from swarmpy.plan.types import Plan, earliest
+from swarmpy.plan.volumes.affinity import exclusive_volumes, has_one_replica
+from swarmpy.state.changes import Change, Put
+from swarmpy.state.cluster_state import ClusterState
+
+MAX_START = 1800 * SECOND
+"""The start allowance of a volume's only writer, and the limit of any other."""
+RESTART_WAIT = 120 * SECOND
+"""How long a task must be unhealthy before it is stopped although nothing serves in its place."""
+MAX_BACKOFF = 3600 * SECOND
+DEFAULT_INTERVAL = 30 * SECOND
+"""Docker's. It is also assumed for a check that only the image defines."""
+REPORT_DELAY = 2 * SECOND
+
+
+def is_left_to_leader(state: ClusterState, service: Service | None, task: Task) -> bool:
+    """Return whether the task's node must leave it running if it is unhealthy.
+
+    A new version in an update or a canary must pass its check, as in Swarm, and so must a job.
+    """
+    if not _is_enabled(state) or service is None or task.job or task.one_off or task.is_canary:
+        return False
+    is_new = task.spec_version == service.spec_version and task.spec_version != service.restart_version
+    if is_new and service.update is not None and service.update.state == UPDATING:
+        return False
+    return not task.is_stopped_as_unhealthy
+
+
+def _is_enabled(state: ClusterState) -> bool:
+    return state.cluster is not None and (state.cluster.health_grace or pause.is_paused(state))
+
+
+def is_only_writer(state: ClusterState, service: Service | None, task: Task) -> bool:
+    """Return whether the task has data of its own, in a volume or a bind mount."""
+    if service is None:
+        return False
+    if exclusive_volumes(state, service, task):
+        return True
+    has_data = service.view.private_mounts(service.shared_names) or task.status.image_volumes
+    return bool(has_data) and has_one_replica(service)
+
+
+def with_traffic(state: ClusterState, running: Sequence[Task]) -> Sequence[Task]:
+    """Return those of a service's running tasks whose health allows them traffic."""
+    unhealthy = sum(task.status.unhealthy for task in running)
+    if not unhealthy:
+        return running
+    remaining = [task for task in running if not task.is_stopped_as_unhealthy]
+    if 2 * unhealthy > len(running):
+        return remaining
+    service = state.services.get(running[0].service_id)
+    return [task for task in remaining if not task.status.unhealthy or is_only_writer(state, service, task)]
+
+
+def plan(now: int, state: ClusterState) -> Plan:
+    """Stop or replace the unhealthy tasks that are due, and take back what is no longer needed."""
+    changes: list[Change] = []
+    wake_times: list[int] = []
+    for service_id in sorted({task.service_id for task in state.unhealthy_tasks()}):
+        service = state.services.get(service_id)
+        if service is None:
+            continue
+        replicas = Replicas(state, service)
+        if withdrawn := list(replicas.withdrawals()):
+            changes += withdrawn
+            wake_times.append(now)
+            continue
+        for repair in replicas.repairs():
+            if repair.due > now:
+                wake_times.append(repair.due)
+            else:
+                changes += pause.unless_paused(state, repair.task, repair.reason, _carry_out(repair))
+    return Plan(tuple(changes), earliest(wake_times))
+
+
+@dataclass(frozen=True, slots=True)
+class Repair:
+    """What is done about an unhealthy task if nothing changes until `due` (cluster time, ns)."""
+
+    task: Task
+    due: int
+    health: TaskHealth
+    """The task's record afterwards. It has the action, and what the replacement inherits."""
+    reason: str
+    """The evidence, without the check's output."""
+
+
+def _carry_out(repair: Repair) -> Put:
+    task = replace(repair.task, health=repair.health)
+    if repair.health.action == "replace":
+        return evict(task, repair.reason, error=repair.reason)
+    return Put(task, f"task {task.name} is stopped: {repair.reason}")
+
+
+class Replicas:
+    """The health of one service's tasks."""
+
+    def __init__(self, state: ClusterState, service: Service) -> None:
+        self._state = state
+        self._service = service
+        self._slots = {slot.slot_key: slot for slot in service_slots(state, service)}
+        self._live = [task for slot in self._slots.values() for task in slot.live]
+        self.unhealthy = [task for task in self._live if task.status.unhealthy]
+        self._healthy = [task for task in self._live if task.is_healthy]
+        self.failing_dependency = needs.failing_dependency(state, service)
+
+    @property
+    def are_most_failing(self) -> bool:
+        """Whether more slots fail their check than pass it. One that is restarted for it still fails."""
+        passing = {task.slot_key for task in self._healthy}
+        failing = {task.slot_key for task in self._live if task.health is not None} - passing
+        return len(failing) > len(passing)
+
+    def withdrawals(self) -> Iterator[Put]:
+        """Take back the actions against tasks that have recovered, and evictions that delay an update."""
+        for task in self._live:
+            health = task.health
+            if health is None or not health.action or task.status.state > TaskState.RUNNING:
+                continue
+            if task.status.unhealthy and not (health.action == "replace" and is_updating(self._service)):
+                continue
+            status = task.status
+            if health.action == "replace":
+                status = replace(status, message="started", err="")
+            kept = replace(task, status=status, health=replace(health, action=""))
+            yield Put(kept, f"task {task.name} is not replaced for its health after all")
+
+    def repairs(self) -> Iterator[Repair]:
+        """Yield the repairs to come."""
+        replicas: list[Task] = []
+        writers: list[Task] = []
+        for task in self.unhealthy:
+            if not is_left_to_leader(self._state, self._service, task):
+                continue
+            if task.status.state is TaskState.STARTING:
+                yield from self._retry_start(task)
+            elif _record(task).action:
+                yield from self._make_room(task)
+            elif is_evicted(task):
+                continue
+            elif is_only_writer(self._state, self._service, task):
+                writers.append(task)
+            else:
+                replicas.append(task)
+        if not self.are_most_failing:
+            yield from map(self._stop_outlier, replicas)
+            replicas = []
+        if self.failing_dependency or is_updating(self._service) or self._is_trying():
+            return
+        yield from self._restart_writer(list(filter(self._would_be_restarted, writers)))
+        yield from self._replace(list(filter(self._would_be_restarted, replicas)))
+
+    def _retry_start(self, task: Task) -> Iterator[Repair]:
+        """Stop a task that has not become healthy. Its time begins again when a dependency recovers."""
+        if self.failing_dependency:
+            return
+        health = _record(task)
+        allowance = max(health.start_allowance, health.since - task.state_since)
+        if is_only_writer(self._state, self._service, task):
+            allowance = MAX_START
+        due = max(task.state_since, needs.recovered_at(self._state, self._service)) + allowance
+        doubled = min(2 * max(allowance, SECOND), MAX_START)
+        reason = f"it did not pass its health check within {allowance // SECOND} s of its start"
+        yield Repair(task, due, replace(health, action="stop", start_allowance=doubled), reason)
+
+    def _stop_outlier(self, task: Task) -> Repair:
+        due = self._settled_at(task)
+        if self.failing_dependency:
+            due += RESTART_WAIT
+        reason = "it fails its health check, which its siblings pass"
+        return Repair(task, due, replace(_record(task), action="stop"), reason)
+
+    def _restart_writer(self, writers: list[Task]) -> Iterator[Repair]:
+        """Restart one at a time, and none that is itself the result of such a restart."""
+        untried = [task for task in writers if not _record(task).restarts]
+        if untried:
+            task = min(untried, key=lambda one: (one.health_changed_at, one.id))
+            since = max(task.health_changed_at, needs.recovered_at(self._state, self._service))
+            reason = f"it has failed its health check for {RESTART_WAIT // SECOND} s"
+            yield Repair(task, since + RESTART_WAIT, _counted(task, "stop"), reason)
+
+    def _replace(self, failing: list[Task]) -> Iterator[Repair]:
+        """Replace the tasks that failed before a healthy one started, or else one of them as a trial.
+
+        Further trials use the same slot, so a cause that no replacement cures costs one replica at most.
+        """
+        newest = max((task.state_since for task in self._healthy), default=0)
+        chosen = [task for task in failing if task.health_changed_at < newest]
+        reason = "it fails its health check, which a new task passes"
+        if failing and not chosen:
+            chosen = [max(failing, key=lambda task: (_record(task).restarts, task.id))]
+            reason = "most replicas fail their health check, and a new task may pass it"
+        overlaps = self._service.update_order == "start-first" and not self._service.view.is_global
+        is_last = len(self._healthy) + len(self.unhealthy) == 1 and not overlaps
+        for task in chosen:
+            restarts = _record(task).restarts
+            wait = RESTART_WAIT if is_last else 0
+            if restarts:
+                wait = min(RESTART_WAIT * 2 ** (restarts - 1), MAX_BACKOFF)
+            due = max(self._settled_at(task), task.health_changed_at + wait)
+            yield Repair(task, due, _counted(task, "replace"), reason)
+
+    def _make_room(self, task: Task) -> Iterator[Repair]:
+        """Stop an evicted task if its replacement finds no node beside it."""
+        newest = self._slots[task.slot_key].live[-1]
+        if newest.status.state < TaskState.ASSIGNED and not self.failing_dependency:
+            reason = "it fails its health check, and its replacement has no room beside it"
+            stopped = replace(_record(task), action="stop")
+            yield Repair(task, newest.created_at + RESTART_WAIT, stopped, reason)
+
+    def _is_trying(self) -> bool:
+        """Return whether a repair has begun and its new task is not healthy yet."""
+        return any(
+            task.health is not None and (task.health.action or task.status.state is not TaskState.RUNNING)
+            for task in self._live
+        )
+
+    def _settled_at(self, task: Task) -> int:
+        """Return when every replica has run its check again since the last change of health.
+
+        Replicas notice the beginning and the end of a common cause up to one interval apart.
+        """
+        check = task.view.container.healthcheck
+        interval = check.interval if check is not None and check.interval else DEFAULT_INTERVAL
+        running = (one for one in self._live if one.status.state is TaskState.RUNNING)
+        changed_at = max(one.health_changed_at for one in running)
+        if self.are_most_failing:
+            changed_at = max(changed_at, needs.recovered_at(self._state, self._service))
+        return changed_at + interval + REPORT_DELAY
+
+    def _would_be_restarted(self, task: Task) -> bool:
+        slot = self._slots[task.slot_key]
+        return may_restart(slot, with_state(task, task.health_changed_at, TaskState.FAILED, ""))
+
+
+def _record(task: Task) -> TaskHealth:
+    return task.health or TaskHealth()
+
+
+def _counted(task: Task, action: HealthAction) -> TaskHealth:
+    health = _record(task)
+    return replace(health, action=action, restarts=health.restarts + 1)
