@@ -20,6 +20,7 @@ from swarmpy.plan.cron.notes import status_line
 from swarmpy.plan.dependencies.conditions import awaits_promotion
 from swarmpy.plan.diagnostics import node_waits
 from swarmpy.plan.diagnostics.outages import outage_of
+from swarmpy.plan.diagnostics.unhealthy import hung_start
 from swarmpy.plan.network import host_conflicts
 from swarmpy.plan.orchestrator.failures import find_failing, log_task, open_failures, update_failures
 from swarmpy.plan.orchestrator.modes.registry import mode_of
@@ -150,6 +151,7 @@ def _progress(now: int, state: ClusterState, service: Service) -> render.Json:
         "awaits_promotion": awaits_promotion(now, state, service),
         "pending": next((task.status.err for task in pending if task.desired <= TaskState.RUNNING), ""),
         "starting": next(filter(None, map(reported_wait, state.tasks_of(service.id))), ""),
+        "hung_start": hung_start(state, service),
         "failing": msgspec.to_builtins(find_failing(now, state, service, slots)),
         "failures": [
             {

@@ -167,15 +167,14 @@ def _problem(now: int, state: ClusterState, service: Service, failing: Failing |
     conversion = conversions.of_service(now, state, service)
     if conversion is not None and not conversion.stalled:  # its tasks are pending for as long as it takes
         return ""
+    if elapsed >= limits.UNHEALTHY_TIMEOUT * SECOND and (hung := unhealthy.hung_start(state, service)):
+        return hung
     if elapsed >= limits.PENDING_TIMEOUT * SECOND:
         wait = node_waits.of_service(now, state, service)
         if wait.is_stalled:
             return wait.text
     for task in live:
         waited = min(elapsed, now - task.created_at)
-        is_hung = task.status.unhealthy and task.status.state is TaskState.STARTING
-        if is_hung and elapsed >= limits.UNHEALTHY_TIMEOUT * SECOND:
-            return unhealthy.summary(state, service)
         if (
             task.status.state == TaskState.PENDING
             and task.status.err

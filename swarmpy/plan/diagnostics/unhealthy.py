@@ -35,6 +35,12 @@ def summary(state: ClusterState, service: Service) -> str:
     return text
 
 
+def hung_start(state: ClusterState, service: Service) -> str:
+    """Return the `summary` if one of the tasks has never been healthy, or else ""."""
+    starting = (task for task in state.unhealthy_tasks() if task.status.state is TaskState.STARTING)
+    return summary(state, service) if any(task.service_id == service.id for task in starting) else ""
+
+
 def _subject(tasks: list[Task]) -> str:
     return "1 task has" if len(tasks) == 1 else f"{len(tasks)} tasks have"
 

@@ -174,7 +174,9 @@ def test_health_check_output_is_one_bounded_line() -> None:
 @pytest.mark.parametrize("state", [TaskState.STARTING, TaskState.RUNNING])
 def test_unhealthy_is_reported_once_if_the_leader_decides(state: TaskState) -> None:
     task = local(state)
-    task = msgspec.structs.replace(task, assigned=msgspec.structs.replace(task.assigned, keeps_unhealthy=True))
+    task = msgspec.structs.replace(
+        task, assigned=msgspec.structs.replace(task.assigned, keeps_unhealthy=True)
+    )
     [sick] = decide(task, container("running", health="unhealthy", health_log="refused"))
     assert (sick.status.state, sick.status.unhealthy, sick.stop_reason) == (state, True, "")
     assert sick.status.err == "unhealthy container: health check output: refused"

@@ -4,7 +4,13 @@ from __future__ import annotations
 
 from typing import Any
 
-from swarmpy.model.limits import MAX_SLOT_FAILURES, MIN_FAILING_SECONDS, PENDING_TIMEOUT, SICK_NODE_TIMEOUT
+from swarmpy.model.limits import (
+    MAX_SLOT_FAILURES,
+    MIN_FAILING_SECONDS,
+    PENDING_TIMEOUT,
+    SICK_NODE_TIMEOUT,
+    UNHEALTHY_TIMEOUT,
+)
 
 
 class StallTimer:
@@ -15,6 +21,7 @@ class StallTimer:
         self._failures: dict[str, dict[str, float]] = {}
         """When each failed task was first seen, by slot."""
         self._restarting_since: float | None = None
+        self._unhealthy_since: float | None = None
         self._most_done = -1
         self._advanced_at = 0.0
 
@@ -24,6 +31,11 @@ class StallTimer:
             return f"{status['conversion']['summary']}; the cluster keeps trying"
         if status.get("node_wait", {}).get("stalled") and not self._advances(status, now):
             return f"{status['node_wait']['summary']}; the cluster keeps trying"
+        if hung := status.get("hung_start"):
+            if self._unhealthy_since is None:
+                self._unhealthy_since = now
+            if now - self._unhealthy_since >= UNHEALTHY_TIMEOUT:
+                return f"{hung}; the cluster keeps trying"
         makes_room = status.get("stopping") or (status["job"] and status["running"])
         if makes_room or not status["pending"]:
             self.pending_since = None
