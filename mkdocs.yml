@@ -98,6 +98,7 @@ nav:
           - docs/reference/certificates.md
           - docs/reference/dns-records.md
           - docs/reference/update-traffic.md
+          - docs/reference/health-checks.md
           - docs/reference/failing-replicas.md
           - docs/reference/canary-traffic.md
       - Cluster:

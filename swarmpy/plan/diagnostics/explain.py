@@ -119,13 +119,20 @@ def explain_service(now: int, state: ClusterState, service: Service, added: Iter
         summary = f"{counts.completed} of {counts.total} tasks completed, {counts.running} running"
     failing = find_failing(now, state, service, slots)
     summary += _failure_suffix(failing)
+    unhealthy = sum(task.status.unhealthy for slot in slots for task in slot.live)
+    if unhealthy:
+        summary += f", {unhealthy} unhealthy"
     if service.held:
         summary += f"; its {'first start' if service.awaits_start else 'update'} waits for dependencies"
     elif (canary := service.active_canary) is not None:
         summary += f"; a canary has {canary.percent}% of the traffic"
     if remedy and not volume_remedy:
         summary += f"; to schedule the rest: {remedy}"
-    elif not remedy and counts.converged and failing is None and not (service.held or service.active_canary):
+    elif (
+        not remedy
+        and counts.converged
+        and not (failing or unhealthy or service.held or service.active_canary)
+    ):
         summary += ": converged"
     if service.is_between_runs:
         summary = f"idle: {status_line(service)}"

@@ -7,6 +7,7 @@ import random
 import pytest
 from msgspec.structs import replace
 
+from swarmpy.cli.commands.service.waiting.stall import StallTimer
 from swarmpy.manager.dispatcher.session import build_assignment
 from swarmpy.model.commands import UpdateCluster
 from swarmpy.model.errors import FailedPrecondition
@@ -16,6 +17,7 @@ from swarmpy.model.lifecycle import UNHEALTHY, TaskState
 from swarmpy.plan.admission.tasks import apply_status
 from swarmpy.plan.dependencies import conditions
 from swarmpy.plan.diagnostics.explain import explain
+from swarmpy.plan.diagnostics.unhealthy import hung_start
 from swarmpy.plan.levels import FEATURE_LEVEL
 from swarmpy.plan.network.tables import serving_tasks
 from swarmpy.plan.pipeline import reconcile
@@ -244,7 +246,8 @@ def test_replicas_that_fail_together_keep_serving(replicas, outage):
     status = site.status(web)
     assert (status.label, "traffic continues" in status.detail) == ("Unhealthy", True)
     assert "hunter2" not in status.detail
-    assert status.detail in explain(site.state, "web", site.now).notes
+    explanation = explain(site.state, "web", site.now)
+    assert (status.detail in explanation.notes, "converged" in explanation.summary) == (True, False)
     site.broken.clear()
     site.run(60, lambda: site.serving(web))
     assert len(before - site.serving(web)) <= 1
@@ -429,3 +432,14 @@ def test_any_sequence_of_faults_ends_with_healthy_replicas(seed):
     site.run(600, serves)
     assert site.is_cured(web, replicas)
     assert not list(site.state.unhealthy_tasks())
+
+
+def test_a_command_stops_waiting_for_a_start_that_is_left_running():
+    site = Site()
+    site.broken.add("db")
+    db = site.create(checked("db", mounts=[VOLUME]))
+    site.run(40)
+    status = {"job": False, "pending": "", "hung_start": hung_start(site.state, site.state.services[db])}
+    timer = StallTimer()
+    assert [timer.observe(status, now, count_failures=False) for now in (0, 299)] == ["", ""]
+    assert "start_period; the cluster keeps trying" in timer.observe(status, 300, count_failures=False)
