@@ -16,7 +16,7 @@ from swarmpy.lab import lab as labs
 from swarmpy.lab import nodes
 from swarmpy.lab.layout import CLIENT
 from swarmpy.model.specs import SECOND
-from swarmpy.plan.paths.stranded import BACKOFF
+from swarmpy.plan.paths.evictions import BACKOFF
 from tests.e2e.cluster import Cluster, wait_until
 from tests.e2e.paths import BLOCK, UNBLOCK, floating_address, is_healthy, path_problems
 from tests.features.addresses.test_floating_lab import holders
@@ -150,3 +150,20 @@ def test_a_lone_replica_serves_whoever_is_cut_from_its_database(managers: Cluste
     print(timeline)
     assert "moved, because a broken network path" in timeline
     assert "allow UDP port 4789" in timeline
+
+
+def test_a_declared_database_outranks_two_monitoring_volumes() -> None:
+    name = f"paths-{os.getpid()}"
+    try:
+        cluster = Cluster(labs.up(name, print, managers=3, workers=0, owned=True))
+        deploy(cluster, "m2", "--mode=global", "--depends-on=db")
+        for monitor in ("metrics", "logs"):
+            volume = f"--mount=src={monitor},dst=/data"
+            cluster.create(monitor, "--network=app", "--constraint=node.hostname==m3", volume)
+        with floating_address(cluster, "m3"):
+            nft(cluster, BLOCK, "m3")
+            assert_steered(cluster, ["m1", "m2"], "lost between m3 and m1, m2")
+            nft(cluster, UNBLOCK, "m3")
+            assert_steered(cluster, names(cluster), "")
+    finally:
+        labs.down(name, print)

@@ -36,9 +36,9 @@ class PathVerdict(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     unavailable: bool = False
     """Whether visitors should enter elsewhere, because another node serves more."""
     last_resort: bool = False
-    stranded: tuple[tuple[str, str], ...] = ()
-    """For each service here of which no task has all that it needs: its ID, and that of one that it lacks."""
-    unsuited: tuple[str, ...] = ()
+    unreachable: tuple[tuple[str, str], ...] = msgspec.field(default=(), name="stranded")
+    """For each service here of which no task has all that it needs: its ID, and that of a missing one."""
+    discouraged: tuple[str, ...] = msgspec.field(default=(), name="unsuited")
     """The IDs of the services whose new tasks should go to the other side, where their site can work."""
     leaving: tuple[str, ...] = ()
     """Those of them that need a task there for their site to work at all, and give up one here."""

@@ -89,9 +89,9 @@ def is_unavailable(node: Node) -> bool:
     return node.description.path_verdict is not None and node.description.path_verdict.unavailable
 
 
-def unsuited_services(node: Node) -> tuple[str, ...]:
+def discouraged_services(node: Node) -> tuple[str, ...]:
     """Return the IDs of the services whose tasks a broken overlay path would cut off from their site here."""
-    return node.description.path_verdict.unsuited if node.description.path_verdict else ()
+    return node.description.path_verdict.discouraged if node.description.path_verdict else ()
 
 
 def is_last_resort(node: Node) -> bool:

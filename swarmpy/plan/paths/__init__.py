@@ -1,1 +1,1 @@
-"""Broken overlay paths: the leader's verdicts on the nodes, and the moves of tasks that they call for."""
+"""Broken overlay paths: which tasks and nodes lose their traffic, and which tasks move to another node."""

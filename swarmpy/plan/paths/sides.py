@@ -1,7 +1,7 @@
 """On which side of broken overlay paths a site can work, and which of its services must move there.
 
-A site is a routed or published service with all that it probably needs. Those of its services that cannot
-move, such as a database, determine the side.
+A site is a routed or published service with all that it needs. Its fixed services, which cannot move,
+determine the side. If they are on opposite sides, only the declared ones count.
 """
 
 from __future__ import annotations
@@ -9,83 +9,71 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence, Set
 from dataclasses import dataclass, field
-from functools import cache
+from functools import cache, partial
 
 from swarmpy.model.objects import Service
 from swarmpy.plan.lookup import needs
 from swarmpy.plan.nodes.status import is_usable
-from swarmpy.plan.paths.reach import Lacks, Reach
+from swarmpy.plan.paths.reach import Overlay, Replicas, missing_services
 from swarmpy.plan.rebalance import obstacles
 from swarmpy.state.cluster_state import ClusterState
 
 
 @dataclass(slots=True)
-class Findings:
+class Advice:
     """One node's fields of `PathVerdict` with the same names."""
 
-    stranded: set[tuple[str, str]] = field(default_factory=set)
-    unsuited: set[str] = field(default_factory=set)
+    unreachable: set[tuple[str, str]] = field(default_factory=set)
+    discouraged: set[str] = field(default_factory=set)
     leaving: set[str] = field(default_factory=set)
 
 
-def find(
-    state: ClusterState, networks: Sequence[Reach], lacks: Lacks, degree: Mapping[str, int]
-) -> defaultdict[str, Findings]:
-    """Return the findings by node ID. `degree` is the number of each node's broken paths."""
-    findings = defaultdict[str, Findings](Findings)
+def advise(
+    state: ClusterState, networks: Sequence[Overlay], avoided: Replicas, broken: Mapping[str, int]
+) -> defaultdict[str, Advice]:
+    """Return the advice by node ID. `broken` is the number of each node's broken paths."""
+    advice = defaultdict[str, Advice](Advice)
+    missing = missing_services(state, networks, avoided)
     sites = _sites(state)
     for root, members in sites.items():
-        stranded = list(_stranded(state, members, lacks))
-        for node_id, pair in stranded:
-            findings[node_id].stranded.add(pair)
+        for node_id, service_id, absent in _cut_off(members, missing):
+            if node_id not in avoided.get(service_id, ()):
+                advice[node_id].unreachable.add((service_id, absent))
         # Two sites could pull a service that they share to opposite sides.
         shared = set[str]().union(*(others for key, others in sites.items() if key != root))
         movable = {key for key in members - shared if _can_move(state, state.services[key])}
-        own = [one for one in networks if not one.is_ingress and members & one.backends.keys()]
-        side = _working_side(state, own, members - movable, degree)
-        if not side:
+        declared = {one.id for one in needs.closure(state.services[root], partial(needs.declared, state))}
+        for site in (members, members & {root, *declared}):
+            if len(site) > 1 and (side := _working_side(state, networks, site, movable, broken)):
+                break
+        else:
             continue
-        for node_id in degree.keys() - side:
-            findings[node_id].unsuited |= movable
-        for key in movable:
-            hosts = lacks.get(key, {}).keys()
-            if stranded and hosts and side.isdisjoint(hosts):
-                findings[min(hosts)].leaving.add(key)
-    return findings
+        for node_id in broken.keys() - side:
+            advice[node_id].discouraged |= movable & site
+        if any(_cut_off(site, missing)):
+            for service_id in movable & site & missing.keys():
+                if side.isdisjoint(missing[service_id]):
+                    advice[min(missing[service_id])].leaving.add(service_id)
+    return advice
 
 
 def _sites(state: ClusterState) -> dict[str, set[str]]:
-    """Return the service IDs of each site with several, by its entry. No site is part of another."""
-
-    @cache
-    def needed(key: str) -> set[str]:
-        return {one.id for one in needs.needed(state, state.services[key])}
-
+    """Return the service IDs of each site by its routed or published service. No site is part of another."""
+    needed = cache(lambda service_id: needs.needed(state, state.services[service_id]))
     sites: dict[str, set[str]] = {}
     for root in sorted(one.id for one in state.services if one.view.routes or one.view.ports):
-        members = set[str]()
-        added = {root}
-        while added:
-            members |= added
-            added = set[str]().union(*map(needed, added)) - members
+        members = {root, *(one.id for one in needs.closure(state.services[root], lambda one: needed(one.id)))}
         if len(members) > 1 and not any(root in others for others in sites.values()):
             sites = {key: others for key, others in sites.items() if key not in members} | {root: members}
     return sites
 
 
-def _stranded(state: ClusterState, members: Set[str], lacks: Lacks) -> Iterator[tuple[str, tuple[str, str]]]:
-    """Yield (node, (service, what it lacks there)) for the services of which no task has all it needs."""
-    for key in members & lacks.keys():
-        needed = _requirements(state, key, members)
-        if all(missing & needed for missing in lacks[key].values()):
-            for node_id, missing in lacks[key].items():
-                yield node_id, (key, min(missing & needed))
-
-
-def _requirements(state: ClusterState, key: str, members: Set[str]) -> set[str]:
-    service = state.services[key]
-    guessed = {other for other in members if needs.probably_uses(service, state.services[other])}
-    return guessed | {one.id for one in needs.declared(state, service) if one.id in members}
+def _cut_off(site: Set[str], missing: Replicas) -> Iterator[tuple[str, str, str]]:
+    """Yield (node, service, missing service) for each service of which no replica has all that it needs."""
+    for service_id in site & missing.keys():
+        if all(one.needed & site for one in missing[service_id].values()):
+            for node_id, one in missing[service_id].items():
+                yield node_id, service_id, min(one.declared & site or one.needed & site)
 
 
 def _can_move(state: ClusterState, service: Service) -> bool:
@@ -98,13 +86,19 @@ def _can_move(state: ClusterState, service: Service) -> bool:
 
 
 def _working_side(
-    state: ClusterState, networks: Sequence[Reach], fixed: Set[str], degree: Mapping[str, int]
+    state: ClusterState,
+    networks: Sequence[Overlay],
+    site: Set[str],
+    movable: Set[str],
+    broken: Mapping[str, int],
 ) -> set[str]:
-    """Return nodes that reach each other and the `fixed` services. Moving tasks does not change them."""
+    """Return nodes that reach each other and the site's fixed services. Moving tasks does not change them."""
+    own = [one for one in networks if not one.is_ingress and site & one.hosts.keys()]
+    fixed = site - movable
     side: set[str] = set()
     usable = (node.id for node in state.nodes if is_usable(node))
-    for node_id in sorted(usable, key=lambda key: (degree.get(key, 0), key)):
-        has_all = all(one.reached(node_id, key) for one in networks for key in one.backends.keys() & fixed)
-        if has_all and all(side.isdisjoint(one.cut.get(node_id, ())) for one in networks):
+    for node_id in sorted(usable, key=lambda key: (broken.get(key, 0), key)):
+        has_all = all(one.reached(node_id, key) for one in own for key in one.hosts.keys() & fixed)
+        if has_all and all(side.isdisjoint(one.cut.get(node_id, ())) for one in own):
             side.add(node_id)
     return side

@@ -6,23 +6,30 @@ loses traffic only if it reports a fault itself, and only to one that does bette
 
 from __future__ import annotations
 
-from collections import Counter, defaultdict
-from collections.abc import Mapping
+from collections import Counter
+from collections.abc import Mapping, Sequence
 
 from msgspec.structs import replace
 
 from swarmpy.model.network.paths import BrokenPath, PathVerdict
-from swarmpy.model.objects import Node, Service
-from swarmpy.plan.lookup import needs
+from swarmpy.model.objects import Node
 from swarmpy.plan.nodes import status
 from swarmpy.plan.paths import sides
-from swarmpy.plan.paths.reach import Lacks, Reach, Reports, by_network
-from swarmpy.plan.types import EMPTY_PLAN, Plan
+from swarmpy.plan.paths.reach import (
+    Missing,
+    Overlay,
+    Replicas,
+    Reports,
+    is_unusable,
+    missing_services,
+    overlays,
+)
+from swarmpy.plan.types import Plan
 from swarmpy.state.changes import Put
 from swarmpy.state.cluster_state import ClusterState
 
 MAX_TIERS = 4
-"""The longest chain of services through which the lack of one is followed."""
+"""The longest chain of services through which a missing one is followed."""
 
 
 def plan(now: int, state: ClusterState) -> Plan:
@@ -32,16 +39,15 @@ def plan(now: int, state: ClusterState) -> Plan:
         for node in state.nodes.rows.values()
         if node.description.broken_paths or node.description.path_verdict
     ]
-    if not nodes:
-        return EMPTY_PLAN
-    verdicts = _judge(state, _confirm(state, nodes))
+    reports = _confirm(state, nodes)
+    verdicts = _judge(state, reports) if reports else {}
     changes = []
     for node in sorted(nodes, key=lambda one: one.id):
         verdict = verdicts.get(node.id)
         stored = node.description.path_verdict
         if verdict is not None and verdict.leaving:
-            stands = stored is not None and replace(stored, since=0) == verdict
-            verdict = stored if stands else replace(verdict, since=now)
+            is_unchanged = stored is not None and replace(stored, since=0) == verdict
+            verdict = stored if is_unchanged else replace(verdict, since=now)
         if verdict != stored:
             description = replace(node.description, path_verdict=verdict)
             changes.append(Put(replace(node, description=description), "its overlay paths were judged"))
@@ -62,27 +68,18 @@ def _confirm(state: ClusterState, nodes: list[Node]) -> Reports:
 
 
 def _judge(state: ClusterState, reports: Reports) -> dict[str, PathVerdict]:
-    if not reports:
-        return {}
-    networks = list(by_network(state, reports))
+    networks = list(overlays(state, reports))
+    ingress = next((one for one in networks if one.is_ingress), Overlay(True, {}, {}))
     pairs = {frozenset((key, one.peer)) for key, paths in reports.items() for one in paths}
-    degree = Counter(key for pair in pairs for key in pair)
-    avoided: Lacks = {}
-    for _ in range(MAX_TIERS):
-        previous = avoided
-        avoided = {}
-        for key, lacks in _lacks(networks, previous).items():
-            if worse := _worse_replicas(state, state.services[key], lacks, degree) & reports.keys():
-                avoided[key] = {node_id: lacks[node_id] for node_id in worse}
-        if avoided == previous:
-            break
-    ingress = next((one for one in networks if one.is_ingress), Reach(True, {}, {}))
-    unavailable = _worse_entries(state, ingress, avoided)
-    losers = unavailable.union(*(nodes for key, nodes in avoided.items() if key in ingress.backends))
-    findings = sides.find(state, networks, _lacks(networks, avoided), degree)
+    broken = Counter(node_id for pair in pairs for node_id in pair)
+    avoided = _avoided_replicas(state, networks, reports)
+    unavailable = _worse_entry_nodes(state, ingress, avoided)
+    losers = unavailable.union(*(nodes for key, nodes in avoided.items() if key in ingress.hosts))
+    advice = sides.advise(state, networks, avoided, broken)
 
     def is_at_fault(node_id: str) -> bool:
-        return any(one.peer not in losers and degree[node_id] >= degree[one.peer] for one in reports[node_id])
+        """Blame the end of a path that has more broken paths, unless the other end has lost its traffic."""
+        return any(one.peer not in losers and broken[node_id] >= broken[one.peer] for one in reports[node_id])
 
     return {
         node_id: PathVerdict(
@@ -90,61 +87,65 @@ def _judge(state: ClusterState, reports: Reports) -> dict[str, PathVerdict]:
             avoided=tuple(sorted(key for key, nodes in avoided.items() if node_id in nodes)),
             unavailable=node_id in unavailable,
             last_resort=node_id in losers or is_at_fault(node_id),
-            stranded=tuple(sorted(findings[node_id].stranded)),
-            unsuited=tuple(sorted(findings[node_id].unsuited)),
-            leaving=tuple(sorted(findings[node_id].leaving)),
+            unreachable=tuple(sorted(advice[node_id].unreachable)),
+            discouraged=tuple(sorted(advice[node_id].discouraged)),
+            leaving=tuple(sorted(advice[node_id].leaving)),
         )
         for node_id, paths in reports.items()
     }
 
 
-def _lacks(networks: list[Reach], avoided: Lacks) -> Lacks:
-    """Find what each service lacks on each of its nodes. Who reaches only avoided tasks shares their lack."""
-    lacks: Lacks = {}
-    for network in (one for one in networks if not one.is_ingress):
-        missing = defaultdict[str, set[str]](set)
-        for node_id in network.cut:
-            for key in network.backends:
-                reached = network.reached(node_id, key)
-                if not reached:
-                    missing[node_id].add(key)
-                elif key in avoided and reached <= avoided[key].keys():
-                    missing[node_id] |= set.intersection(*(avoided[key][one] for one in reached))
-        for key, nodes in network.backends.items():
-            for node_id in nodes:
-                lacks.setdefault(key, {}).setdefault(node_id, set()).update(missing[node_id] - {key})
-    return lacks
+def _avoided_replicas(state: ClusterState, networks: Sequence[Overlay], reports: Reports) -> Replicas:
+    """Return the replicas that get no traffic. Each round follows a missing service one tier further."""
+    avoided: Replicas = {}
+    for _ in range(MAX_TIERS):
+        previous = avoided
+        avoided = {
+            service_id: {node_id: replicas[node_id] for node_id in _worse_replicas(replicas) & reports.keys()}
+            for service_id, replicas in missing_services(state, networks, previous).items()
+        }
+        if avoided == previous:
+            break
+    return avoided
 
 
-def _worse_replicas(
-    state: ClusterState, service: Service, lacks: Mapping[str, set[str]], degree: Mapping[str, int]
-) -> set[str]:
-    """Return the nodes on which a service's tasks lack something that its best task has.
+def _worse_replicas(replicas: Mapping[str, Missing]) -> set[str]:
+    """Return the nodes whose replica is worse than some other.
 
-    Nobody knows which of its neighbours a service calls. The lack of one that it probably needs counts
-    first, and any other never takes more than half of its nodes out.
+    Declared services are compared first, then guessed ones, and then the rest. The first difference decides.
+    If each replica has something that the other misses, neither is worse: a wrong choice would fail every
+    request. Services that are neither declared nor guessed never take more than half of the replicas out.
     """
-    needed = {one.id for one in needs.declared(state, service)}
-    needed |= {
-        key for key in set().union(*lacks.values()) if needs.probably_uses(service, state.services[key])
-    }
-    ranks = {key: (len(lacks[key] & needed), degree[key], len(lacks[key])) for key in sorted(lacks)}
-    best = min(ranks, key=ranks.__getitem__)
-    worse = {key for key in lacks if ranks[key] > ranks[best] and lacks[key] - lacks[best]}
-    if 2 * len(worse) <= len(lacks):
+    distinct = set(replicas.values())
+
+    def worse_by(levels: int) -> set[str]:
+        # Tuples compare by their first difference, and `<` between sets means a proper subset.
+        return {key for key, own in replicas.items() if any(one[:levels] < own[:levels] for one in distinct)}
+
+    worse = worse_by(3)
+    return worse if 2 * len(worse) <= len(replicas) else worse_by(2)
+
+
+def _worse_entry_nodes(state: ClusterState, ingress: Overlay, avoided: Replicas) -> set[str]:
+    """Return the nodes that serve fewer routed services than another or, without routes, published ones.
+
+    Certain failures count before those that rest on a guess. A majority of the nodes is taken out only in
+    favour of a node that serves all that they do.
+    """
+    offered = {key for key in ingress.hosts if state.services[key].view.routes} or ingress.hosts.keys()
+    entries = [one.id for one in state.nodes if status.is_reachable(one) and not status.is_draining(one)]
+    if not entries:
+        return set()
+
+    def failing(node_id: str) -> dict[str, bool]:
+        impaired = ingress.impaired(node_id, avoided)
+        return {key: is_unusable(reached) for key, reached in impaired if key in offered}
+
+    def rank(node_id: str) -> tuple[int, int]:
+        return sum(failing(node_id).values()), len(failing(node_id))
+
+    best = min(entries, key=rank)
+    worse = {node_id for node_id in ingress.cut if rank(node_id) > rank(best)}
+    if 2 * len(worse.intersection(entries)) <= len(entries):
         return worse
-    return {key for key in worse if (lacks[key] - lacks[best]) & needed}
-
-
-def _worse_entries(state: ClusterState, ingress: Reach, avoided: Lacks) -> set[str]:
-    """Return the nodes that serve fewer sites than another one or, without routes, fewer published ports."""
-    offered = [key for key in ingress.backends if state.services[key].view.routes] or list(ingress.backends)
-
-    def failures(node_id: str) -> int:
-        if node_id not in ingress.cut:
-            return 0
-        return sum(ingress.reached(node_id, key) <= avoided.get(key, {}).keys() for key in offered)
-
-    entries = (one.id for one in state.nodes if status.is_reachable(one) and not status.is_draining(one))
-    fewest = min(map(failures, entries), default=len(offered))
-    return {node_id for node_id in ingress.cut if failures(node_id) > fewest}
+    return {node_id for node_id in worse if failing(node_id).keys() >= failing(best).keys()}

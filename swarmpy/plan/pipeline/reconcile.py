@@ -38,7 +38,7 @@ from swarmpy.plan.orchestrator.lost_nodes import check_node, expire_findings, or
 from swarmpy.plan.orchestrator.modes import global_, replicated
 from swarmpy.plan.orchestrator.slot_index import SlotIndex
 from swarmpy.plan.orchestrator.slots import Slot, SlotKey
-from swarmpy.plan.paths import stranded, verdicts
+from swarmpy.plan.paths import evictions, verdicts
 from swarmpy.plan.pipeline.cache import PlannerCache, ServiceCache
 from swarmpy.plan.rebalance import mover, progress
 from swarmpy.plan.scheduler import placement
@@ -292,7 +292,7 @@ STEPS = (
     Step(node=enforcer.enforce_resources),
     Step(cluster=sick_nodes.evict_unstarted),
     Step(cluster=health.plan),
-    Step(cluster=stranded.evict_stranded),
+    Step(cluster=evictions.plan),
     Step(service=_advance_runs, applies_to=_is_scheduled),
     Step(service=_rebalance, applies_to=_is_rebalancing, volatile=_is_rebalancing),
     Step(service=_discard_obsolete, applies_to=lambda cached: _exists(cached) and not _is_rolling(cached)),

@@ -76,8 +76,8 @@ def loss(paths: Collection[BrokenPath]) -> str:
 
 def _effects(state: ClusterState, node_ids: Collection[str]) -> Iterator[str]:
     verdicts = {key: state.nodes[key].description.path_verdict for key in node_ids}
-    stranded = {pair for one in verdicts.values() if one for pair in one.stranded}
-    for key, needed in sorted(stranded)[:MAX_NAMES]:
+    unreachable = {pair for one in verdicts.values() if one for pair in one.unreachable}
+    for key, needed in sorted(unreachable)[:MAX_NAMES]:
         if key in state.services and needed in state.services:
             yield f"{state.services[key].name} cannot reach {state.services[needed].name}"
     if unavailable := [key for key, one in verdicts.items() if one and one.unavailable]:

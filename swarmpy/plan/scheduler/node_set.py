@@ -16,7 +16,7 @@ from swarmpy.model.lifecycle import TaskState, holds_resources
 from swarmpy.model.objects import Node, Task
 from swarmpy.plan import constraints
 from swarmpy.plan.allocator.attachments import NetworkSummary
-from swarmpy.plan.nodes.status import is_last_resort, unsuited_services
+from swarmpy.plan.nodes.status import discouraged_services, is_last_resort
 from swarmpy.plan.scheduler.filters import (
     FILTERS,
     NodeInfo,
@@ -121,7 +121,7 @@ class NodeSet:
         self.last_resort: NodeMask = 0
         """Nodes that get only the tasks that fit nowhere else, for lack of disk space or of a tunnel."""
         self._cut_off: NodeMask = 0
-        """Nodes that are unsuited to some service."""
+        """Nodes that a broken path cuts off from some site."""
         self._nodes_by_load: dict[int, NodeMask] = {}
         """Nodes by number of active tasks."""
         self._feasible: dict[tuple[object, ...], tuple[Requirements, NodeMask]] = {}
@@ -209,10 +209,10 @@ class NodeSet:
         """The mask of all nodes."""
         return (1 << len(self.infos)) - 1
 
-    def unsuited_to(self, service_id: str) -> NodeMask:
+    def discouraged_for(self, service_id: str) -> NodeMask:
         """Return the nodes on which a broken path would cut the service's tasks off from their site."""
         ranks = iter_ranks(self._cut_off)
-        return sum(1 << rank for rank in ranks if service_id in unsuited_services(self.infos[rank].node))
+        return sum(1 << rank for rank in ranks if service_id in discouraged_services(self.infos[rank].node))
 
     def candidates(self, fit_key: FitKey) -> NodeMask:
         """Return the ready nodes that pass the static filters and are not known to be full."""
@@ -323,7 +323,7 @@ class NodeSet:
                     feasible | bit if passes_static_filters(required, info) else feasible & ~bit,
                 )
         self.last_resort = self.last_resort | bit if is_last_resort(node) else self.last_resort & ~bit
-        self._cut_off = self._cut_off | bit if unsuited_services(node) else self._cut_off & ~bit
+        self._cut_off = self._cut_off | bit if discouraged_services(node) else self._cut_off & ~bit
         self._ready = self._ready | bit if info.ready else self._ready & ~bit
 
     def _replace_info(self, info: NodeInfo) -> None:
@@ -353,7 +353,7 @@ class NodeSet:
             self._ready |= info.ready << rank
             if is_last_resort(node):
                 self.last_resort |= 1 << rank
-            if unsuited_services(node):
+            if discouraged_services(node):
                 self._cut_off |= 1 << rank
             self._nodes_by_load[info.active_tasks] = self._nodes_by_load.get(info.active_tasks, 0) | 1 << rank
             if rank % YIELD_EVERY == 0:

@@ -261,10 +261,10 @@ class SchedulingPass:
         ranker = NodeRanker(
             self._node_set, task_group.fit_key, service_id, self._recent_failures(service_id, spec_version)
         )
-        unsuited = candidates & self._node_set.unsuited_to(service_id)
-        last_resort = candidates & self._node_set.last_resort & ~unsuited
-        preferred = candidates & ~(last_resort | unsuited)
-        for nodes in filter(None, (preferred, last_resort, unsuited)):
+        discouraged = candidates & self._node_set.discouraged_for(service_id)
+        last_resort = candidates & self._node_set.last_resort & ~discouraged
+        preferred = candidates & ~(last_resort | discouraged)
+        for nodes in filter(None, (preferred, last_resort, discouraged)):
             if task_group.requirements.spread:
                 taken = 0 if nodes == preferred else candidates  # `_placed` lacks this group's tasks so far
                 yield from ranker.spread_nodes(nodes, self._service_nodes(service_id) | taken)

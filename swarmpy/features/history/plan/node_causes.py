@@ -87,8 +87,8 @@ def path_remedy(state: ClusterState, node: Node) -> str:
 def _path_effects(node: Node) -> set[str]:
     verdict = node.description.path_verdict
     effects = set()
-    if verdict and verdict.stranded:
-        effects.add("no replica of a service on this node reaches all the services that it needs")
+    if verdict and verdict.unreachable:
+        effects.add("no replica of a service on this node reaches all the services that it may need")
     if verdict and verdict.avoided:
         effects.add("replicas on other nodes are preferred")
     if verdict and verdict.unavailable:

@@ -6,7 +6,7 @@ from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Node, Task
 from swarmpy.model.specs import SECOND
 from swarmpy.plan import pause
-from swarmpy.plan.nodes.status import unsuited_services
+from swarmpy.plan.nodes.status import discouraged_services
 from swarmpy.plan.orchestrator import moves
 from swarmpy.plan.orchestrator.enforcer import evict
 from swarmpy.plan.rebalance import obstacles
@@ -22,7 +22,7 @@ BACKOFF = 60 * SECOND
 REASON = "a broken network path cut its node off from the rest of its site"
 
 
-def evict_stranded(now: int, state: ClusterState) -> Plan:
+def plan(now: int, state: ClusterState) -> Plan:
     """Evict one task of each service that should leave a node. The drainer replaces it."""
     if state.cluster is None or not state.cluster.replace_ejected:
         return EMPTY_PLAN
@@ -49,7 +49,7 @@ def _task_to_move(state: ClusterState, node: Node, service_id: str) -> Task | No
     service = state.services.get(service_id)
     if service is None or obstacles.busy(state, service):
         return None
-    side = {one.id: one for one in state.nodes if service_id not in unsuited_services(one)}
+    side = {one.id: one for one in state.nodes if service_id not in discouraged_services(one)}
     live = [task for task in state.tasks_of(service_id) if task.desired <= TaskState.RUNNING]
     if any(task.node_id in side for task in live):
         return None
