@@ -31,8 +31,8 @@ volumes: {posts: {}}
 
 
 @contextmanager
-def blog(cluster: Cluster) -> Iterator[Site]:
-    """Run a git server, and deploy `blog` and the preview of one branch from it."""
+def blog(cluster: Cluster, *flags: str) -> Iterator[Site]:
+    """Run a git server, and deploy `blog` and the preview of one branch from it. `flags` are for `stack follow`."""
     lab = cluster.lab
     server = lab.node(REGISTRY)
     project = Project(lab.folder / "git")
@@ -52,6 +52,7 @@ def blog(cluster: Cluster) -> Iterator[Site]:
             "--previews=feature/*",
             "--preview-domain=preview.test",
             "--build-memory=512m",
+            *flags,
         )
         site.ended(PREVIEW, commit, "succeeded")
         yield site

@@ -19,6 +19,7 @@ from swarmpy.lab.layout import CLIENT, Lab
 from tests.bench_lab import temporary_lab
 from tests.e2e.cluster import WEB_1, WEB_2, Cluster, wait_until
 from tests.e2e.test_notifications import webhook
+from tests.e2e.traffic import traffic
 from tests.upgrade import followed
 from tests.webhook import Webhook, serving
 
@@ -28,6 +29,7 @@ COMMITS = {
     "0.3.0": "cf81b21",
     "0.4.0": "ddb69e9c",
     "0.5.0": "6834086d",
+    "0.6.0": "cb5e606e",
 }
 LATEST = list(COMMITS)[-1]
 
@@ -46,6 +48,7 @@ OTHER_FILES = {version: HERE / f"files-{version}.tar.gz" for version in since("0
 REPLICAS = {version: HERE / f"replica-{version}.tar.gz" for version in since("0.4.0")}
 """The primary's files about a replicated volume, and its cluster's backup. replica.py writes them."""
 MARK = "swarmpy-mark.json"
+STORED_ROUTE = "blog.test,tls=off,eject=false"
 SHOP = """
 services:
   web:
@@ -145,6 +148,16 @@ def use_features_of_0_5(cluster: Cluster) -> None:
     assert labs.run_on_node(cluster.lab, CLIENT, request).returncode == 0
 
 
+def use_features_of_0_6(cluster: Cluster) -> None:
+    """Create `broken`, whose route is on record as failing."""
+    check = ("--health-cmd=true", "--health-interval=1s")  # in place of the readiness probe
+    cluster.create("broken", "--route=broken.test,tls=off", "--env=STATUS=500", *check)
+    with traffic(cluster, f"{cluster.lab.node('m1').address}:80", rate=2, host="broken.test"):
+        wait_until(
+            lambda: "are failing" in cluster.swarmpy("explain", "broken").stdout, 180, "it is reported"
+        )
+
+
 def with_contexts(lab: Lab, release: tuple[str, ...] = ("env",)) -> Cluster:
     """Return the cluster as that release's CLI reaches it, which keeps its contexts in the lab's folder."""
     return Cluster(lab, (*release, f"XDG_CONFIG_HOME={lab.folder / 'config'}"))
@@ -217,7 +230,8 @@ def main(version: str) -> None:
             if version in since("0.3.0"):  # first, so that the snapshot has no image with busybox
                 use_features_of_0_3(cluster, hook, version)
             if version in since("0.4.0"):
-                servers.enter_context(followed.blog(cluster))
+                flags = [f"--route=web={STORED_ROUTE}"] if version in since("0.6.0") else []
+                servers.enter_context(followed.blog(cluster, *flags))
             if cluster.workers:
                 cluster.swarmpy("node", "update", "--availability", "pause", "w1")
             if version in since("0.5.0"):
@@ -225,6 +239,8 @@ def main(version: str) -> None:
             use_features_of_0_1(cluster)
             if version != "0.1.0":
                 use_features_of_0_2(cluster)
+            if version in since("0.6.0"):
+                use_features_of_0_6(cluster)
             write_state(cluster, version)
             if version in since("0.3.0"):
                 write_other_files(cluster, release, version)

@@ -1,4 +1,5 @@
-"""What a release stores about a replicated volume. That takes DRBD, so its nodes run in User-mode Linux.
+"""What a release stores about a replicated volume and the memory guard. Both need a kernel of their own, so its nodes
+run in User-mode Linux.
 
 `python -m tests.upgrade.replica VERSION` (as root, after `tools/setup.sh replication`) writes the archive again.
 """
@@ -32,7 +33,10 @@ def main(version: str) -> None:
         wait_for("two current copies", lambda: copies(manager) == {"n1": "current", "n2": "current"})
         backup = "swarmpy backup --passphrase-file - /run/cluster.backup"
         manager.run(f"cd {older} && printf '{release.passphrase(version)}' | {backup}")
-        files = "-C /var/lib/swarmpy agent/replicas replicas -C /run swarmpy-replicas cluster.backup"
+        files = "-C /var/lib/swarmpy agent/replicas replicas"
+        if version in release.since("0.6.0"):
+            files += " agent/memory-guard"
+        files += " -C /run swarmpy-replicas cluster.backup"
         manager.run(f"tar -czf /run/out/replica.tar.gz {files} && sync")
         shutil.copyfile(manager.directory / "out/replica.tar.gz", release.REPLICAS[version])
 

@@ -1,19 +1,21 @@
-"""What a release stored about a replicated volume is understood.
+"""What a release stored about a replicated volume and the memory guard is understood.
 
 A node takes a file that it cannot read for a missing one, so each is compared with the cluster's state.
 """
 
 import subprocess
+from types import SimpleNamespace
 
 import pytest
 
 from swarmpy.adapters.disk import FileDisk
+from swarmpy.features.memory.agent import MemoryGuard
 from swarmpy.features.replication.adapter import space
 from swarmpy.features.replication.adapter.records import Files, Record, Runtime
 from swarmpy.features.replication.agent import memory
 from swarmpy.sim.checkers.invariants import check
 from swarmpy.streams import backup_file
-from tests.upgrade.release import REPLICAS, passphrase
+from tests.upgrade.release import REPLICAS, passphrase, since
 
 
 @pytest.fixture(scope="module", params=list(REPLICAS))
@@ -65,3 +67,13 @@ def test_the_adapter_finds_its_copy_and_the_running_resource(files, volume):
     runtime = Files(files / "swarmpy-replicas", Runtime).values[copy.id]
     assert (runtime.attached, runtime.synchronous, runtime.size) == (True, True, volume.size)
     assert (runtime.link.port, runtime.link.secret) == (volume.port, volume.secret)
+
+
+async def test_the_memory_guard_keeps_its_setting_without_a_leader(files, backup, version):
+    disk = FileDisk(files)
+    guard = MemoryGuard(SimpleNamespace(disk=disk, state=None), None)
+    try:
+        await guard.restore()
+    finally:
+        disk.close()
+    assert guard._is_on == backup.state.cluster.memory_guard == (version in since("0.6.0"))

@@ -24,8 +24,8 @@ from tests.upgrade.release import BACKUPS, STATES, passphrase, since
 
 
 def of_0_3(objects):
-    """Leave out what only later releases have: the followed stack, its preview and `wiki`."""
-    return [one for one in objects if "blog" not in one.name and one.name != "wiki"]
+    """Leave out what only later releases have: the followed stack, its preview, `wiki` and `broken`."""
+    return [one for one in objects if "blog" not in one.name and one.name not in ("wiki", "broken")]
 
 
 def check_features_of_0_2(state):
@@ -79,7 +79,17 @@ def check_features_of_0_4(state, version):
     assert state.users[blog.user_id].stacks == ("blog",)
     assert {"blog_posts", f"{PREVIEW}_posts"} <= {volume.name for volume in state.volumes}
     assert blog.compose_env_files == bool(state.cluster.history_bytes) == (version in since("0.5.0"))
-    assert (state.cluster.memory_guard, state.cluster.replace_ejected) == (False, False), "later defaults"
+    assert state.cluster.memory_guard == state.cluster.replace_ejected == (version in since("0.6.0"))
+
+
+def check_features_of_0_6(state):
+    assert list(state.follows["blog"].settings.routes) == ["web"]
+    assert [(one.host, one.eject) for one in state.service_named("blog_web").view.routes] == [
+        ("blog.test", False)
+    ]
+    [failure] = state.route_health[state.service_named("broken").id].failures
+    assert (failure.route, "with 5xx" in failure.evidence) == ("broken.test", True)
+    assert all(node.description.boot_id and node.description.started_at for node in state.nodes)
 
 
 def check_agent_files_of_0_3(disk, state, node_id):
@@ -104,12 +114,14 @@ def test_a_backup_opens(version):
         check_features_of_0_3(state, version)
     if version in since("0.4.0"):
         check_features_of_0_4(state, version)
+    if version in since("0.6.0"):
+        check_features_of_0_6(state)
     assert check(state) == []
 
 
 @pytest.mark.parametrize(
     ("version", "level", "tasks"),
-    [("0.1.0", 0, 3), ("0.2.0", 1, 4), ("0.3.0", 2, 8), ("0.4.0", 3, 12), ("0.5.0", 4, 13)],
+    [("0.1.0", 0, 3), ("0.2.0", 1, 4), ("0.3.0", 2, 8), ("0.4.0", 3, 12), ("0.5.0", 4, 13), ("0.6.0", 5, 14)],
 )
 async def test_a_state_directory_loads(tmp_path, version, level, tasks):
     subprocess.run(["tar", "-xzf", STATES[version], "--no-same-owner", "-C", tmp_path], check=True)
@@ -153,5 +165,7 @@ async def test_a_state_directory_loads(tmp_path, version, level, tasks):
         check_agent_files_of_0_3(disk, state, member.node_id)
     if level > 2:
         check_features_of_0_4(state, version)
+    if level > 4:
+        check_features_of_0_6(state)
     assert check(state) == []
     assert reconcile.plan(state.at, state).changes == ()
