@@ -7,12 +7,14 @@ import logging
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 
+import msgspec
+
 from swarmpy.agent import journal
 from swarmpy.agent.parts import AgentContext, AgentPart
 from swarmpy.features.memory.plan import culprit, growth, pressure, reports
 from swarmpy.features.memory.plan.pressure import Danger, Reading
 from swarmpy.features.memory.port import HostMemory
-from swarmpy.model import status_text
+from swarmpy.model import decoding, status_text
 from swarmpy.model.conditions import MEMORY_PRESSURE
 from swarmpy.model.lifecycle import TERMINAL
 from swarmpy.model.messages import ClusterUpdate, LeaderMessage, Welcome
@@ -21,6 +23,9 @@ from swarmpy.plan.agent.tasks.container import TASK_LABEL
 logger = logging.getLogger(__name__)
 
 SETTING_FILE = f"{journal.DIRECTORY}/memory-guard"
+HISTORY_FILE = f"{journal.DIRECTORY}/memory-history"
+SAVE_INTERVAL = 600.0
+"""Seconds between saves of the history, by which a restarted daemon still knows a slow leak."""
 SETTLE_TIME = {Danger.IMMINENT: 2.0, Danger.EXHAUSTED: 0.3}
 """Seconds after a kill in which its memory may come back, before the next one."""
 BUILD_SETTLE_TIME = 5.0
@@ -38,19 +43,27 @@ class MemoryGuard(AgentPart):
         self._setting_changed = asyncio.Event()
         self._recent: list[Reading] = []
         self._history: list[growth.Sample] = []
+        self._saved: list[growth.Sample] = []
         self._shortage = reports.Shortage()
         self._killed_at = float("-inf")
         self._build_ended_at = float("-inf")
 
     async def restore(self) -> None:
-        """Read the last setting, so that it also applies while there is no leader."""
+        """Read the last setting, so that it also applies while there is no leader, and the history."""
         disk = self._agent.disk
         with suppress(OSError):
             self._is_on = await disk.run_blocking(lambda: disk.read(SETTING_FILE)) == b"on"
+        with suppress(OSError, msgspec.DecodeError):
+            data = await disk.run_blocking(lambda: disk.read(HISTORY_FILE))
+            self._saved = decoding.from_msgpack(data or b"", list[growth.Sample])
 
     def loops(self) -> Mapping[str, Callable[[], Awaitable[None]]]:
         """Return the loops. Saving has its own, since a disk can hang."""
-        return {"memory": self._watch, "memory-setting": self._keep_setting}
+        return {
+            "memory": self._watch,
+            "memory-setting": self._keep_setting,
+            "memory-history": self._keep_history,
+        }
 
     def on_message(self, message: LeaderMessage) -> None:
         """Apply the cluster's setting."""
@@ -62,14 +75,20 @@ class MemoryGuard(AgentPart):
         while True:
             await self._setting_changed.wait()
             self._setting_changed.clear()
-            try:
-                await self._agent.disk.run_blocking(self._save_setting)
-            except OSError as error:
-                logger.warning("cannot save the memory guard's setting: error=%s", error)
+            await self._save(SETTING_FILE, b"on" if self._is_on else b"off")
 
-    def _save_setting(self) -> None:
-        self._agent.disk.mkdir(journal.DIRECTORY)
-        self._agent.disk.replace(SETTING_FILE, b"on" if self._is_on else b"off")
+    async def _keep_history(self) -> None:
+        while True:
+            await asyncio.sleep(SAVE_INTERVAL)
+            await self._save(HISTORY_FILE, msgspec.msgpack.encode(self._history))
+
+    async def _save(self, name: str, data: bytes) -> None:
+        disk = self._agent.disk
+        try:
+            await disk.run_blocking(lambda: disk.mkdir(journal.DIRECTORY))
+            await disk.run_blocking(lambda: disk.replace(name, data))
+        except OSError as error:
+            logger.warning("cannot save the memory guard's file: file=%s error=%s", name, error)
 
     async def _watch(self) -> None:
         while True:
@@ -99,16 +118,18 @@ class MemoryGuard(AgentPart):
         }
         uses = self._host.uses({key: local.status.pid for key, local in started.items()})
         tasks = {started[key].id: use for key, use in uses.items()}
-        if self._has_adopted(reading, tasks):
+        sample = growth.Sample(reading.at, reading.available, tasks)
+        if not self._history:
+            self._history = growth.resumed(self._saved, sample)
+            self._saved = []
+        elif self._has_adopted(reading, tasks):
             self._history = []
-        self._history = growth.with_sample(self._history, growth.Sample(reading.at, reading.available, tasks))
+        self._history = growth.with_sample(self._history, sample)
 
     def _has_adopted(self, reading: Reading, tasks: Mapping[str, int]) -> bool:
         """Return whether a task is new to the samples but has long been running, as after the loss of the
         journal. Its whole size would count as growth.
         """
-        if not self._history:
-            return False
         last = self._history[-1]
         new = tasks.keys() - last.tasks.keys()
         long_ago = self._agent.clock.now() - (reading.at - last.at + growth.BURST) * 1e9

@@ -6,8 +6,10 @@ import asyncio
 
 import pytest
 
+from swarmpy.features.memory import agent
 from swarmpy.features.memory.adapter import KernelMemory
 from swarmpy.features.memory.feature import Memory
+from swarmpy.features.memory.plan import growth
 from swarmpy.model import status_text
 from swarmpy.model.messages import ClusterUpdate
 from swarmpy.ports import EngineUnavailableError
@@ -24,11 +26,12 @@ class Node(AgentRig):
         self.parts = [self._guard]
 
     def _guard(self, context):
+        self.context = context
         self.state = context.state
         return Memory(KernelMemory(self.root)).agent_part(context)
 
-    async def start(self, *, is_on=True):
-        await run_tasks(self, "t1")
+    async def start(self, *tasks, is_on=True):
+        await run_tasks(self, *tasks or ["t1"])
         await self.leader.send(ClusterUpdate(node_role="worker", managers=(), memory_guard=is_on))
         await asyncio.sleep(1)
 
@@ -85,6 +88,38 @@ def test_a_daemon_that_restarts_without_a_leader_still_guards(tmp_path):
         node.leader.unresponsive = True
         await node.boot()
         assert await node.leak()
+
+    node.run(scenario)
+
+
+@pytest.mark.parametrize(("is_damaged", "victim"), [(False, "t1"), (True, "t2")])
+def test_a_daemon_that_restarts_without_a_leader_still_knows_a_slow_leak(
+    tmp_path, monkeypatch, is_damaged, victim
+):
+    monkeypatch.setattr(growth, "LEAK_TIME", 60)
+    monkeypatch.setattr(agent, "SAVE_INTERVAL", 20)
+    node = Node(tmp_path)
+
+    def use(**sizes):
+        """Set the tasks' use, and return the killed ones."""
+        kernel.set_node(tmp_path, 1000 - sum(sizes.values()))
+        groups = {key: f"docker/{node.containers_of(key)[0].id}" for key in sizes}
+        return [key for key in sizes if kernel.set_cgroup(tmp_path, groups[key], anon=sizes[key]).read_text()]
+
+    async def scenario():
+        await node.start("t1", "t2")
+        for size in range(10, 801, 10):
+            use(t1=size, t2=0)
+            await asyncio.sleep(2)
+        if is_damaged:
+            node.context.disk.replace(agent.HISTORY_FILE, b"damaged")
+        node.crash()
+        node.leader.unresponsive = True
+        await node.boot()
+        await asyncio.sleep(5)
+        while not (killed := use(t1=800, t2=150)):
+            await asyncio.sleep(0.05)
+        assert killed == [victim]
 
     node.run(scenario)
 

@@ -67,6 +67,96 @@ def test_a_slow_leak_is_blamed_when_a_request_takes_the_last_memory():
     assert first_kill({"leak": ramp(0, 1, base=1600), "web": ramp(290, 60, top=60)}) == "leak"
 
 
+DAY = 86400
+END = 3 * DAY
+"""When the new task starts."""
+
+
+def kill_after_days(uses, *, restart_at=None, **traits):
+    """Return who is killed on a node of 4 GiB. With `restart_at`, the daemon is away for the 15 minutes before it."""
+    tasks = [Candidate(key, key.partition(".")[0], **traits.get(key, {})) for key in uses if key != "host"]
+    recent = []
+    history = []
+    for now in [*range(0, END, 300), *(END + tick / 4 for tick in range(480))]:
+        if restart_at and restart_at - 900 < now < restart_at:
+            continue
+        sizes = {key: int(use(now) * MIB) for key, use in uses.items()}
+        reading = Reading(now, 4096 * MIB, 4096 * MIB - sum(sizes.values()))
+        assert reading.available > 0
+        sizes.pop("host", None)
+        sample = growth.Sample(now, reading.available, sizes)
+        recent = pressure.with_reading(recent, reading)
+        if now == restart_at:
+            history = growth.resumed(history, sample)
+            recent = [reading]
+        history = growth.with_sample(history, sample)
+        if victim := culprit.choose(history, tasks, pressure.danger(recent), reading.total):
+            return victim
+    return None
+
+
+def beside(uses, *, size=150, rate=50):
+    """Add a task that starts at END, and fill the node so that it then has 40 MiB left."""
+    used = sum(use(END) for use in uses.values())
+    return uses | {"host": steady(4096 - used - size - 40), "new": ramp(END, rate, top=size)}
+
+
+def leak(size, seconds=END):
+    return ramp(END - seconds, size / seconds)
+
+
+@pytest.mark.parametrize("restart_at", [None, END - 3600, END])
+@pytest.mark.parametrize(("size", "rate"), [(150, 50), (150, 2), (600, 200)])
+@pytest.mark.parametrize("seconds", [END, DAY / 2, 7200])
+def test_a_slow_leak_is_ended_instead_of_a_task_that_starts(seconds, size, rate, restart_at):
+    uses = beside({"leak": leak(3200, seconds)}, size=size, rate=rate)
+    assert kill_after_days(uses, restart_at=restart_at) == "leak"
+
+
+def test_a_slow_leak_is_found_in_replicas_in_noise_and_beside_a_larger_task():
+    noise = random.Random(1)
+    assert kill_after_days(beside({f"web.{slot}": leak(110) for slot in range(30)})).startswith("web.")
+    assert kill_after_days(beside({"leak": lambda now: leak(3200)(now) + noise.uniform(0, 20)})) == "leak"
+    assert kill_after_days(beside({"large": steady(2500), "leak": leak(800)})) == "leak"
+
+
+@pytest.mark.parametrize("traits", [WRITER, {"reservation": 200 * MIB}, {"oom_score_adj": -1000}])
+def test_a_slow_leak_is_ended_when_the_task_that_starts_is_protected(traits):
+    assert kill_after_days(beside({"leak": leak(3200)}), new=traits) == "leak"
+
+
+@pytest.mark.parametrize("traits", [WRITER, {"reservation": 3300 * MIB}, {"oom_score_adj": -1000}])
+def test_a_protected_task_stays_protected_however_long_it_has_grown(traits):
+    assert kill_after_days(beside({"db": leak(3200)}), db=traits) == "new"
+
+
+@pytest.mark.parametrize("restart_at", [None, END])
+@pytest.mark.parametrize(
+    "large",
+    [
+        steady(3200),
+        ramp(DAY, 10, top=3200),
+        ramp(END - 800, 10, top=3200),
+        ramp(0, 3200 / (END - 7200), top=3200),
+        ramp(0, 60 / END, base=3140),
+        lambda now: 2800 + 400 * abs(now % DAY / DAY * 2 - 1),
+    ],
+    ids=["constant", "filled long ago", "just started", "settled after days", "drifting", "daily cycle"],
+)
+def test_a_large_task_that_does_not_leak_keeps_its_protection(large, restart_at):
+    assert kill_after_days(beside({"large": large}, size=300), restart_at=restart_at) == "new"
+
+
+def test_a_slow_leak_is_spared_when_something_else_has_just_taken_more():
+    assert kill_after_days(beside({"leak": leak(600)}, size=3000, rate=50)) == "new"
+    assert kill_after_days({"leak": leak(600), "host": ramp(END, 50, top=3450)}) is None
+
+
+def test_what_grew_while_the_daemon_was_away_is_no_burst():
+    uses = {"web": steady(100), "cache": ramp(END - 600, 100, top=3950)}
+    assert kill_after_days(uses, restart_at=END) is None
+
+
 def test_a_leak_is_found_when_it_is_spread_over_many_replicas():
     assert first_kill({f"web.{slot}": ramp(0, 0.5) for slot in range(30)}).startswith("web.")
 

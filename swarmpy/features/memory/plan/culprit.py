@@ -62,8 +62,10 @@ def choose(history: Sequence[Sample], tasks: Sequence[Candidate], danger: Danger
     """Return the ID of the task to kill, or None if none of `tasks` is the cause. `total` is the node's."""
     if not danger:
         return None
+    killable = [task for task in tasks if _may_kill(task, history[-1])]
     grown = growth.growths(history)
-    growing = _growing([task for task in tasks if _may_kill(task, history[-1])], grown)
+    grown |= _slow_leaks(history, [task for task in killable if not task.is_only_writer], grown)
+    growing = _growing(killable, grown)
     spared = [grown[key] for key in grown.keys() - {task.id for task in growing}]
     needed = max(MIN_CAUSE, *spared)
 
@@ -83,6 +85,26 @@ def choose(history: Sequence[Sample], tasks: Sequence[Candidate], danger: Danger
 
 def _may_kill(task: Candidate, sample: Sample) -> bool:
     return task.oom_score_adj != NEVER_KILL and sample.use(task.id) > task.reservation
+
+
+def _slow_leaks(
+    history: Sequence[Sample], tasks: Sequence[Candidate], grown: Mapping[str, int]
+) -> dict[str, int]:
+    """Return each service's slow leak under its largest task, unless something has lately taken more.
+
+    A slow leak takes little of the last memory, so without this the next task to start would be blamed.
+    """
+    last = history[-1]
+    earlier = growth.before(history, growth.LEAK_TIME)
+    recent = [last.use(key) - earlier.use(key) for key in grown]
+    found = {}
+    for service_id in {task.service_id for task in tasks}:
+        keys = [task.id for task in tasks if task.service_id == service_id]
+        largest = max(keys, key=last.use)
+        leaked = growth.slow_leak(history, keys)
+        if leaked > max([grown[largest], *recent]):
+            found[largest] = leaked
+    return found
 
 
 def _growing(tasks: Sequence[Candidate], grown: Mapping[str, int]) -> list[Candidate]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from itertools import pairwise
 from typing import NamedTuple
 
@@ -22,6 +22,11 @@ LAST_BYTES = 256 * MIB
 BURST = 10.0
 """Growth that is this recent counts in full. Older growth counts only as far as it has been steady."""
 PARTS = 4
+LEAK_TIME = 1800.0
+"""Steady growth that has lasted this long, and goes on, is a slow leak."""
+STILL_LEAKING = 64 * MIB
+"""A leak goes on if it has grown by a quarter of this in the time that it used to take for all of it."""
+_SUM = "sum"
 
 
 class Sample(NamedTuple):
@@ -55,6 +60,14 @@ def with_sample(history: Sequence[Sample], new: Sample) -> list[Sample]:
     return [*kept, new]
 
 
+def resumed(saved: Sequence[Sample], first: Sample) -> list[Sample]:
+    """Return the history before a restarted daemon's first sample. What grew meanwhile is no burst."""
+    earlier = [sample for sample in saved if sample.at < first.at - BURST]
+    if not earlier or earlier[-1].tasks.keys().isdisjoint(first.tasks):  # as after a reboot
+        return []
+    return [*earlier, first._replace(at=first.at - BURST)]
+
+
 def decline(history: Sequence[Sample]) -> Sequence[Sample]:
     """Return the samples since the node last had `LAST_BYTES` more available, or else all."""
     enough = history[-1].available + LAST_BYTES
@@ -81,6 +94,27 @@ def growths(history: Sequence[Sample]) -> dict[str, int]:
             found[key] = max(known, _steady_growth([point.use(key) for point in points]))
         period /= 1.5
     return found
+
+
+def slow_leak(history: Sequence[Sample], keys: Collection[str]) -> int:
+    """Return how much these tasks together have leaked in the whole history, or 0 if they have settled.
+
+    Only growth beyond their earlier peak counts, so a use that rises and falls every day is no leak.
+    """
+    total = [Sample(one.at, one.available, {_SUM: sum(map(one.use, keys))}) for one in history]
+    last = total[-1]
+    leaked = 0
+    period = last.at - total[0].at
+    while period >= LEAK_TIME:
+        points = [before(total, period * part / PARTS) for part in range(PARTS, -1, -1)]
+        peak = max(one.use(_SUM) for one in total if one.at <= points[0].at)
+        grown = min(_steady_growth([one.use(_SUM) for one in points]), last.use(_SUM) - peak)
+        if grown >= LAST_BYTES:
+            lately = before(total, period * STILL_LEAKING / grown)
+            if last.use(_SUM) - lately.use(_SUM) >= STILL_LEAKING / PARTS:
+                leaked = max(leaked, grown)
+        period /= 1.5
+    return leaked
 
 
 def _steady_growth(uses: Sequence[int]) -> int:
