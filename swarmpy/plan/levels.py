@@ -129,6 +129,7 @@ HEALTH_GRACE = FeatureGate("unhealthy tasks that keep running", 6)
 REPAIR_PAUSES = FeatureGate("pauses of repairs", 6)
 SECRET_FILES = FeatureGate("stored files of secrets", 6)
 ROUTE_LIMITS = FeatureGate("routes with max-requests or deny", 6)
+OVERLOADS = FeatureGate("records of overloaded routes", 6)
 
 LABEL_FEATURES = {
     ROUTES_LABEL: ROUTES,

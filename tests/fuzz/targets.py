@@ -1601,7 +1601,10 @@ def proxy_replies(line: str) -> None:
     assert proxy_runtime.parse_reloads([line])[0] >= 0
     stats = ["# pxname,hrsp_1xx,hrsp_2xx,hrsp_3xx,hrsp_4xx,hrsp_5xx", "web:1,,2"]
     assert (
-        proxy_runtime.parse_counters(stats, [f"0x1: key={line} http_req_cnt={line}"])["web:1"].requests == 2
+        proxy_runtime.parse_counters(
+            stats, proxy_runtime.parse_table([f"0x1: key={line} http_req_cnt={line}"])
+        )["web:1"].requests
+        == 2
     )
     rows = proxy_servers.parse_stats(
         ["# pxname,svname,stot,status", f"web:1,t.80,{''.join(line.splitlines())}"]

@@ -31,6 +31,10 @@ class RouteFailure(StrictStruct, frozen=True, kw_only=True):
     route: str
     since: int
     evidence: str
+    cause: Literal["", "visitors", "slowness", "limit"] = ""
+    """There are too many visitors; the site has slowed down or stopped; or `max-requests` turns them away."""
+    max_requests: int = 0
+    """The limit that would end an overload, or 0 if none would help."""
 
 
 class Replacement(StrictStruct, frozen=True, kw_only=True):

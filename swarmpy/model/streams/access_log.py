@@ -14,6 +14,7 @@ from swarmpy.model.calls import NodeCall
 
 NO_ROUTE = "no route matches the host and path"
 NO_TASK = "no task accepted the connection"
+CLIENT_LEFT = "the client left"
 HELD_TOO_LONG = "no task became ready within the route's hold-timeout"
 
 
@@ -38,6 +39,16 @@ class AccessEntry:
     """Empty if the proxy answered."""
     reason: str = ""
     """Why the proxy refused the request, or why it failed."""
+
+    @property
+    def ended_at(self) -> int:
+        """When the request ended, in ns since the epoch."""
+        return self.at + self.duration_ms * 1_000_000
+
+    @property
+    def is_abandoned(self) -> bool:
+        """Whether the client left before a response. HAProxy logs most such requests as 400."""
+        return self.status in (-1, 400) and self.reason == CLIENT_LEFT
 
 
 class Selector(msgspec.Struct, frozen=True):

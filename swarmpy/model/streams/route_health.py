@@ -15,6 +15,10 @@ PERIOD = 10
 PERIODS = 30
 """A node keeps each route's requests for this many periods of PERIOD seconds."""
 MINUTE_PERIODS = 60 // PERIOD
+TURNED_AWAY = "-"
+"""In place of a task ID: the requests that `max-requests` kept from the tasks."""
+
+Figure = Annotated[float, msgspec.Meta(ge=0, le=1e9)]
 
 
 class Query(msgspec.Struct, frozen=True):
@@ -26,6 +30,29 @@ class Query(msgspec.Struct, frozen=True):
     """The IDs of the tasks to probe, even if this node has sent them no request."""
 
 
+class Load(msgspec.Struct, frozen=True):
+    """How a route's tasks cope with the requests through one node. The first five are requests a second."""
+
+    offered: Figure = 0.0
+    served: Figure = 0.0
+    served_lately: Figure = 0.0
+    """Over the time that `others` covers."""
+    capacity: Figure = 0.0
+    """What they served just before most requests began to fail."""
+    usual: Figure = 0.0
+    """What they served in the minutes before that."""
+    failing_for: Figure = 0.0
+    latency: Figure = 0.0
+    """The seconds that a fast answer takes."""
+    abandoned: Count = 0
+    gave_up: Count = 0
+    """The latest requests whose clients left, and those of them that had waited for a task's answer."""
+    streams: Count = 0
+    """The open streams and long polls."""
+    others: Outcomes = Outcomes()
+    """The latest requests, except quick cancellations and the slow ones of the client that gives up most."""
+
+
 class RouteReport(msgspec.Struct, frozen=True):
     """The requests to a route through one node."""
 
@@ -33,6 +60,8 @@ class RouteReport(msgspec.Struct, frozen=True):
     """The current one first."""
     failures: dict[str, Count] = {}
     """Those of the last minute, by task ID. Under "" are the requests that no task accepted."""
+    load: Load | None = None
+    """Nodes before 0.7.0 do not tell."""
 
 
 class EjectedTask(msgspec.Struct, frozen=True):

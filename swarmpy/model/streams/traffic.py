@@ -19,6 +19,8 @@ LATENCY_BOUNDS_MS = (
 )  # fmt: skip
 """Inclusive upper bounds of the latency buckets. One more bucket holds the slower responses."""
 BUCKETS = len(LATENCY_BOUNDS_MS) + 1
+PATIENCE_MS = 1000
+"""A client that leaves after waiting longer has given up. One that leaves sooner has only cancelled."""
 
 
 class Counts(msgspec.Struct, frozen=True):
@@ -79,7 +81,7 @@ class Versions(msgspec.Struct, frozen=True):
     stable: Counts = Counts()
     canary: Counts = Counts()
     abandoned: Count = 0
-    """The requests whose clients left after a second or more without an answer. They are among the 4xx."""
+    """The requests whose clients gave up, at a task or while they were held. They are among the 4xx."""
 
     def __add__(self, other: Versions) -> Versions:
         return Versions(
@@ -175,6 +177,10 @@ class PoolTraffic(msgspec.Struct, frozen=True):
     received: int = 0
     is_vacant: bool = False
     """Whether none of the tasks accepts connections."""
+    streams: int = 0
+    """The responses that are under way now."""
+    refused: int = 0
+    """The requests that got no connection to a task. With `max-requests`, most waited too long for one."""
 
     def since(self, earlier: PoolTraffic) -> PoolTraffic:
         """Return the increase over an earlier reading. It is vacant if both are."""
@@ -182,9 +188,9 @@ class PoolTraffic(msgspec.Struct, frozen=True):
             key: TaskTraffic(one.total.since(earlier.tasks.get(key, TaskTraffic()).total), one.waiting)
             for key, one in self.tasks.items()
         }
-        return PoolTraffic(
-            tasks, max(0, self.received - earlier.received), self.is_vacant and earlier.is_vacant
-        )
+        received = max(0, self.received - earlier.received)
+        refused = max(0, self.refused - earlier.refused)
+        return PoolTraffic(tasks, received, self.is_vacant and earlier.is_vacant, self.streams, refused)
 
 
 class Query(msgspec.Struct, frozen=True):

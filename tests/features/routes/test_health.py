@@ -115,7 +115,7 @@ class Site(Cluster):
         self.run_agents()
         query = health.next_query(self.state, self._reports)
         self._reports = {
-            key: self.monitors[key].answer(query, await proxy.busy_tasks())
+            key: await self.monitors[key].answer(query, await proxy.busy_tasks(), proxy)
             for key, proxy in self.proxies.items()
         }
         for command in health.plan(self.now, self.state, health.Survey(query, self._reports)):

@@ -28,6 +28,7 @@ _NOUNS = {
     "errors": "service",
     "memory-kill": "service",
     "route": "route",
+    "overload": "route",
     "replica": "task",
     "job": "job",
     "restore": "volume",

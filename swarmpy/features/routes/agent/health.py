@@ -12,14 +12,26 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 
+import msgspec
+
 from swarmpy.features.routes.plan.ejection import OutlierDetector
 from swarmpy.features.routes.plan.failures import RouteLog
+from swarmpy.features.routes.plan.overload import LoadLog
 from swarmpy.features.routes.port.proxy import Proxy, ProxyError
 from swarmpy.model.labels.routes import Route
 from swarmpy.model.route_probes import NO_ANSWER, Answer
 from swarmpy.model.routes import CANARY_SUFFIX, Backend, ProxyConfig, Server
-from swarmpy.model.streams.route_health import EjectedTask, ProbeReply, ProbeRequest, Query, Report
-from swarmpy.model.streams.traffic import Outcomes, PoolTraffic, TaskTraffic
+from swarmpy.model.streams.access_log import Selector
+from swarmpy.model.streams.route_health import (
+    TURNED_AWAY,
+    EjectedTask,
+    ProbeReply,
+    ProbeRequest,
+    Query,
+    Report,
+    RouteReport,
+)
+from swarmpy.model.streams.traffic import Outcomes, PoolTraffic, TaskTraffic, Versions
 from swarmpy.plan.agent.tasks.answers import route_probe
 from swarmpy.streams.task_group import TaskGroup
 
@@ -30,6 +42,8 @@ INTERVAL, IDLE_INTERVAL = 2.0, 5.0
 MAX_DUTY = 0.02
 """If sampling takes more than this share of the time, as with thousands of connections, it slows down too."""
 PROBE_TIMEOUT = 4.0
+LOAD_TIMEOUT = 2.0
+"""Seconds after which the leader gets its answer without the routes' loads."""
 MAX_ROUNDS = 16
 """Routes whose tasks are probed at a time."""
 
@@ -43,7 +57,8 @@ class HealthMonitor:
         self.has_findings = False
         self._backends: tuple[Backend, ...] = ()
         self._logs: dict[str, RouteLog] = {}
-        """By route address."""
+        self._loads: dict[str, LoadLog] = {}
+        """These two are by route address."""
         self._detectors: dict[str, OutlierDetector] = {}
         self._readings: Mapping[str, PoolTraffic] | None = None
         self._probing: set[str] = set()
@@ -71,6 +86,7 @@ class HealthMonitor:
         self._backends = backends
         proxied = [one for one in backends if one.route.needs_tasks]
         self._logs = {one.route.address: self._logs.get(one.route.address) or RouteLog() for one in proxied}
+        self._loads = {key: self._loads.get(key) or LoadLog(self._clock()) for key in self._logs}
         known = self._detectors
         self._detectors = {}
         for backend in (one for one in proxied if one.route.eject):
@@ -127,17 +143,22 @@ class HealthMonitor:
         earlier = readings if self._readings is None else self._readings
         self._readings = readings
         for backend in (one for one in self._backends if one.route.needs_tasks):
+            samples = []
             for pool, servers in backend.pools.items():
                 sample = readings.get(pool, PoolTraffic()).since(earlier.get(pool, PoolTraffic()))
+                samples.append(sample)
                 outcomes = {key: one.total for key, one in sample.tasks.items()}
                 # A service that is scaled to 0 has neither servers nor a hold timeout.
                 if sample.is_vacant and (servers or backend.route.hold_timeout):
                     outcomes = {"": Outcomes(sample.received, unanswered=sample.received)}
+                elif backend.route.max_requests:
+                    outcomes[TURNED_AWAY] = Outcomes(sample.refused, errors=sample.refused)
                 self._logs[backend.route.address].add(now, outcomes)
                 if detector := self._detectors.get(pool):
                     for key, count in detector.avoided_failures(now, sample.tasks).items():
                         self._avoided[key] = self._avoided.get(key, 0) + count
                     detector.observe(now, sample.tasks)
+            self._loads[backend.route.address].add(now, samples)
         self._publish()
 
     async def _probe_round(
@@ -166,7 +187,7 @@ class HealthMonitor:
         count = int(self._avoided.get(task_id, 0))
         return TaskTraffic(Outcomes(count, unanswered=count, avoided=count))
 
-    def answer(self, query: Query, busy: frozenset[str]) -> Report:
+    async def answer(self, query: Query, busy: frozenset[str], proxy: Proxy | None) -> Report:
         """Return the findings, and take up the other nodes' suspects. `busy` is from `Proxy.busy_tasks`."""
         for detector in self._detectors.values():
             detector.suspect(query.suspects)
@@ -174,9 +195,26 @@ class HealthMonitor:
         routes = {
             key: log.report(now) for key, log in self._logs.items() if log.is_notable or key in query.routes
         }
+        if routes and proxy:
+            with suppress(ProxyError, TimeoutError):
+                async with asyncio.timeout(LOAD_TIMEOUT):
+                    routes = await self._with_loads(proxy, routes)
         longest_last = sorted(self._verdicts().items(), key=lambda item: item[1].failing_for)
         ejected = {task_id: verdict for (_, task_id), verdict in longest_last}
         return Report(routes, ejected, tuple(sorted(busy & ejected.keys())))
+
+    async def _with_loads(self, proxy: Proxy, routes: Mapping[str, RouteReport]) -> dict[str, RouteReport]:
+        """Add the routes' loads. Only the access log tells who has left, and after how long."""
+        totals = await proxy.counters()
+        entries = [entry async for entry in proxy.access_log(follow=False)]
+        found = dict(routes)
+        for backend in self._backends:
+            route = backend.route
+            if route.address in routes.keys() & self._loads.keys():
+                own = list(filter(Selector(backend.service, route.host, route.path).matches, entries))
+                load = self._loads[route.address].report(own, totals.get(backend.service, Versions()).stable)
+                found[route.address] = msgspec.structs.replace(routes[route.address], load=load)
+        return found
 
 
 async def _ask_all(proxy: Proxy, route: Route, servers: Sequence[Server]) -> dict[Server, Answer]:

@@ -272,7 +272,7 @@ class RouteProxy(AgentPart):
         ]
 
     async def _serve_health(self, query: route_health.Query) -> route_health.Report:
-        return self._health.answer(query, self._busy)
+        return await self._health.answer(query, self._busy, self.proxy)
 
     async def _serve_probe(self, request: route_health.ProbeRequest) -> route_health.ProbeReply:
         if self.proxy is None or not self.proxy.is_running():

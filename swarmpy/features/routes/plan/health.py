@@ -8,13 +8,14 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
-from swarmpy.features.routes.plan import failures, replacement
+from swarmpy.features.routes.plan import failures, overload, replacement
 from swarmpy.model.commands import RecordRouteHealth
 from swarmpy.model.conditions import printable
 from swarmpy.model.objects import Ejection, Replacement, RouteFailure, RouteHealth, Service, Task
 from swarmpy.model.specs import SECOND
 from swarmpy.model.streams.route_health import PERIOD, PERIODS, EjectedTask, Query, Report, RouteReport
 from swarmpy.model.streams.traffic import Outcomes
+from swarmpy.plan import levels
 from swarmpy.plan.lookup.routes import cluster_routes
 from swarmpy.plan.lookup.task_names import replica_on_node
 from swarmpy.plan.orchestrator.enforcer import is_evicted
@@ -74,6 +75,29 @@ def _route_failure(
     if address not in survey.query.routes:  # the nodes where it works have not reported on it
         return known
     reports = {key: one.routes[address] for key, one in survey.reports.items() if address in one.routes}
+    serving = {task.id for task in state.tasks_of(stored.id) if replacement.is_serving(task)}
+    if overload.serves_others(reports.values(), serving - {one.task for one in stored.ejections}):
+        return known if _lacks_findings(state, survey) else None
+    found = _lasting_failure(now, state, stored, known, address, reports, survey)
+    if not levels.is_available(state, levels.OVERLOADS):
+        return found
+    cause = found.cause if found else ""
+    if found and (limited := overload.at_limit(now, address, reports.values())):
+        return found if cause == "limit" else limited
+    if cause in ("", "limit"):
+        return overload.judge(now, address, reports.values(), len(serving)) or found
+    return found
+
+
+def _lasting_failure(
+    now: int,
+    state: ClusterState,
+    stored: RouteHealth,
+    known: RouteFailure | None,
+    address: str,
+    reports: Mapping[str, RouteReport],
+    survey: Survey,
+) -> RouteFailure | None:
     periods = failures.add_up(reports.values())
     if known is not None:
         is_silent = not any(one.requests for one in periods)

@@ -12,7 +12,7 @@ from swarmpy.plan import levels
 from swarmpy.plan.cluster.switches import Switch
 from swarmpy.plan.declaration import ROUTINE, Admitted, Declaration
 from swarmpy.plan.orchestrator.enforcer import evict
-from swarmpy.state.changes import Change, Delete, Put
+from swarmpy.state.changes import Delete, Put
 from swarmpy.state.cluster_state import ClusterState
 
 REPLACEMENT = Switch(REPLACE_LABEL, levels.EJECTION, lambda cluster, on: replace(cluster, replace_ejected=on))
@@ -22,7 +22,7 @@ def record(_now: int, state: ClusterState, command: RecordRouteHealth) -> Admitt
     """Store the record, and evict the task of a new replacement. Raises OutOfSequence."""
     health = command.health
     stored = state.route_health.get(health.id)
-    changes: list[Change] = []
+    changes = levels.require(state, [levels.OVERLOADS for one in health.failures if one.cause])
     if health.ejections or health.failures or health.replacements:
         changes.append(Put(health, "the health of its routes changed"))
     elif stored is not None:

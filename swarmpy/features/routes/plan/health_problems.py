@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from swarmpy.model.objects import Ejection, Service, Task
+from swarmpy.model.objects import Ejection, RouteFailure, Service, Task
 from swarmpy.model.specs import SECOND
+from swarmpy.plan.lookup import needs
 from swarmpy.plan.lookup.task_names import replica_on_node
 from swarmpy.plan.orchestrator.enforcer import is_evicted
 from swarmpy.plan.problem_types import MINUTE, Facts, Problem
@@ -14,6 +15,8 @@ from swarmpy.state.cluster_state import ClusterState
 
 DELAYS = {"error": 45 * SECOND, "unavailable": 2 * MINUTE, "requests": 2 * MINUTE, "busy": 5 * MINUTE}
 """How long an ejection must last to be notified. A bad moment or a slow URL causes shorter ones."""
+MAX_NAMED = 4
+"""The services whose logs the advice names."""
 
 
 def health_problems(facts: Facts) -> Iterator[Problem]:
@@ -33,14 +36,16 @@ def health_notes(_now: int, state: ClusterState, service: Service) -> Iterator[s
 def _problems(state: ClusterState, service: Service) -> Iterator[Problem]:
     health = state.route_health[service.id]
     for failure in health.failures:
+        is_limited = failure.cause == "limit"
+        is_overload = is_limited or failure.max_requests > 0
         yield Problem(
-            kind="route",
+            kind="overload" if is_overload else "route",
             subject=failure.route,
             name=failure.route,
-            severity="critical",
-            label="Requests are failing",
+            severity="warning" if is_limited else "critical",
+            label="Overloaded" if is_overload else "Requests are failing",
             detail=failure.evidence,
-            fix=f"see 'swarmpy route logs' and 'swarmpy service logs {service.name}'",
+            fix=_advice(state, service, failure),
             link=f"services/{service.id}",
             stack=stack_of(service),
             delay=0,
@@ -60,6 +65,34 @@ def _problems(state: ClusterState, service: Service) -> Iterator[Problem]:
                 node_id=task.node_id,
                 delay=DELAYS[ejection.cause],
             )
+
+
+def _advice(state: ClusterState, service: Service, failure: RouteFailure) -> str:
+    """Return the fix of a failing route. More replicas are advised only if the site is as fast as before."""
+    if not failure.cause:
+        return f"see 'swarmpy route logs' and 'swarmpy service logs {service.name}'"
+    names = [one.name for one in (service, *needs.declared_behind(state, service))]
+    logs = " and ".join(f"'swarmpy service logs {name}'" for name in names[:MAX_NAMED])
+    limit = next((one.max_requests for one in service.view.routes if one.address == failure.route), 0)
+    if failure.cause == "limit":
+        return (
+            f"if the site has slowed down, see {logs}; if it has more visitors, add replicas; "
+            f"if its tasks are idle, raise max-requests={limit}, which also counts streams and long polls"
+        )
+    cure = "to serve more, add replicas, unless their database is the bottleneck"
+    if failure.cause == "slowness":
+        cure = f"the site has slowed down or stopped: look for the cause, such as a locked table, in {logs}"
+    if not failure.max_requests:
+        return cure
+    if 0 < limit <= failure.max_requests:
+        return f"max-requests={limit} is set, and helps once the tasks have finished their backlog; {cure}"
+    route = f"{failure.route},max-requests={failure.max_requests}"
+    if "*" in route:  # the shell would expand it
+        route = f'"{route}"'
+    command = f"run 'swarmpy service update --route-add {route} {service.name}' to turn the excess away"
+    if stack_of(service) and stack_of(service) not in state.follows:
+        command += ", and add that option to the stack's file"
+    return f"{command}; {cure}"
 
 
 def _outlook(task: Task, ejection: Ejection) -> str:

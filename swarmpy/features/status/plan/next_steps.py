@@ -55,6 +55,7 @@ STEPS = {
     "repository": _RELEASES,
     "update": Step("swarmpy service ps --no-trunc {service}"),
     "route": _SERVICE_LOG,
+    "overload": Step("swarmpy stats --no-stream"),
     "replica": Step("swarmpy service logs --tail 20 {task}"),
     "errors": _SERVICE_LOG,
     "restore": Step("swarmpy snapshot restore --list", admin=True),

@@ -6,12 +6,13 @@ import asyncio
 from bisect import bisect_left
 from collections import Counter
 from collections.abc import AsyncGenerator, Collection, Mapping
+from dataclasses import replace
 
 from swarmpy.features.routes.port.proxy import ProxyError
 from swarmpy.model.labels.routes import best_host
 from swarmpy.model.route_probes import Answer, Probe
 from swarmpy.model.routes import CANARY_SUFFIX, Backend, Certificates, ProxyConfig, Server
-from swarmpy.model.streams.access_log import HELD_TOO_LONG, NO_ROUTE, NO_TASK, AccessEntry
+from swarmpy.model.streams.access_log import CLIENT_LEFT, HELD_TOO_LONG, NO_ROUTE, NO_TASK, AccessEntry
 from swarmpy.model.streams.traffic import (
     BUCKETS,
     LATENCY_BOUNDS_MS,
@@ -24,6 +25,8 @@ from swarmpy.model.streams.traffic import (
 )
 
 POLL_INTERVAL = 0.1
+LOG_LINES = 2500
+"""About as many as the real proxy keeps."""
 TRANSFER_PATH = "/download"
 """Requests for this path are transfers of known length."""
 
@@ -140,7 +143,7 @@ class SimProxy:
 
     async def access_log(self, *, follow: bool) -> AsyncGenerator[AccessEntry]:
         """See `Proxy.access_log`."""
-        sent = 0
+        sent = max(len(self._log) - LOG_LINES, 0)
         while follow or sent < len(self._log):
             if sent < len(self._log):
                 sent += 1
@@ -201,7 +204,13 @@ class SimProxy:
         return self._turns[backend.name, kind]
 
     async def request(
-        self, host: str, path: str = "/", seconds: float = 0.0, *, preview: bool = False
+        self,
+        host: str,
+        path: str = "/",
+        seconds: float = 0.0,
+        *,
+        preview: bool = False,
+        client: str = "192.0.2.1",
     ) -> AccessEntry:
         """Serve a client's request that takes `seconds`. Raises ConnectionError if it gets no answer."""
         if self.config is None or self.config.refusing:
@@ -218,7 +227,7 @@ class SimProxy:
             status = 404
         service = backend.service if backend else ""
         reason = "" if task_id else _why_unserved(backend)
-        entry = AccessEntry(began, "192.0.2.1", "GET", host, path, status, 0, 0, service, task_id, reason)
+        entry = AccessEntry(began, client, "GET", host, path, status, 0, 0, service, task_id, reason)
         pool = backend.name if backend else ""
         if is_canary:
             pool += CANARY_SUFFIX
@@ -228,16 +237,21 @@ class SimProxy:
             await (asyncio.Event().wait() if task_id in self.hanging else asyncio.sleep(seconds))
         except asyncio.CancelledError:  # the client gave up
             self._count_task(pool, task_id, Outcomes(1, unanswered=1))
+            self._log.append(_ended(replace(entry, status=400, reason=CLIENT_LEFT)))
             raise
         finally:
             self._in_progress.remove(entry)
         self._count_task(pool, task_id, Outcomes(1, errors=int(status >= 500)))
-        self._log.append(entry)
+        self._log.append(_ended(entry))
         if backend:
             counts = _counted(entry, seconds)
             added = Versions(canary=counts) if is_canary else Versions(stable=counts)
             self._totals[backend.service] = self._totals.get(backend.service, Versions()) + added
         return entry
+
+
+def _ended(entry: AccessEntry) -> AccessEntry:
+    return replace(entry, duration_ms=round(asyncio.get_running_loop().time() * 1e3 - entry.at / 1e6))
 
 
 def _why_unserved(backend: Backend | None) -> str:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 
 from swarmpy.features.routes.adapter.proxy.backends import RESUME
-from swarmpy.model.streams.access_log import HELD_TOO_LONG, NO_ROUTE, NO_TASK, AccessEntry
+from swarmpy.model.streams.access_log import CLIENT_LEFT, HELD_TOO_LONG, NO_ROUTE, NO_TASK, AccessEntry
 
 RING = "access"
 _LINE = re.compile(
@@ -15,14 +15,13 @@ _LINE = re.compile(
 """A worker that 0.3.0 started writes no termination state and reason."""
 _UNANSWERED = "the task ended the connection without an answer"
 _IDLE = "the task sent nothing for the route's idle-timeout"
-_LEFT = "the client left"
 _BUSY = "the tasks had the route's max-requests in progress for too long"
 _REASONS = {
     "max-requests": _BUSY,
     "hold-timeout": HELD_TOO_LONG,
     "hold-limit": "no task was ready, and too many requests were waiting already",
     "hops": "the tasks kept refusing connections",
-    "left": _LEFT,
+    "left": CLIENT_LEFT,
     "unanswered": _UNANSWERED,
     "idle-timeout": _IDLE,
 }
@@ -50,7 +49,7 @@ _STATES = {
     "PH": "the task's response is not in the route's protocol, or its headers are too large",
     "cR": "the client did not send its request in time",
     "K": "the proxy closed the stream, because the route's last task was being stopped",
-    "C": _LEFT,
+    "C": CLIENT_LEFT,
     "c": "the client was silent for too long",
 }
 """By HAProxy's termination state, or by its first letter."""

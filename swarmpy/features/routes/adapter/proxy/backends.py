@@ -18,11 +18,14 @@ from collections.abc import Iterator
 from swarmpy.features.routes.adapter.proxy.syntax import TLS, page, with_lua, word
 from swarmpy.model.labels.routes import OFF, Route, Settings
 from swarmpy.model.routes import Backend, Server
+from swarmpy.model.streams.traffic import PATIENCE_MS
 
 RESUME = "resume"
 """The name of the backup server, and of the frontend and socket that it leads to."""
 HOLDS_FILE = "holds.map"
 """By backend, when its hold ends, in ms since the epoch. It changes at run time."""
+LATENCY_TABLE, GAVE_UP = "latency", "gave-up"
+"""The table counts responses as BUCKET/BACKEND, and clients that gave up while held as GAVE_UP/BACKEND."""
 ENDLESS, UNBOUNDED = 2, 1
 """Marks of responses: a WebSocket or event stream, and any other without a length. They are set as a
 session's nice value, the one thing that a rule can set and `show sess` prints.
@@ -215,7 +218,11 @@ def _queue(route: Route) -> Iterator[str]:
 
 def _hold(route: Route, condition: str = "") -> Iterator[str]:
     yield f" http-request lua.hold {route.hold_timeout:d}{condition}"
-    yield " http-request deny deny_status 400 if { var(txn.reason) -m found }"  # the client has left
+    left = "{ var(txn.reason) -m found }"
+    waited = f"{{ date(0,ms),sub(txn.start) gt {PATIENCE_MS} }}"
+    key = f"str({GAVE_UP}/),concat(,txn.route)"
+    yield f" http-request track-sc0 {key} table {LATENCY_TABLE} if {left} {waited}"
+    yield f" http-request deny deny_status 400 if {left}"
 
 
 def _resume_server(route: Route, directory: str) -> Iterator[str]:

@@ -13,7 +13,13 @@ from importlib import resources
 
 from swarmpy.features.routes.adapter.proxy import access_log, versions
 from swarmpy.features.routes.adapter.proxy import backends as route_backends
-from swarmpy.features.routes.adapter.proxy.backends import HOLDS_FILE, RESUME, cookie_name, stream_marks
+from swarmpy.features.routes.adapter.proxy.backends import (
+    HOLDS_FILE,
+    LATENCY_TABLE,
+    RESUME,
+    cookie_name,
+    stream_marks,
+)
 from swarmpy.features.routes.adapter.proxy.syntax import TLS, page, with_lua, word
 from swarmpy.model.labels.routes import (
     ANY_HOST,
@@ -28,7 +34,7 @@ from swarmpy.model.streams.traffic import LATENCY_BOUNDS_MS
 
 MAIN_FILE, SHARES_FILE, WORKER_SOCKET = "haproxy.cfg", "shares.map", "run/worker.sock"
 SCRIPT_FILE = "requests.lua"
-NO_ROUTE, LATENCY_TABLE = "no-route", "latency"
+NO_ROUTE = "no-route"
 TURNS_TABLE = "turns"
 PREVIEW = "swarmpy-canary"
 """The name of the header and of the cookie that choose a version."""

@@ -27,7 +27,8 @@ class _Stored(msgspec.Struct, frozen=True):
     services: dict[str, Versions] = {}
     worker: int = 0
     backends: dict[str, Counts] = {}
-    """The last reading of that worker."""
+    gave_up: dict[str, int] = {}
+    """These two are the last reading of that worker."""
     tasks: dict[str, Outcomes] = {}
     """In the order in which they were last seen."""
     servers: dict[str, Outcomes] = {}
@@ -65,19 +66,24 @@ class RequestTotals:
         """Whether requests were waiting at the last reading of the servers."""
         return bool(self._awaited)
 
-    def record(self, worker: int, backends: dict[str, Counts]) -> None:
-        """Add a worker's reading of all backends. Services that have none any more are forgotten."""
+    def record(self, worker: int, backends: dict[str, Counts], gave_up: dict[str, int]) -> None:
+        """Add a worker's reading of all backends, with their held requests whose clients gave up.
+
+        Services that have no backend any more are forgotten.
+        """
         stored = self._stored
-        previous = stored.backends if worker == stored.worker else {}
+        previous = stored if worker == stored.worker else _Stored()
         services: dict[str, Versions] = {}
         for backend, counts in backends.items():
             name = backend.rpartition(":")[0]
             services.setdefault(name, stored.services.get(name, Versions()))
-            if counts != (earlier := previous.get(backend, Counts())):
+            if counts != (earlier := previous.backends.get(backend, Counts())):
                 added = Counts.of(list(map(_increase, earlier.values, counts.values)))
                 is_canary = backend.endswith(CANARY_SUFFIX)
                 services[name] += Versions(canary=added) if is_canary else Versions(stable=added)
-        self._store(replace(stored, services=services, worker=worker, backends=backends))
+            if left := _increase(previous.gave_up.get(backend, 0), gave_up.get(backend, 0)):
+                services[name] += Versions(abandoned=left)
+        self._store(replace(stored, services=services, worker=worker, backends=backends, gave_up=gave_up))
 
     def record_servers(self, readings: Sequence[ServerReading]) -> None:
         """Add a reading of all servers. What happens to a removed task's last requests is not its doing."""

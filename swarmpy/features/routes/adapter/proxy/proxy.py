@@ -18,6 +18,8 @@ from contextlib import aclosing, suppress
 from pathlib import Path
 from typing import TypeVar
 
+from msgspec.structs import replace
+
 from swarmpy.adapters.linux import http_probe
 from swarmpy.features.routes.adapter.proxy import (
     access_log,
@@ -367,9 +369,13 @@ class HAProxy:
     async def _count(self) -> None:
         worker, _ = await self._identify()
         stats = await runtime.ask(self._worker_socket, _SHOW_BACKENDS)
-        table = await runtime.ask(self._worker_socket, f"show table {files.LATENCY_TABLE}")
+        table = await runtime.ask(self._worker_socket, f"show table {backends.LATENCY_TABLE}")
         if (await self._identify())[0] == worker:  # otherwise the replies may be cut short, or another's
-            self._totals.record(worker, runtime.parse_counters(stats, table))
+            by_key = runtime.parse_table(table)
+            counts = runtime.parse_counters(stats, by_key)
+            self._totals.record(
+                worker, counts, {name: by_key.get(f"{backends.GAVE_UP}/{name}", 0) for name in counts}
+            )
 
     async def counters(self) -> Mapping[str, Versions]:
         """See `Proxy.counters`. Requests that end in a worker from before a reload are not counted."""
@@ -403,8 +409,9 @@ class HAProxy:
         async with self._lock:
             pools = parse_pools(await runtime.ask(self._worker_socket, _SHOW_BACKENDS))
             for reading in await self._count_tasks():
-                tasks = pools.setdefault(reading.pool, PoolTraffic()).tasks
-                tasks[reading.task_id] = TaskTraffic(self._totals.servers[reading.key], reading.waiting)
+                pool = pools.get(reading.pool) or PoolTraffic()
+                pool.tasks[reading.task_id] = TaskTraffic(self._totals.servers[reading.key], reading.waiting)
+                pools[reading.pool] = replace(pool, streams=pool.streams + reading.streams)
             return pools
 
     async def ask_task(self, probe: Probe) -> Answer:

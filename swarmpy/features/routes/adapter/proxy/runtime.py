@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import csv
 import re
-from collections.abc import AsyncGenerator, Sequence
+from collections.abc import AsyncGenerator, Mapping, Sequence
 from contextlib import asynccontextmanager, closing, suppress
 from pathlib import Path
 
@@ -105,10 +105,14 @@ def parse_shares(lines: Sequence[str]) -> dict[str, int]:
     return {match[1]: int(match[2]) for match in matches if match}
 
 
-def parse_counters(stats: Sequence[str], table: Sequence[str]) -> dict[str, Counts]:
+def parse_table(lines: Sequence[str]) -> dict[str, int]:
+    """Parse `show table` into the number of requests by key."""
+    matches = (re.search(r" key=(\S+) .*http_req_cnt=(\d+)", line) for line in lines)
+    return {match[1]: int(match[2]) for match in matches if match}
+
+
+def parse_counters(stats: Sequence[str], latency: Mapping[str, int]) -> dict[str, Counts]:
     """Parse `show stat` and the latency table into the counts of each of the routes' backends."""
-    matches = (re.search(r" key=(\S+) .*http_req_cnt=(\d+)", line) for line in table)
-    latency = {match[1]: int(match[2]) for match in matches if match}
     return {
         name: Counts.of(
             [int(row[f"hrsp_{status}"] or 0) for status in STATUS_CLASSES]

@@ -36,6 +36,8 @@ class ServerReading(NamedTuple):
     waiting: int
     broken: int = 0
     """The part of `unanswered` that the proxy or the task ended, and not the client."""
+    streams: int = 0
+    """The responses that are under way."""
 
     @property
     def pool(self) -> str:
@@ -73,11 +75,10 @@ async def read_servers(worker: int, ask: Callable[[str], Awaitable[list[str]]]) 
         unanswered = max(row.broken, min(missing, row.broken + row.aborted))
         task_id = name.rpartition("/")[2].rpartition(".")[0]
         key = f"{worker}/{name}"
-        readings.append(
-            ServerReading(
-                key, task_id, row.enabled, row.answered, row.errors, unanswered, waiting[name], row.broken
-            )
+        reading = ServerReading(
+            key, task_id, row.enabled, row.answered, row.errors, unanswered, waiting[name]
         )
+        readings.append(reading._replace(broken=row.broken, streams=max(row.sessions - pending[name], 0)))
     return readings
 
 
@@ -104,7 +105,7 @@ def parse_stats(lines: Sequence[str]) -> dict[str, ServerStats]:
 def parse_pools(lines: Sequence[str]) -> dict[str, PoolTraffic]:
     """Parse the backends' rows of `show stat` into the routes' pools, without their tasks."""
     return {
-        name: PoolTraffic({}, _sum(row, "stot"), is_vacant=row.get("act") == "0")
+        name: PoolTraffic({}, _sum(row, "stot"), is_vacant=row.get("act") == "0", refused=_sum(row, "econ"))
         for row in csv.DictReader(lines, quoting=csv.QUOTE_NONE)
         if ":" in (name := row.get("# pxname") or "")
     }
