@@ -201,8 +201,8 @@ def at_limit(now: int, route: str, reports: Collection[RouteReport]) -> RouteFai
     tasks_work = sum(one.served for one in loads) >= (1 - RECOVERED_SHARE) * sum(one.offered for one in loads)
     if not (loads and tasks_work and failed[TURNED_AWAY] > failed[""]):
         return None
-    last = sum(add_up(reports)[1 : 1 + WINDOW // PERIOD], Outcomes())
-    evidence = _rates(last.requests / WINDOW, (last.requests - last.failures) / WINDOW)
+    last = sum(add_up(reports)[1:2], Outcomes())  # the last complete period
+    evidence = _rates(last.requests / PERIOD, (last.requests - last.failures) / PERIOD)
     return RouteFailure(route=route, since=now, evidence=f"{evidence}, and the others get 503", cause="limit")
 
 
