@@ -99,6 +99,12 @@ class AddPools(Command, frozen=True, kw_only=True, tag="add-pools"):
     pools: tuple[str, ...]
 
 
+class PauseRepairs(Command, frozen=True, kw_only=True, tag="pause-repairs"):
+    """POST /swarmpy/v1/repair-pause: pause repairs for `duration` (ns) from now. 0 ends the pause."""
+
+    duration: int
+
+
 class UpdateUnderlay(Command, frozen=True, kw_only=True, tag="update-underlay"):
     """POST /swarmpy/v1/underlay."""
 
@@ -966,6 +972,7 @@ AnyCommand = (
     | UpdateCluster
     | ConfirmRotation
     | AddPools
+    | PauseRepairs
     | TunnelCommand
     | CreateService
     | UpdateService

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Task
 from swarmpy.plan.types import EMPTY_PLAN, Plan
 from swarmpy.state.changes import Change, Put
@@ -21,9 +22,9 @@ def is_paused(state: ClusterState) -> bool:
 
 def unless_paused(state: ClusterState, task: Task, reason: str, *repair: Change) -> list[Change]:
     """Return the changes of a `repair` that stops or moves `task`. During a pause, note the `reason` for it
-    on the task instead, once, from where the timeline takes it.
+    on the task instead, once, from where the timeline takes it. A task that was never started is not spared.
     """
-    if not is_paused(state):
+    if not is_paused(state) or task.status.state < TaskState.STARTING:
         return list(repair)
     if task.withheld_repair:
         return []

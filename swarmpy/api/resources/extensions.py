@@ -1,6 +1,8 @@
-"""`/swarmpy/v1` extensions to the Docker API: status, explain, progress, address pools and diagnostics."""
+"""`/swarmpy/v1` extensions to the Docker API: status, explain, progress, settings and diagnostics."""
 
 from __future__ import annotations
+
+from typing import Annotated
 
 import msgspec
 from aiohttp import web
@@ -12,7 +14,7 @@ from swarmpy.api.context import ApiContext
 from swarmpy.api.engine_client import EngineUnavailableError
 from swarmpy.api.errors import HttpError
 from swarmpy.api.router import Route
-from swarmpy.model.commands import AddPools
+from swarmpy.model.commands import AddPools, PauseRepairs
 from swarmpy.model.errors import ClusterError
 from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.plan.access.roles import READ
@@ -23,6 +25,10 @@ from swarmpy.plan.volumes.affinity import affinity_of
 
 class _AddPoolsBody(msgspec.Struct, frozen=True, rename="pascal"):
     add: tuple[str, ...] = ()
+
+
+class _PauseBody(msgspec.Struct, frozen=True, rename="pascal"):
+    duration: Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]
 
 
 class ExtensionsApi:
@@ -38,6 +44,7 @@ class ExtensionsApi:
             Route("GET", "/swarmpy/v1/explain", self.explain, READ),
             Route("GET", "/swarmpy/v1/services/{id}/progress", self.progress, READ),
             Route("POST", "/swarmpy/v1/address-pools", self.add_pools),
+            Route("POST", "/swarmpy/v1/repair-pause", self.pause_repairs),
             Route("GET", "/swarmpy/v1/net/doctor", self.diagnose),
         ]
 
@@ -79,6 +86,7 @@ class ExtensionsApi:
         except ClusterError as rejection:
             result["cluster"] = {"available": False, "error": rejection.message}
             return render.json_response(result)
+        paused_until = state.cluster.repairs_paused_until if state.cluster else 0
         result["cluster"] = {
             "available": True,
             "error": "",
@@ -95,6 +103,7 @@ class ExtensionsApi:
             "memory_guard": bool(state.cluster and state.cluster.memory_guard),
             "replace_ejected": bool(state.cluster and state.cluster.replace_ejected),
             "health_grace": bool(state.cluster and state.cluster.health_grace),
+            "repairs_paused_until": render.timestamp(paused_until) if paused_until else None,
             "history_bytes": state.cluster.history_bytes if state.cluster else 0,
         }
         return render.json_response(result)
@@ -112,6 +121,13 @@ class ExtensionsApi:
         """Add address pools for networks. The body is {"Add": ["CIDR", ...]}."""
         params = body.convert(_AddPoolsBody, await body.read_object(request))
         await self._context.submit(AddPools(request_id=self._context.request_id(request), pools=params.add))
+        return web.Response()
+
+    async def pause_repairs(self, request: web.Request) -> web.Response:
+        """Pause repairs. The body is {"Duration": NANOSECONDS}, and 0 ends the pause."""
+        params = body.convert(_PauseBody, await body.read_object(request))
+        request_id = self._context.request_id(request)
+        await self._context.submit(PauseRepairs(request_id=request_id, duration=params.duration))
         return web.Response()
 
     async def diagnose(self, request: web.Request) -> web.Response:

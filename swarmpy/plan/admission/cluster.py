@@ -6,19 +6,20 @@ from ipaddress import ip_network
 
 from msgspec.structs import replace
 
-from swarmpy.model.commands import AddPools, InitCluster, Result, UpdateCluster
+from swarmpy.model.commands import AddPools, InitCluster, PauseRepairs, Result, UpdateCluster
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument, NotFound, OutOfSequence
 from swarmpy.model.lifecycle import NodeState, Role
 from swarmpy.model.network import addressing
 from swarmpy.model.objects import Cluster, Node, NodeStatus
 from swarmpy.model.specs import compact_json, swarm_view
-from swarmpy.plan import levels
+from swarmpy.plan import levels, pause
 from swarmpy.plan.admission import limits, network
 from swarmpy.plan.allocator import pools, ports
 from swarmpy.plan.cluster import ca_rotation
 from swarmpy.plan.cluster import disk_settings as disks
 from swarmpy.plan.declaration import Admitted, Declaration
 from swarmpy.plan.network import isolation
+from swarmpy.plan.problem_types import HOUR
 from swarmpy.plan.releases import history
 from swarmpy.plan.volumes import affinity
 from swarmpy.state.changes import Put
@@ -29,6 +30,8 @@ MIN_CERTIFICATE_NS = 3600 * 1_000_000_000
 
 MIN_HEARTBEAT_NS = 100_000_000
 """Minimum heartbeat period. Nodes send five heartbeats per period and become suspect after 2/5 of it."""
+
+MAX_PAUSE_HOURS = 168
 
 
 def require_cluster(state: ClusterState) -> Cluster:
@@ -152,6 +155,22 @@ def add_pools(_now: int, state: ClusterState, command: AddPools) -> Admitted:
     return [Put(replace(cluster, address_pools=all_pools), "address pools added")], Result(id=cluster.id)
 
 
+def pause_repairs(now: int, state: ClusterState, command: PauseRepairs) -> Admitted:
+    """Set the end of the pause. One that ends now is left to `pause.expire`, like any other."""
+    cluster = require_cluster(state)
+    if not 0 <= command.duration <= MAX_PAUSE_HOURS * HOUR:
+        raise InvalidArgument(
+            f"invalid duration: repairs can be paused for at most {MAX_PAUSE_HOURS}h at a time, so that a "
+            "forgotten pause ends; give a shorter one, and repeat the command to extend it"
+        )
+    if not command.duration and not pause.is_paused(state):
+        return [], Result(id=cluster.id)
+    levels.require(state, [levels.REPAIR_PAUSES])
+    level = max(cluster.feature_level, levels.REPAIR_PAUSES.level)
+    paused = replace(cluster, repairs_paused_until=now + command.duration, feature_level=level)
+    return [Put(paused, "swarm update --pause-repairs")], Result(id=cluster.id)
+
+
 def validate_pools(cidrs: tuple[str, ...], size: int) -> tuple[str, ...]:
     """Return the address pools in canonical form. Raises InvalidArgument if two overlap, or if one cannot
     hold a subnet of prefix length `size`.
@@ -202,4 +221,5 @@ COMMANDS = (
     Declaration(InitCluster, init),
     Declaration(UpdateCluster, update),
     Declaration(AddPools, add_pools),
+    Declaration(PauseRepairs, pause_repairs),
 )

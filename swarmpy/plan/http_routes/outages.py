@@ -11,6 +11,7 @@ from swarmpy.model.objects import Service
 from swarmpy.plan.http_routes.tables import task_ports
 from swarmpy.plan.lookup.routes import cluster_routes
 from swarmpy.plan.orchestrator.failures import is_current_failure, log_task
+from swarmpy.plan.orchestrator.resumption import is_unsupervised
 from swarmpy.plan.orchestrator.update_failures import (
     PAUSED,
     rollback_command,
@@ -33,9 +34,9 @@ class Outage:
 
 def serving_ports(state: ClusterState, service: Service, route: Route) -> list[int]:
     """Return the port of each task that serves the route."""
-    tasks = (
-        one for one in state.tasks_of(service.id) if one.status.state == one.desired == TaskState.RUNNING
-    )
+    own = state.tasks_of(service.id)
+    tasks = [one for one in own if one.status.state == one.desired == TaskState.RUNNING]
+    tasks = tasks or [one for one in own if is_unsupervised(state, one)]
     return [port for task in tasks if (port := dict(task_ports(service, task)).get(route.port, route.port))]
 
 

@@ -23,6 +23,13 @@ def is_unresponsive(node: Node) -> bool:
     return node.status.state is NodeState.DOWN and node.status.message == MESSAGE_DOWN
 
 
+def lacks_only_daemon(node: Node | None) -> bool:
+    """Return whether the node is down, but its machine has not stopped answering the leader's probes."""
+    if node is None or not is_unresponsive(node):
+        return False
+    return node.liveness.may_serve and bool(node.liveness.host_answers)
+
+
 def is_flapping(node: Node) -> bool:
     """Return whether the node has gone down repeatedly of late."""
     return node.liveness.losses >= FLAPPING_LOSSES

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from swarmpy.model.lifecycle import MESSAGE_ENFORCED, Availability, TaskState, holds_resources
 from swarmpy.model.objects import Node, Service, Task
 from swarmpy.model.specs import template_view
-from swarmpy.plan import constraints
+from swarmpy.plan import constraints, pause
 from swarmpy.plan.nodes.status import availability, is_reachable
 from swarmpy.plan.orchestrator.slots import Slot
 from swarmpy.plan.types import EMPTY_PLAN, Plan
@@ -62,7 +62,8 @@ def enforce_resources(_now: int, state: ClusterState, node: Node) -> Plan:
             cpus = cpus - reserved.nano_cpus
             memory = memory - reserved.memory_bytes
         elif _is_evictable(task):
-            changes.append(evict(task, f"node {node.hostname} no longer has the reserved resources"))
+            reason = f"node {node.hostname} no longer has the reserved resources"
+            changes += pause.unless_paused(state, task, reason, evict(task, reason))
     return Plan(tuple(changes))
 
 

@@ -14,7 +14,7 @@ from swarmpy.plan.nodes.liveness import (
     down_deadline,
     with_liveness,
 )
-from swarmpy.plan.nodes.status import is_rebooting
+from swarmpy.plan.nodes.status import is_rebooting, lacks_only_daemon
 from swarmpy.plan.orchestrator.slots import with_state
 from swarmpy.plan.types import EMPTY_PLAN, Plan, earliest
 from swarmpy.state.changes import Put
@@ -39,6 +39,8 @@ def check_node(now: int, state: ClusterState, node: Node) -> Plan:
     active = [task for task in state.tasks_on(node.id) if holds_resources(task.status.state)]
     if now < deadline:
         return Plan(wake_at=deadline) if node.ingress or active else EMPTY_PLAN
+    if lacks_only_daemon(node) and any(task.is_resumable for task in active):
+        return EMPTY_PLAN  # they still serve, and need their addresses
     reason = f"node {node.hostname} was down for 24 hours"
     freed = [Put(msgspec.structs.replace(node, ingress=()), reason)] if node.ingress else []
     return Plan((*freed, *(_orphan(now, task, reason) for task in active)))

@@ -7,12 +7,13 @@ from __future__ import annotations
 
 from swarmpy.model.lifecycle import TERMINAL, TaskState
 from swarmpy.model.objects import Node, Service, Task
+from swarmpy.plan import pause
 from swarmpy.plan.nodes.eligibility import is_eligible
 from swarmpy.plan.nodes.status import is_active, is_reachable, is_shutting_down, is_usable
 from swarmpy.plan.orchestrator import moves
 from swarmpy.plan.orchestrator.enforcer import ERR_EVICTED, is_evicted
 from swarmpy.plan.orchestrator.restart_policy import last_task, may_restart, memory_backoff
-from swarmpy.plan.orchestrator.resumption import retire_resumably
+from swarmpy.plan.orchestrator.resumption import may_stay, retire_resumably
 from swarmpy.plan.orchestrator.slots import Slot, is_stopped, new_task
 from swarmpy.plan.types import EMPTY_PLAN, Plan
 from swarmpy.state.changes import Change, Put
@@ -37,10 +38,11 @@ def restart_slot(now: int, state: ClusterState, service: Service, slot: Slot) ->
     frozen = all_broken and isinstance(slot.slot_key, str) and _is_frozen(state, service, slot.slot_key)
     # A frozen slot keeps only its newest task live: two live tasks would block an update.
     to_retire = broken[:-1] if frozen else broken
-    changes: list[Change] = [
-        Put(retire_resumably(now, state, slot, task), f"task {task.name} shut down: {cause}")
-        for task, cause in to_retire
-    ]
+    retired = [(retire_resumably(now, state, slot, task), cause) for task, cause in to_retire]
+    changes: list[Change] = [Put(task, f"task {task.name} shut down: {cause}") for task, cause in retired]
+    if pause.is_paused(state) and len(live) == 1 and retired and may_stay(state, retired[0][0]):
+        [(task, cause)] = retired
+        return Plan((*changes, *pause.unless_paused(state, task, f"{cause}, but its machine answers")))
     # As in `occupants`, the slot's last task decides.
     move_failed = len(broken) + len(displaced) == len(live) and moves.is_unfinished_move(broken[-1][0])
     if (all_broken or move_failed) and not frozen and may_restart(slot, last_task(slot)):

@@ -90,9 +90,11 @@ def last_task(slot: Slot) -> Task:
 
 def occupants(slot: Slot) -> list[Task]:
     """Return the tasks that occupy the slot: the live ones, or else the last one if its policy forbids a
-    restart (until the next update). An empty list means that the slot is free.
+    restart (until the next update) or a pause has withheld its replacement. A free slot has none.
     """
     if live := slot.live:
         return live
+    if withheld := [task for task in slot.tasks if task.withheld_repair and task.is_resumable]:
+        return withheld
     last = last_task(slot)
     return [] if last.run_state == RUN_ENDED or may_restart(slot, last) else [last]

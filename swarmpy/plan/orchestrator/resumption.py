@@ -3,22 +3,28 @@
 The tasks of a down node are shut down in the cluster state, so their replacements are scheduled and their
 services count as unavailable. A running one is also labelled as resumable, and its node is not told to stop
 it. It loses the label for good once anything else takes its place or its data. If it still has the label when
-the node returns, its pending replacement is deleted and it is desired to run again.
+the node returns, its pending replacement is deleted and it is desired to run again. An update or a drain that
+came in the meantime then replaces it like any other task.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 
 from msgspec.structs import replace
 
 from swarmpy.model.lifecycle import Availability, TaskState
-from swarmpy.model.objects import RESUMABLE_LABEL, Service, Task
+from swarmpy.model.objects import RESUMABLE_LABEL, Node, Task
 from swarmpy.plan.constraints import node_matches
-from swarmpy.plan.nodes.status import availability, is_reachable, is_shutting_down, is_unresponsive
+from swarmpy.plan.nodes.status import (
+    availability,
+    is_reachable,
+    is_shutting_down,
+    is_unresponsive,
+    lacks_only_daemon,
+)
 from swarmpy.plan.orchestrator.enforcer import is_evicted
-from swarmpy.plan.orchestrator.moves import has_outlived_update
-from swarmpy.plan.orchestrator.slots import Slot, is_dirty, retire
+from swarmpy.plan.orchestrator.slots import Slot, retire
 from swarmpy.plan.types import Plan
 from swarmpy.plan.volumes import replicas, restores
 from swarmpy.plan.volumes.homes import find_home
@@ -31,38 +37,60 @@ Candidates = Iterable[tuple[Task, Slot]]
 
 
 def retire_resumably(now: int, state: ClusterState, slot: Slot, task: Task) -> Task:
-    """Like `retire`, but label the slot's only live task if it was running when its node fell silent."""
+    """Like `retire`, but label the task that served the slot when its node fell silent."""
     retired = retire(task, now)
     node = state.nodes.get(task.node_id)
-    was_running = task.desired is task.status.state is TaskState.RUNNING and not is_evicted(task)
-    if node is None or not (is_unresponsive(node) and was_running and len(slot.live) == 1):
+    running = [one for one in slot.live if one.desired is one.status.state is TaskState.RUNNING]
+    if node is None or not is_unresponsive(node) or running[-1:] != [task]:
         return retired
+    if len(slot.live) > 1 and task.view.restart_policy.condition == "none":
+        return retired  # its update would not be attempted again
     return replace(retired, labels={**task.labels, RESUMABLE_LABEL: node.description.boot_id})
 
 
-def review(state: ClusterState, service: Service, candidates: Candidates) -> Plan:
+def is_unsupervised(state: ClusterState, task: Task) -> bool:
+    """Return whether the task was left running on a machine that answers, although its daemon does not."""
+    return task.is_resumable and lacks_only_daemon(state.nodes.get(task.node_id))
+
+
+def may_stay(state: ClusterState, task: Task) -> bool:
+    """Return whether replacing the task is only a repair, which a pause withholds: it still runs, no command
+    sends it away, and no failover needs a successor.
+    """
+    if not is_unsupervised(state, task) or task.job or not task.slot:
+        return False
+    if is_evicted(task) or replicas.mounted_by(state, task):
+        return False
+    return task.view.restart_policy.condition != "none" and _is_welcome(task, state.nodes[task.node_id])
+
+
+def review(state: ClusterState, candidates: Candidates) -> Plan:
     """Give up the tasks that can no longer be resumed, and resume those whose node has returned."""
     changes: list[Change] = []
     for task, slot in candidates:
-        obstacle = _node_obstacle(state, task) or _slot_obstacle(state, service, slot, task)
-        if reason := obstacle or _volume_obstacle(state, task):
+        if (
+            reason := _node_obstacle(state, task)
+            or _slot_obstacle(slot, task)
+            or _volume_obstacle(state, task)
+        ):
             changes.append(_give_up(task, reason))
         elif is_reachable(state.nodes[task.node_id]):
             cause = f"task {task.name} resumed: its node returned before it was replaced"
             # The deletion comes first, so that no prefix of the plan leaves the slot with two live tasks.
             changes += [Delete("task", pending.id, cause) for pending in slot.live]
-            changes.append(Put(replace(_without_label(task), desired=TaskState.RUNNING), cause))
+            resumed = replace(_without_label(task), desired=TaskState.RUNNING, withheld_repair="")
+            changes.append(Put(resumed, cause))
+        elif task.withheld_repair and not may_stay(state, task):
+            changes.append(Put(replace(task, withheld_repair=""), f"task {task.name} must be replaced"))
     return Plan(tuple(changes))
 
 
-def give_up_replaced(state: ClusterState, scheduled: Iterable[Change]) -> Iterator[Change]:
-    """Give up the tasks whose replacements get a node by the scheduler's changes."""
+def give_up_replaced(slot_of: Callable[[Task], Slot | None], scheduled: Iterable[Change]) -> Iterator[Change]:
+    """Give up the tasks in whose slots another gets a node by the scheduler's changes."""
     for change in scheduled:
         task = change.item if isinstance(change, Put) else None
-        if isinstance(task, Task) and task.replaces and task.status.state is TaskState.ASSIGNED:
-            old = state.tasks.get(task.replaces)
-            if old is not None and old.is_resumable:
-                yield _give_up(old, "it has been replaced")
+        if isinstance(task, Task) and task.status.state is TaskState.ASSIGNED and (slot := slot_of(task)):
+            yield from (_give_up(old, "it has been replaced") for old in slot.tasks if old.is_resumable)
 
 
 def _give_up(task: Task, reason: str) -> Put:
@@ -78,25 +106,26 @@ def _node_obstacle(state: ClusterState, task: Task) -> str:
     node = state.nodes.get(task.node_id)
     if node is None or is_shutting_down(node) or not (is_reachable(node) or is_unresponsive(node)):
         return "its node has left or shut down"
-    if availability(node) is Availability.DRAIN:
-        return "its node is drained"
+    if (task.job or not task.slot) and not _is_welcome(task, node):  # any other waits for its turn to move
+        return "its node is drained, or no longer meets the constraints"
     if node.description.boot_id != task.labels[RESUMABLE_LABEL]:
         return "its node has rebooted"
     if node.description.unconfirmed:
         return "it may have been replaced after the backup that the cluster was restored from"
-    if not node_matches(task.view.placement.constraints, node):
-        return "its node no longer meets the constraints"
     return ""
 
 
-def _slot_obstacle(state: ClusterState, service: Service, slot: Slot, task: Task) -> str:
-    """Return why the service no longer wants the task, or ""."""
-    if any(other.replaces != task.id or other.status.state >= TaskState.ASSIGNED for other in slot.live):
+def _is_welcome(task: Task, node: Node) -> bool:
+    is_drained = availability(node) is Availability.DRAIN
+    return not is_drained and node_matches(task.view.placement.constraints, node)
+
+
+def _slot_obstacle(slot: Slot, task: Task) -> str:
+    """Return why the service no longer needs the task, or ""."""
+    if any(other.status.state >= TaskState.ASSIGNED for other in slot.live):
         return "it has been replaced"
     if task.job and not slot.live:
         return "its job has given it up"
-    if is_dirty(service, task, state.nodes[task.node_id]) and not has_outlived_update(service, task):
-        return "its service was updated"
     return ""
 
 

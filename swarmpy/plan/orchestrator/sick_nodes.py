@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from swarmpy.model.lifecycle import TaskState
-from swarmpy.model.objects import Service, Task
+from swarmpy.model.lifecycle import NodeState, TaskState
+from swarmpy.model.objects import Node, Service, Task
+from swarmpy.plan import pause
 from swarmpy.plan.nodes import sickness
 from swarmpy.plan.orchestrator import moves
 from swarmpy.plan.orchestrator.enforcer import evict, is_evicted
@@ -27,11 +28,10 @@ def evict_unstarted(now: int, state: ClusterState) -> Plan:
             deadlines.append(sickness.deadline(node))
             continue
         reason = sickness.describe(node)
-        changes += (
-            evict(task, reason, error=f"not started, because {reason}")
-            for task in state.tasks_on(node.id)
-            if is_unstarted(task) and _may_leave(task) and _fits_a_healthy_node(state, task)
-        )
+        for task in state.tasks_on(node.id):
+            if is_unstarted(task) and _may_leave(task) and _fits_a_healthy_node(state, task):
+                eviction = evict(task, reason, error=f"not started, because {reason}")
+                changes += pause.unless_paused(state, task, reason, eviction)
     return Plan(tuple(changes), earliest(deadlines))
 
 
@@ -53,13 +53,20 @@ def _fits_a_healthy_node(state: ClusterState, task: Task) -> bool:
     return bool(capacity.estimate(state, task, 1, state.nodes, lambda _: False).count)
 
 
-def postpones_update(state: ClusterState, service: Service, old: Task) -> bool:
-    """Return whether `old` runs on a sick node, and no other node could run its successor.
+def starts_nothing(node: Node | None) -> bool:
+    """Return whether the node is sick, or has lost its session and is not down yet."""
+    if node is not None and node.status.state in (NodeState.DISCONNECTED, NodeState.UNKNOWN):
+        return True
+    return sickness.is_sick(node)
 
-    A container can serve while its Engine hangs. An update would take it out of service and start nothing.
+
+def postpones_update(state: ClusterState, service: Service, old: Task) -> bool:
+    """Return whether the node of `old` starts nothing, and no other node could run its successor.
+
+    A container can serve without its Engine or daemon. An update would take it out of service for nothing.
     """
     is_running = old.desired is old.status.state is TaskState.RUNNING
-    if not is_running or not sickness.is_sick(state.nodes.get(old.node_id)):
+    if not is_running or not starts_nothing(state.nodes.get(old.node_id)):
         return False
     if isinstance(old.slot_key, str):
         return True

@@ -14,7 +14,6 @@ from swarmpy.model import status_text
 from swarmpy.model.lifecycle import TERMINAL, TaskState
 from swarmpy.model.objects import Service, UpdateStatus
 from swarmpy.model.specs import SECOND, UpdateConfig
-from swarmpy.plan.nodes import sickness
 from swarmpy.plan.orchestrator import drainer, sick_nodes, update_failures
 from swarmpy.plan.orchestrator.restart_policy import occupants
 from swarmpy.plan.orchestrator.slot_index import SlotIndex
@@ -91,8 +90,8 @@ def reconcile_update(
 def _next_slots(
     state: ClusterState, service: Service, slot_index: SlotIndex, dirty: list[SlotKey], count: int
 ) -> tuple[list[SlotKey], bool]:
-    """Return up to `count` slots to update, and whether any was passed over because its node is sick."""
-    if not count or not any(map(sickness.is_sick, state.nodes.rows.values())):
+    """Return up to `count` slots to update, and whether any was passed over because of its node."""
+    if not count or not any(map(sick_nodes.starts_nothing, state.nodes.rows.values())):
         return dirty[:count], False
     postpones = partial(sick_nodes.postpones_update, state, service)
     possible = (key for key in dirty if not any(map(postpones, slot_index.slots[key].live)))

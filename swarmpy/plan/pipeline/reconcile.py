@@ -119,7 +119,7 @@ class Step:
     removed_node: RemovedNodePlanFunc | None = None
     independent: bool = False
     """Whether later steps do not depend on this step's changes, so that no new draft is needed."""
-    entails: Callable[[ClusterState, Iterable[Change]], Iterable[Change]] | None = None
+    entails: Callable[[PlannerCache, Iterable[Change]], Iterable[Change]] | None = None
     """Returns what must change along with an independent step's changes, which no later step sees."""
 
 
@@ -251,7 +251,15 @@ def _has_kept_tasks(cached: ServiceCache) -> bool:
 def _review_resumable(_now: int, state: ClusterState, cached: ServiceCache, _limit: int) -> Plan:
     index = cached.slot_index
     candidates = ((task, index.slots[task.slot_key]) for _, task in sorted(index.resumable.items()))
-    return resumption.review(state, cached.service, candidates) if cached.service else EMPTY_PLAN
+    return resumption.review(state, candidates) if cached.service else EMPTY_PLAN
+
+
+def _give_up_replaced(cache: PlannerCache, scheduled: Iterable[Change]) -> Iterable[Change]:
+    def slot_of(task: Task) -> Slot | None:
+        cached = cache.services.get(task.service_id)
+        return cached.slot_index.slots.get(task.slot_key) if cached and _has_resumable(cached) else None
+
+    return resumption.give_up_replaced(slot_of, scheduled)
 
 
 def _has_resumable(cached: ServiceCache) -> bool:
@@ -320,7 +328,7 @@ STEPS = (
     Step(services=addresses.allocate_vips, applies_to=_needs_vips),
     Step(nodes=addresses.allocate_nodes),
     Step(unallocated=addresses.allocate_tasks),
-    Step(node_set=placement.plan_steps, independent=True, entails=resumption.give_up_replaced),
+    Step(node_set=placement.plan_steps, independent=True, entails=_give_up_replaced),
     Step(slot=_reap, candidates=lambda slot_index: slot_index.unwanted),
     Step(slot=_reap, applies_to=_is_removed, candidates=lambda slot_index: slot_index.unwanted),
     Step(cluster=held_services.plan),  # the update of a dependency may have completed
@@ -390,7 +398,7 @@ def _run_steps(now: int, state: ClusterState, cache: PlannerCache, limit: int) -
         wake_times.append(result.wake_at)
         if result.changes:
             if step.entails is not None:
-                changes += step.entails(draft, result.changes)
+                changes += step.entails(cache, result.changes)
             changes += result.changes
             if not step.independent:
                 draft = draft.with_changes(cache.stage_new_tasks(result.changes), at=now)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from swarmpy.plan.problem_types import SEVERITIES, Facts, Problem, Source
-from swarmpy.plan.problems import certificates, nodes, paths, reboots, services, traffic, volumes
+from swarmpy.plan.problems import certificates, nodes, paths, pauses, reboots, services, traffic, volumes
 from swarmpy.plan.rules import Rules
 
 PROBLEMS: tuple[Source, ...] = (
@@ -22,6 +22,7 @@ PROBLEMS: tuple[Source, ...] = (
     traffic.error_problems,
     certificates.identity_problems,
     volumes.left_volume_problems,
+    pauses.pause_problems,
 )
 """The core's own; see `Rules.problems`."""
 

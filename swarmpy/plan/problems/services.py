@@ -19,15 +19,17 @@ from swarmpy.plan.cron.notes import status_line
 from swarmpy.plan.dependencies.conditions import Wait
 from swarmpy.plan.diagnostics import unhealthy
 from swarmpy.plan.diagnostics.outages import outage_of
-from swarmpy.plan.nodes.status import is_reachable
+from swarmpy.plan.nodes.status import is_reachable, is_unresponsive
 from swarmpy.plan.orchestrator.failures import find_failing, is_failure
 from swarmpy.plan.orchestrator.modes.registry import mode_of
 from swarmpy.plan.orchestrator.progress import ServiceProgress, compute_progress, count_finished_slots
+from swarmpy.plan.orchestrator.resumption import is_unsupervised
 from swarmpy.plan.orchestrator.slots import service_slots
 from swarmpy.plan.problem_types import EVENT_LIFETIME, MINUTE, Facts, Problem, Status
 from swarmpy.plan.problems.nodes import services_lost_with
 from swarmpy.plan.releases import history
-from swarmpy.plan.volumes.waits import is_blocked
+from swarmpy.plan.volumes.mounts import node_name
+from swarmpy.plan.volumes.waits import is_blocked, listed
 from swarmpy.state.cluster_state import ClusterState
 
 START_LIMIT = 5 * MINUTE
@@ -52,6 +54,8 @@ class ServiceHealth:
     stopped: str
     """Why tasks are missing although none is failing or pending."""
     held: Wait | None
+    unsupervised: set[str]
+    """The names of the nodes on which its missing tasks run without a daemon."""
 
     @property
     def converged(self) -> bool:
@@ -70,6 +74,13 @@ class ServiceHealth:
         """The most important thing to say about the service."""
         tone: Literal["warn", "bad"] = "warn" if self.counts.running else "bad"
         update = self.service.update
+        if self.unsupervised and not self.failing:
+            return Status(
+                "warn",
+                "Unsupervised",
+                f"it was left running on {listed(self.unsupervised)}, where only the daemon does not answer; "
+                "nothing restarts or updates it there until the daemon is back",
+            )
         if self.volume_wait:
             return Status(tone, "Waiting for a volume", self.volume_wait)
         if update and update.state.endswith("paused") and not update.by_user:
@@ -93,9 +104,8 @@ class ServiceHealth:
             return Status(tone, "Unschedulable", self.pending)
         if self.held:
             return self._hold(self.held)
-        if self.stopped:
-            return Status(tone, "Degraded" if self.counts.running else "Down", self.stopped)
-        return self._progress()
+        stopped = Status(tone, "Degraded" if self.counts.running else "Down", self.stopped)
+        return stopped if self.stopped else self._progress()
 
     def _ended_job(self) -> Status:
         if self.service.runs is None:
@@ -143,6 +153,7 @@ def assess(now: int, state: ClusterState, service: Service) -> ServiceHealth:
     live = [task for task in tasks if task.desired <= TaskState.RUNNING]
     finished = 0 if counts.converged else count_finished_slots(state, service)
     is_short = mode_of(service).rolling and counts.running + finished < counts.total
+    left_running = (task for task in tasks if is_unsupervised(state, task))
     return ServiceHealth(
         service=service,
         counts=counts,
@@ -153,6 +164,7 @@ def assess(now: int, state: ClusterState, service: Service) -> ServiceHealth:
         volume_wait=next((task.status.err for task in tasks if is_blocked(task)), ""),
         stopped=_why_stopped(now, tasks, live, counts.total - finished) if is_short else "",
         held=hold_status(now, state, service),
+        unsupervised={node_name(state, task.node_id) for task in left_running} if is_short else set(),
     )
 
 
@@ -180,8 +192,11 @@ class StatusCache:
         for key in self.statuses.keys() - state.services.rows.keys():
             del self.statuses[key]
             self._sources.pop(key, None)
+        lost = filter(is_unresponsive, state.nodes.rows.values())
+        on_lost_nodes = {task.service_id for node in lost for task in state.tasks_on(node.id)}
         for key, service in state.services.rows.items():
-            sources = (service, state.task_map_of(key), state.nodes if service.view.is_global else None)
+            reads_nodes = service.view.is_global or key in on_lost_nodes
+            sources = (service, state.task_map_of(key), state.nodes if reads_nodes else None)
             if key in self._sources and all(map(is_, sources, self._sources[key])):
                 continue
             health = assess(now, state, service)

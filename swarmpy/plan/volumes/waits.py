@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from swarmpy.model import status_text
 from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import Task, Volume
+from swarmpy.plan.nodes.status import lacks_only_daemon
 from swarmpy.plan.volumes import recovery, restores
 from swarmpy.plan.volumes.mounts import node_name, user_of
 from swarmpy.state.cluster_state import ClusterState
@@ -56,6 +57,9 @@ def for_lost_node(state: ClusterState, names: Sequence[str], node_id: str) -> Wa
     """Return the wait for volumes on a node that is down or was removed."""
     exists = node_id in state.nodes
     node = node_name(state, node_id)
+    if lacks_only_daemon(state.nodes.get(node_id)):  # a task may still be writing to them
+        text = f"{located(state, names, node_id)}, whose daemon does not answer"
+        return Wait(text, "start the daemon there, or shut the machine down if it is lost", is_complete=True)
     text = f"{located(state, names, node_id)}, which {'is down' if exists else 'was removed'}"
     lost = state.volume_on(names[0], node_id)
     if lost is not None and (advice := recovery.advice(state, lost)):

@@ -6,9 +6,10 @@ import json
 
 import pytest
 
-from swarmpy.model.commands import UpdateNode, UpdateService
+from swarmpy.model.commands import PauseRepairs, UpdateNode, UpdateService
 from swarmpy.model.conditions import DISK_FAILURE
 from swarmpy.model.lifecycle import NodeState, TaskState
+from swarmpy.model.specs import SECOND
 from swarmpy.plan.network.tables import serving_tasks
 from swarmpy.sim.checkers.replication import FAILOVER_TIME, copies_on
 from tests.features.replication.harness import play
@@ -119,6 +120,21 @@ def test_a_task_that_works_stays_beside_a_failed_state_disk_and_a_hung_engine():
         assert cluster.node(primary).description.condition(DISK_FAILURE)
         assert (cluster.task().id, cluster.stage.volume.epoch) == before
         await cluster.stage.expect_writes()
+
+    play(story)
+
+
+def test_a_pause_leaves_a_task_that_works_through_the_other_copy_but_never_delays_a_failover():
+    async def story(cluster):
+        primary, secondary = cluster.stage.machines
+        old = cluster.task()
+        await cluster.submit(PauseRepairs(duration=60 * SECOND))
+        cluster.stage.fail_disk(primary)
+        await asyncio.sleep(50)
+        assert cluster.task().id == old.id
+        assert "copy of volume data has failed" in cluster.task().withheld_repair
+        await cluster.stage.expect_writes()
+        await runs_on(cluster, secondary, 60)
 
     play(story)
 

@@ -409,3 +409,18 @@ async def test_a_route_has_not_recovered_because_the_daemon_that_counted_its_fai
     assert [problem.kind for problem in site.problems] == ["route"]
     await site.run(280, rate=0)
     assert site.problems == []
+
+
+async def test_during_a_pause_a_task_is_ejected_but_replaced_only_afterwards(site):
+    tasks = await site.start()
+    site.admit(c.PauseRepairs(duration=150 * SECOND))
+    site.statuses[tasks[0]] = 500
+    await site.run(100)
+    version = site.state.version
+    await site.run(40)
+    assert (site.replicas, site.ejected) == (tasks, {tasks[0]})
+    assert site.state.tasks[tasks[0]].withheld_repair.startswith("ejected from its route")
+    assert site.state.tasks[tasks[0]].version <= version
+    assert "while repairs are paused" in site.problems[0].detail
+    await site.run(30)
+    assert tasks[0] not in site.replicas

@@ -204,3 +204,22 @@ async def test_many_problems_stay_on_a_screen(site):
     assert (len(report["problems"]), text.splitlines()[0]) == (20, "20 critical problems.")
     assert text.splitlines()[-1].startswith("12 more")
     assert len(text.splitlines()) <= 50
+
+
+async def test_a_pause_of_repairs_is_shown_to_everyone_and_set_only_by_admins(site):
+    async def pause(value, user=site.rig):
+        return await site.team.run("swarmpy", user, "swarm", "update", "--pause-repairs", value)
+
+    for value, user in (("soon", site.rig), ("-1h", site.rig), ("169h", site.rig), ("1h", site.team.guest)):
+        assert (await pause(value, user))[0]
+        assert "Paused" not in (await site.status())[1]
+    assert await pause("1h") == (0, "Swarm updated.\n")
+    for user in (site.rig, site.team.guest):
+        code, text, _ = await site.status("shop", user=user)
+        assert (code, "\nPaused    no repair stops or moves a running task until 20" in text) == (0, True)
+        _, summary = await user.call("GET", "/swarmpy/v1/summary")
+        assert summary["problems"]["repair-pause/cluster"]["label"] == "Repairs paused"
+        _, reply = await user.call("GET", "/swarmpy/v1/status")
+        assert reply["cluster"]["repairs_paused_until"]
+    await pause("off")
+    assert "Paused" not in (await site.status())[1]

@@ -7,11 +7,17 @@ from swarmpy.model.lifecycle import NodeState
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.problem_types import Facts
 from swarmpy.plan.problems.registry import find_problems
+from swarmpy.plan.problems.services import StatusCache
+from swarmpy.plan.types import run_to_completion
 from tests.features.rules import RULES
 from tests.plan.volumes.harness import SharingHarness
 
 
 class Outages(SharingHarness):
+    def __init__(self, *nodes, **options) -> None:
+        super().__init__(*nodes, **options)
+        self._statuses = StatusCache()
+
     def node(self, name):
         return self.state.nodes[f"node-{name}"]
 
@@ -32,5 +38,6 @@ class Outages(SharingHarness):
         self.submit(c.ObserveNode(node=f"node-{name}", state=NodeState.READY, description=description))
 
     def problems(self) -> dict:
-        facts = Facts(self.now, self.now, self.state, None, frozenset(), {})
+        run_to_completion(self._statuses.refresh(self.now, self.state))
+        facts = Facts(self.now, self.now, self.state, None, frozenset(), self._statuses.statuses)
         return {problem.kind: problem for problem in find_problems(facts, RULES)}

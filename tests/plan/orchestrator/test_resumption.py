@@ -1,6 +1,7 @@
 """A task that nothing has replaced goes on running when its node returns."""
 
 import json
+import re
 
 import pytest
 from hypothesis import given, settings
@@ -8,10 +9,11 @@ from hypothesis import strategies as st
 
 from swarmpy.manager.dispatcher.session import build_assignment
 from swarmpy.model import commands as c
-from swarmpy.model.lifecycle import TaskState
+from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.plan.agent.network import dead_tasks
 from swarmpy.plan.network.tables import build_table, serving_tasks
 from swarmpy.plan.orchestrator.progress import compute_progress
+from swarmpy.plan.orchestrator.slots import is_dirty
 from tests.plan.harness import spec
 from tests.plan.nodes.outages import Outages
 from tests.plan.volumes.harness import other_than, stateful, web
@@ -27,10 +29,15 @@ STAYING = {
     "never restarted": spec("db", template={"RestartPolicy": {"Condition": "none"}}),
     "job": json.dumps(json.loads(spec("db", template=ON_W1)) | {"Mode": {"ReplicatedJob": {}}}),
 }
-REASONS_TO_STOP = {
+CHANGES = {
     "drain": lambda h, home: h.set_node(home, availability="drain"),
     "update": lambda h, _: h.deploy(stateful(image="app:2")),
     "restart": lambda h, _: h.submit(c.RestartService(service=h.service("db").id)),
+    "constraint": lambda h, home: h.deploy(
+        stateful(template={"Placement": {"Constraints": [f"node.hostname!={home}"]}})
+    ),
+}
+REASONS_TO_STOP = {
     "scale-down": lambda h, _: h.deploy(stateful(replicas=0)),
     "volume use": lambda h, home: h.submit(c.RecordVolume(name="data", node_id=f"node-{other_than(home)}")),
     "volume rm": lambda h, home: h.submit(c.ForgetVolume(name="data", node_id=f"node-{home}")),
@@ -82,16 +89,125 @@ def test_a_task_that_can_move_is_replaced_at_once_and_stops():
 
 
 @pytest.mark.parametrize("reason", REASONS_TO_STOP)
-def test_it_stops_even_if_no_replacement_could_start(reason):
+@pytest.mark.parametrize("was_updated", [False, True])
+def test_it_stops_even_if_no_replacement_could_start(reason, was_updated):
     h, task, home = deployed(stateful())
     for other in {"w1", "w2", "w3"} - {home}:
         h.set_node(other, availability="pause")
     h.lose(home, answering=[home])
+    if was_updated:
+        CHANGES["update"](h, home)
     assert serves(h, task)
     REASONS_TO_STOP[reason](h, home)
     assert not serves(h, task)
     h.connect(home)
     assert not is_told_to_run(h, task)
+
+
+@pytest.mark.parametrize("change", CHANGES)
+@pytest.mark.parametrize("is_noticed", [True, False])
+def test_it_serves_through_a_change_which_takes_effect_when_the_daemon_returns(change, is_noticed):
+    h, task, home = deployed(stateful())
+    if is_noticed:
+        h.lose(home, answering=[home])
+    else:
+        h.submit(c.ObserveNode(node=task.node_id, state=NodeState.DISCONNECTED))
+        h.submit(c.ObserveHostAlive(node=task.node_id))
+    CHANGES[change](h, home)
+    assert serves(h, task)
+    h.advance(3600)
+    assert serves(h, task)
+    h.connect(home)
+    h.settle()
+    if change in ("drain", "constraint"):
+        assert h.finish_move() != home
+    [new] = h.running(task.service_id)
+    assert new.id != task.id
+    assert not is_dirty(h.service("db"), new, h.state.nodes[new.node_id])
+
+
+@pytest.mark.parametrize("kind", ["volume", "constraint", "global"])
+@pytest.mark.parametrize("order", ["stop-first", "start-first"])
+def test_it_serves_if_the_daemon_goes_away_during_an_update(kind, order):
+    h = Outages()
+    for other in ("w2", "w3"):
+        h.set_node(other, availability="drain")
+    raw = json.loads(STAYING[kind]) | {"UpdateConfig": {"Order": order}}
+    h.deploy(json.dumps(raw))
+    [task] = h.slots()
+    service = h.service("db")
+    h.submit(
+        c.UpdateService(
+            service=service.id, version=service.version, spec=service.spec.replace("app:1", "app:2")
+        )
+    )
+    assert len(h.slots()) == 2
+    h.lose("w1", answering=["w1"])
+    h.advance(600)
+    assert serves(h, task)
+    h.connect("w1")
+    assert serves(h, task)
+    h.settle()
+    h.settle()
+    assert [one.view.container.image for one in h.running(service.id)] == ["app:2"]
+
+
+def test_it_serves_if_it_was_waiting_for_a_place_to_move_to():
+    labelled = {"Placement": {"Constraints": ["node.labels.site==yes"]}}
+    h = Outages()
+    h.set_node("w1", labels={"site": "yes"})
+    h.deploy(web(name="db", template=labelled))
+    [task] = h.slots()
+    h.set_node("w1", labels={})
+    h.lose("w1", answering=["w1"])
+    assert serves(h, task)
+    h.connect("w1")
+    h.advance(600)
+    assert serves(h, task)
+
+
+def test_an_update_that_is_undone_restarts_nothing():
+    h, task, home = deployed(stateful())
+    h.lose(home, answering=[home])
+    h.deploy(stateful(image="app:2"))
+    h.deploy(stateful())
+    h.connect(home)
+    h.settle()
+    assert h.running(task.service_id) == [h.state.tasks[task.id]]
+    h.settle()
+    assert h.service("db").update.state == "completed"
+
+
+def test_it_stops_once_an_update_can_run_elsewhere():
+    h, task, home = deployed(STAYING["constraint"])
+    h.lose(home, answering=[home])
+    h.deploy(spec("db", image="app:2"))
+    assert h.where() in (["w2"], ["w3"])
+    assert not serves(h, task)
+    assert not is_told_to_run(h, task)
+
+
+def test_it_is_not_orphaned_while_its_machine_answers():
+    h, task, home = deployed(stateful())
+    h.lose(home, answering=[home])
+    h.advance(2 * 86400)
+    assert serves(h, task)
+    h.submit(c.ObserveHostAlive(node=task.node_id, answered=False))
+    assert h.state.tasks[task.id].status.state is TaskState.ORPHANED
+
+
+def test_its_problem_says_that_it_serves_and_offers_nothing_that_deletes_data():
+    h, task, home = deployed(web(name="db"))
+    h.lose(home, answering=[home])
+    h.deploy(web(name="db", image="web:2"))
+    problem = h.problems()["service"]
+    assert (problem.severity, problem.label, problem.outage) == ("warning", "Unsupervised", "")
+    told = [*h.problems().values(), *(one.status.err for one in h.slots())]
+    assert not re.search("volume (rm|use|import)|node rm|snapshot restore|affinity none", str(told))
+    h.submit(c.ObserveHostAlive(node=task.node_id, answered=False))
+    problem = h.problems()["service"]
+    assert (problem.severity, problem.outage) == ("critical", "nothing serves db.test")
+    assert "volume rm --force" in problem.detail
 
 
 def test_after_a_reboot_the_replacement_has_no_restart_delay():
@@ -138,7 +254,9 @@ STEPS = {
     "settle": lambda h, _: h.settle(),
     "activate": lambda h, node: h.set_node(node, availability="active"),
     "pause": lambda h, node: h.set_node(node, availability="pause"),
-    **{name: REASONS_TO_STOP[name] for name in ("drain", "restart", "volume use", "reboot", "hold")},
+    **{name: CHANGES[name] for name in ("drain", "restart")},
+    **{name: REASONS_TO_STOP[name] for name in ("volume use", "reboot", "hold")},
+    "daemon away": lambda h, node: h.lose(node, answering=[node]),
 }
 
 
@@ -158,6 +276,8 @@ def test_a_stop_is_never_revoked_and_a_replaced_task_is_never_resumed(kind, step
         for task in placed:
             if is_told_to_run(h, task):
                 assert task.id not in stopped
-                assert task.desired is TaskState.RUNNING or all(one.replaces != task.id for one in placed)
+                assert task.desired is TaskState.RUNNING or not any(
+                    one.slot_key == task.slot_key and one.desired <= TaskState.RUNNING for one in placed
+                )
             elif task.desired > TaskState.RUNNING:
                 stopped.add(task.id)

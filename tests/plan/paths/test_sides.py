@@ -13,7 +13,7 @@ from swarmpy.plan.levels import FEATURE_LEVEL
 from swarmpy.plan.problem_types import Facts
 from swarmpy.plan.problems.paths import path_problems
 from swarmpy.state.changes import Put
-from tests.plan.harness import PlanHarness, make_node, spec
+from tests.plan.harness import SECOND, PlanHarness, make_node, spec
 
 CAPABLE = {"features": ("encryption", "nftables", "overlay"), "feature_level": FEATURE_LEVEL}
 SINGLE_FAULTS = ("ab", "ac", "bc", "ab ac", "ab bc", "ac bc")
@@ -119,3 +119,15 @@ def test_the_move_is_in_the_timeline_and_a_later_crash_does_not_undo_it():
     site.report(site.running("service-web")[0], TaskState.FAILED)
     site.wait(30)
     assert (site.hosts(), len(site.tasks())) == ("bb", 4)
+
+
+def test_a_pause_of_repairs_puts_the_move_off():
+    site = Site(web="a", db="b")
+    site.put(Put(replace(site.state.cluster, repairs_paused_until=site.now + 60 * SECOND)))
+    site.cut("ab bc")
+    before = site.state
+    site.wait(55)
+    assert site.hosts() == "ab"
+    assert [event.kind for event in events.between(before, site.state)] == ["repair-withheld"]
+    site.wait(30)
+    assert site.hosts() == "bb"

@@ -258,6 +258,8 @@ def update(parsed: ParsedArgs) -> int:
     client = Client(parsed.host)
     acme_settings = acme.read_settings(parsed)
     underlay.apply(client, parsed)  # first, because it is the most likely to be refused
+    if parsed.has("pause-repairs"):
+        client.call("POST", "/swarmpy/v1/repair-pause", {"Duration": parsed.values["pause-repairs"]})
     if acme_settings:
         client.call("POST", acme.PATH, acme_settings)
     pools = parsed.get_list("default-addr-pool-add")
@@ -265,6 +267,7 @@ def update(parsed: ParsedArgs) -> int:
         client.call("POST", "/swarmpy/v1/address-pools", {"Add": pools})
     if parsed.given <= {
         "default-addr-pool-add",
+        "pause-repairs",
         *acme.FLAG_NAMES,
         *listener.FLAG_NAMES,
         *underlay.FLAG_NAMES,

@@ -2,17 +2,29 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 from swarmpy.cli.commands.service.routes import SETTING_FLAGS
 from swarmpy.cli.commands.swarm.disks import FLAGS as DISK_FLAGS
 from swarmpy.cli.parser.definitions import Command, CommandGroup, Flag, FlagType
 from swarmpy.cli.parser.values import BOOL, DURATION, INT, LIST, STRING, STRINGS, UINT, UINT32, choice
 from swarmpy.model.labels import ejection, health, ingress, memory
+from swarmpy.model.syntax.durations import parse_duration
 
 
 def _parse_api_port(text: str) -> int:
     if text != "none" and not (text.isascii() and text.isdecimal() and len(text) <= 5 and int(text) < 65536):
         raise ValueError('use a port from 1 to 65535, or "none" to turn the listener off')
     return 0 if text == "none" else int(text)
+
+
+def _parse_pause(text: str) -> int:
+    if text == "off":
+        return 0
+    with suppress(ValueError):
+        if (duration := parse_duration(text)) >= 0:
+            return duration
+    raise ValueError('use a duration such as 30m or 2h, or "off" to end the pause')
 
 
 QUIET_TOKEN = Flag("quiet", BOOL, "Only display token", short="q")
@@ -231,6 +243,12 @@ GROUP = CommandGroup(
                 *ACME_FLAGS,
                 *UNDERLAY_FLAGS,
                 API_PORT,
+                Flag(
+                    "pause-repairs",
+                    FlagType("duration", _parse_pause),
+                    'Let no repair stop or move a running task for this long; "off" ends that '
+                    "(swarmpy extension)",
+                ),
                 Flag(
                     "api-rotate-root",
                     BOOL,

@@ -39,6 +39,7 @@ _NOUNS = {
 }
 _NAMES = {
     "quorum/cluster": "quorum margin",
+    "repair-pause/cluster": "pause of repairs",
     "root-ca/cluster": "root CA",
     "snapshot/schedule": "snapshots",
     "snapshot/verification": "verification of snapshots",

@@ -11,9 +11,10 @@ from swarmpy.features.replication.plan.situation import Decision, Situation
 from swarmpy.model import ids
 from swarmpy.model.conditions import DISK_FAILURE
 from swarmpy.model.errors import FailedPrecondition
-from swarmpy.model.lifecycle import Availability, NodeState
+from swarmpy.model.lifecycle import Availability, NodeState, TaskState
 from swarmpy.model.objects import Node, Replica, ReplicatedVolume, Task
 from swarmpy.model.specs import SECOND
+from swarmpy.plan import pause
 from swarmpy.plan.nodes.status import (
     availability,
     is_active,
@@ -29,7 +30,7 @@ from swarmpy.plan.volumes import durability, replicas
 from swarmpy.plan.volumes.affinity import sharers
 from swarmpy.plan.volumes.copies import is_occupied, is_superseded
 from swarmpy.plan.volumes.durability import Safety, safety
-from swarmpy.plan.volumes.mounts import is_local, task_volumes
+from swarmpy.plan.volumes.mounts import is_local, task_volumes, tasks_using
 from swarmpy.plan.volumes.shared import current_copies
 from swarmpy.state.cluster_state import ClusterState
 
@@ -219,9 +220,23 @@ def begin_switchover(it: Situation) -> Decision | None:
         return None
     is_leaving = is_shutting_down(node) or is_emptying(node) or must_leave(it)
     is_due = is_leaving and can_take_over(it, other) and not _would_strand_companions(it, other)
-    if (is_due or not it.primary.current) and it.may_retry and holds.is_free(it):
+    is_repair = not it.primary.current and not spared_tasks(it.state, volume)
+    if (is_due or is_repair) and it.may_retry and holds.is_free(it):
         return Decision(it.at_step("stopping"), f"it switches to node {other.node_name}")
     return None
+
+
+def spared_tasks(state: ClusterState, volume: ReplicatedVolume) -> list[Task]:
+    """Return the tasks that a pause leaves on a primary whose copy has failed, from where they write to the
+    secondary. None stays if any task has to start, which it could not do there.
+    """
+    if not pause.is_paused(state) or not volume.serving or volume.step or volume.copies[0].current:
+        return []
+    waiting = (task for task in state.unassigned_tasks() if task.desired <= TaskState.RUNNING)
+    if any(volume.name in task_volumes(state, task, volume.node_id) for task in waiting):
+        return []
+    tasks = tasks_using(state, volume.name, volume.node_id)
+    return tasks if all(task.desired is task.status.state is TaskState.RUNNING for task in tasks) else []
 
 
 def _would_strand_companions(it: Situation, target: Replica) -> bool:

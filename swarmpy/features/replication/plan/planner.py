@@ -23,7 +23,7 @@ from swarmpy.model.lifecycle import TaskState, holds_resources
 from swarmpy.model.objects import ReplicatedVolume
 from swarmpy.model.objects.tasks import FENCED_LABEL
 from swarmpy.model.streams.replicas import NodeReport
-from swarmpy.plan import levels
+from swarmpy.plan import levels, pause
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.orchestrator.enforcer import evict, is_evicted
 from swarmpy.plan.orchestrator.slots import retire
@@ -53,6 +53,8 @@ def plan(now: int, state: ClusterState, reports: Mapping[str, NodeReport], seed:
         add(holds.maintain(now, draft, latest or replace(volume, step="")))
         if latest is not None and latest.is_active and not latest.unconfirmed:
             add(_evict_strays(draft, latest))
+            for task in placement.spared_tasks(draft, latest):
+                add(pause.unless_paused(draft, task, f"its node's copy of volume {latest.name} has failed"))
     return coalesce(state, changes)
 
 

@@ -119,7 +119,8 @@ def _is_known_gap(now: int, state: ClusterState, service: Service, reports: Coll
         return False
     if serving := list(filter(replacement.is_serving, state.tasks_of(service.id))):
         return all(now < task.state_since + MINUTE for task in serving)
-    return assess(now, state, service).status.severity is not None
+    found = assess(now, state, service)
+    return found.status.severity is not None and not found.unsupervised
 
 
 def _lacks_findings(state: ClusterState, survey: Survey) -> bool:

@@ -8,11 +8,11 @@ from swarmpy.model.commands import RecordRouteHealth, Result
 from swarmpy.model.errors import OutOfSequence
 from swarmpy.model.labels.ejection import REPLACE_LABEL
 from swarmpy.model.objects import RouteHealth
-from swarmpy.plan import levels
+from swarmpy.plan import levels, pause
 from swarmpy.plan.cluster.switches import Switch
 from swarmpy.plan.declaration import ROUTINE, Admitted, Declaration
 from swarmpy.plan.orchestrator.enforcer import evict
-from swarmpy.state.changes import Delete, Put
+from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.cluster_state import ClusterState
 
 REPLACEMENT = Switch(REPLACE_LABEL, levels.EJECTION, lambda cluster, on: replace(cluster, replace_ejected=on))
@@ -23,17 +23,21 @@ def record(_now: int, state: ClusterState, command: RecordRouteHealth) -> Admitt
     health = command.health
     stored = state.route_health.get(health.id)
     changes = levels.require(state, [levels.OVERLOADS for one in health.failures if one.cause])
+    earlier = stored.replacements if stored else ()
+    is_replacing = bool(health.replacements) and health.replacements[-1] not in earlier
+    eviction = _evict(state, health) if is_replacing else []
+    if pause.is_paused(state):
+        health = replace(health, replacements=earlier)
+    if health == stored:
+        return eviction, Result(id=health.id)
     if health.ejections or health.failures or health.replacements:
         changes.append(Put(health, "the health of its routes changed"))
     elif stored is not None:
         changes.append(Delete("route-health", health.id, "its routes are healthy"))
-    earlier = stored.replacements if stored else ()
-    if health.replacements and health.replacements[-1] not in earlier:
-        changes.append(_evict(state, health))
-    return changes, Result(id=health.id)
+    return [*changes, *eviction], Result(id=health.id)
 
 
-def _evict(state: ClusterState, health: RouteHealth) -> Put:
+def _evict(state: ClusterState, health: RouteHealth) -> list[Change]:
     """Check the obstacles again: a sibling may have stopped since the leader's decision."""
     from swarmpy.features.routes.plan.replacement import is_serving, with_obstacles
 
@@ -44,7 +48,8 @@ def _evict(state: ClusterState, health: RouteHealth) -> Put:
         own = [one for one in health.ejections if one.task == task.id]
         for ejection in with_obstacles(state, service, own, earlier):
             if not ejection.kept_because:
-                return evict(task, ejection.evidence, error=f"ejected from its route: {ejection.evidence}")
+                error = f"ejected from its route: {ejection.evidence}"
+                return pause.unless_paused(state, task, error, evict(task, ejection.evidence, error=error))
     raise OutOfSequence
 
 

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 
 from swarmpy.model.objects import Ejection, RouteFailure, Service, Task
 from swarmpy.model.specs import SECOND
+from swarmpy.plan import pause
 from swarmpy.plan.lookup import needs
 from swarmpy.plan.lookup.task_names import replica_on_node
 from swarmpy.plan.orchestrator.enforcer import is_evicted
@@ -58,7 +59,7 @@ def _problems(state: ClusterState, service: Service) -> Iterator[Problem]:
                 name=replica_on_node(state, task),
                 severity="warning",
                 label="Gets no requests",
-                detail=f"{ejection.evidence}; {_outlook(task, ejection)}",
+                detail=f"{ejection.evidence}; {_outlook(state, task, ejection)}",
                 fix=f"see 'swarmpy service logs {task.id}'",
                 link=f"services/{service.id}",
                 stack=stack_of(service),
@@ -95,10 +96,12 @@ def _advice(state: ClusterState, service: Service, failure: RouteFailure) -> str
     return f"{command}; {cure}"
 
 
-def _outlook(task: Task, ejection: Ejection) -> str:
+def _outlook(state: ClusterState, task: Task, ejection: Ejection) -> str:
     if ejection.kept_because:
         return f"it is not replaced, because {ejection.kept_because}"
     if is_evicted(task):
         return "it is being replaced"
+    if pause.is_paused(state):
+        return "it is not replaced while repairs are paused"
     wait = "a minute" if ejection.cause == "error" else "5 minutes"
     return f"it will be replaced after {wait} or more, unless it recovers"

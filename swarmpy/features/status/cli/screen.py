@@ -30,13 +30,16 @@ def format_report(report: Json, stack: str, width: int) -> list[str]:
     """Return the lines. Prose is wrapped at `width`, but the next command stays whole, to be copied."""
     cluster = report["cluster"]
     blocks = [[_headline(report, stack)]]
-    if cluster:
-        blocks.append([line for title, text in _facts(cluster) for line in _wrap(title, text, width)])
+    pauses = [one for one in report["problems"] if one["kind"] == "repair-pause"]
+    problems = [one for one in report["problems"] if one not in pauses]
+    if cluster:  # a pause is shown here, because a long list of problems would hide it
+        facts = [*_facts(cluster), *(("Paused", f"{one['detail']}; {one['fix']}") for one in pauses)]
+        blocks.append([line for title, text in facts for line in _wrap(title, text, width)])
         blocks.append(_sites(cluster, report["problems"], stack))
-    for number, problem in enumerate(report["problems"][:MAX_PROBLEMS]):
+    for number, problem in enumerate(problems[:MAX_PROBLEMS]):
         is_detailed = number < MAX_DETAILED and problem["category"] in _COUNTED
         blocks.append(list(_problem(problem, cluster, width, detailed=is_detailed)))
-    if rest := report["problems"][MAX_PROBLEMS:]:
+    if rest := problems[MAX_PROBLEMS:]:
         blocks.append([f"{len(rest)} more: name a stack, or list all with --format json."])
     return [line.rstrip() for block in blocks if block for line in ("", *block)][1:]
 

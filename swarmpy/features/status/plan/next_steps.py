@@ -37,6 +37,7 @@ STEPS = {
     "quorum": Step("swarmpy node ls"),
     "lost-quorum": DAEMON_LOG,
     "reboot": Step("swarmpy node inspect --pretty {name}"),
+    "repair-pause": Step("swarmpy explain --since 24h"),
     "disk": Step("swarmpy system df", admin=True),
     "disk-failure": Step("dmesg --ctime --level emerg,alert,crit,err,warn", "{name}", admin=True),
     "tunnel": _NET_DOCTOR,

@@ -156,7 +156,8 @@ def _reservations_fit(state: ClusterState) -> Iterator[str]:
         names: list[tuple[str, str]] = []
         for task in state.tasks_on(node.id):
             if holds_resources(task.status.state):
-                if task.status.message != MESSAGE_ENFORCED:  # being evicted because the node shrank
+                # The node has shrunk, and the task is being evicted or a pause has withheld that.
+                if task.status.message != MESSAGE_ENFORCED and not task.withheld_repair:
                     reserved = task.view.resources.reservations
                     cpus = cpus + reserved.nano_cpus
                     memory = memory + reserved.memory_bytes
