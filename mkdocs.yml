@@ -113,6 +113,7 @@ nav:
           - docs/reference/metrics.md
           - docs/reference/audit-log.md
       - What to expect:
+          - docs/reference/automatic-actions.md
           - docs/reference/limitations.md
           - docs/reference/compatibility.md
           - docs/reference/reliability.md
