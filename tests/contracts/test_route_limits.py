@@ -85,7 +85,11 @@ async def test_a_sticky_client_waits_for_its_own_task_which_is_not_blamed(site):
     first = await site.get("a.test")
     cookie = ("-b", first.head.lower().partition("set-cookie: ")[2].partition(";")[0])
     slow = await occupy(site, *cookie)
-    assert (await site.curl("http://a.test", *cookie)).status == 503
+    queued = asyncio.create_task(site.curl("http://a.test", *cookie))
+    while not queued.done():
+        assert (await site.proxy.task_counters())[first.task].waiting <= 1
+        await asyncio.sleep(0.1)
+    assert queued.result().status == 503
     assert (await site.get("a.test")).task not in ("", first.task)
     site.release.set()
     assert (await slow).task == first.task

@@ -192,3 +192,24 @@ async def test_whatever_the_proxy_refuses_is_logged_with_the_reason(site):
         entries = await until_logged(site, count)
         _, found, _, reason = entries[-1]
         assert (max(found, 0), words in reason, bool(reason)) == (status, True, bool(words)), entries[-1]
+
+
+@root
+async def test_a_request_waits_from_when_it_is_first_seen_and_not_from_its_connection_s_last(site):
+    async def waiting():
+        return (await site.proxy.task_counters())["t1"].waiting
+
+    await site.apply({A: "t1"})
+    async with site.client() as client:
+        await (await client.get("/")).read()
+        for _ in range(2):  # the second request takes the place of the first in HAProxy's memory
+            await asyncio.sleep(1.2)
+            site.entered.clear()
+            site.release.clear()
+            slow = asyncio.ensure_future(client.get("/slow"))
+            await site.entered.wait()
+            assert await waiting() == 0
+            await asyncio.sleep(1.05)
+            assert await waiting() == 1
+            site.release.set()
+            await (await slow).read()

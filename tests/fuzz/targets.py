@@ -85,6 +85,7 @@ from swarmpy.features.images.cli.upload import read_export
 from swarmpy.features.memory.adapter import KernelMemory
 from swarmpy.features.replication.adapter import status as drbd_states
 from swarmpy.features.routes.adapter.proxy import access_log as proxy_log
+from swarmpy.features.routes.adapter.proxy import certificates as proxy_certificates
 from swarmpy.features.routes.adapter.proxy import config as proxy_files
 from swarmpy.features.routes.adapter.proxy import runtime as proxy_runtime
 from swarmpy.features.routes.adapter.proxy import servers as proxy_servers
@@ -1612,8 +1613,11 @@ def proxy_replies(line: str) -> None:
     assert rows["web:1/t.80"].sent >= 0
     pools = proxy_servers.parse_pools(["# pxname,stot,act", f"web:1,{''.join(line.splitlines())}"])
     assert pools["web:1"].received >= 0
-    pending, waiting = proxy_servers.parse_pending([line, f" be=a:1 srv=t.80  age={line}  rq[an=8h rp[an=0h"])
-    assert waiting <= pending
+    session = f"0x1:  be=a:1 srv=t.80  epoch={line}  rq[an=8h rp[an=0h scb=[4,"
+    assert len(proxy_servers.parse_pending([line, session])) <= 2
+    assert len(proxy_sessions.parse_requests([line, session])) <= 2
+    assert all(" " not in path for path in proxy_certificates.parse_list([line, f"/{line}"]))
+    assert "\n\n" not in proxy_certificates.payload(f"-----BEGIN {line}".encode(errors="replace"))
     entry = proxy_log.parse(line)
     assert entry is None or entry.duration_ms >= 0
 

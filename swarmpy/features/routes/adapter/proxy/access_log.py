@@ -20,6 +20,7 @@ _REASONS = {
     "max-requests": _BUSY,
     "hold-timeout": HELD_TOO_LONG,
     "hold-limit": "no task was ready, and too many requests were waiting already",
+    "upload-limit": "too many uploads were in progress for the node's memory",
     "hops": "the tasks kept refusing connections",
     "left": CLIENT_LEFT,
     "unanswered": _UNANSWERED,

@@ -26,6 +26,10 @@ HOLDS_FILE = "holds.map"
 """By backend, when its hold ends, in ms since the epoch. It changes at run time."""
 LATENCY_TABLE, GAVE_UP = "latency", "gave-up"
 """The table counts responses as BUCKET/BACKEND, and clients that gave up while held as GAVE_UP/BACKEND."""
+TURNS_TABLE, TURNS_KEY = "turns", "var(txn.route),concat(,txn.upload)"
+"""Numbers a route's requests for its canary, and counts its uploads in progress. These share a table because
+a request can be tracked in only three.
+"""
 ENDLESS, UNBOUNDED = 2, 1
 """Marks of responses: a WebSocket or event stream, and any other without a length. They are set as a
 session's nice value, the one thing that a rule can set and `show sess` prints.
@@ -93,8 +97,8 @@ def cookie_name(backend: Backend) -> str:
     return f"swarmpy-{word(backend.name).rpartition(':')[2]}"
 
 
-def render(backend: Backend, settings: Settings, directory: str) -> Iterator[str]:
-    """Yield the sections of a route."""
+def render(backend: Backend, settings: Settings, directory: str, uploads: int) -> Iterator[str]:
+    """Yield the sections of a route. `uploads` is the number that all routes may have in progress."""
     route = backend.route
     name = word(backend.name)
     if route.basic_auth:
@@ -117,6 +121,7 @@ def render(backend: Backend, settings: Settings, directory: str) -> Iterator[str
             yield from with_lua(_hold(route, " if " + " or ".join(f"{resumed} {one}" for one in waits)))
         yield f" http-request allow if {resumed}"
         yield from _restrictions(backend, settings, has_table=pool == name)
+        yield from _limit_uploads(name, uploads, f" !{_VACANT} !{held}" if route.hold_timeout else "")
         yield _await_small_body(route)
         yield from _rewrites(backend)
         if backend.canary and pool != name:
@@ -207,6 +212,17 @@ def _canary_headers(backend: Backend, version: int) -> Iterator[str]:
 
 def _https_only(route: Route) -> bool:
     return route.tls != OFF and route.https_redirect
+
+
+def _limit_uploads(name: str, uploads: int, not_held: str) -> Iterator[str]:
+    """Refuse an upload if its route has half of `uploads`, or if all routes have them and this one has many.
+
+    A gRPC call looks like an upload, but is mostly an idle stream.
+    """
+    is_upload = "{ var(txn.upload) -m found } !{ req.hdr(content-type) -m beg application/grpc }"
+    yield f" http-request track-sc1 str({name}/upload) table {TURNS_TABLE} if {is_upload}"
+    has_many = f"{is_upload} {{ sc_conn_cur(1) gt {uploads // 32:d} }}"
+    yield from with_lua([f" http-request lua.limit_uploads {name}/upload if {has_many}{not_held}"])
 
 
 def _queue(route: Route) -> Iterator[str]:

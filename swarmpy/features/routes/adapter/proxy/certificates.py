@@ -1,21 +1,35 @@
-"""The proxy's certificate files. They are in tmpfs, and tell a restarted daemon what is being served."""
+"""The proxy's certificate files. They are in tmpfs, and tell a restarted daemon what is being served.
+
+A file is named for its host and content, so the names tell which certificates a running worker lacks.
+"""
 
 from __future__ import annotations
 
+import asyncio
 import hashlib
 import json
+import re
 import ssl
 import time
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
 
+from swarmpy.features.routes.adapter.proxy import runtime
+from swarmpy.features.routes.adapter.proxy.config import CERTIFICATES_FILE, WORKER_SOCKET
 from swarmpy.features.routes.adapter.proxy.process import MasterProcess
+from swarmpy.features.routes.adapter.proxy.syntax import word
 from swarmpy.model.labels.routes import ANY_HOST
 from swarmpy.model.routes import Certificates
 
 _INDEX = "certificates.json"
 _PLACEHOLDER = "placeholder.crt"
+_BLOCK = re.compile(r"-----BEGIN [A-Z ]+-----\n(?:[A-Za-z0-9+/=]+\n)+-----END [A-Z ]+-----\n")
+MAX_PAYLOAD = 15_000
+"""A certificate must fit into HAProxy's buffer to be loaded at run time."""
+MAX_CHANGES = 100
+"""More certificates are loaded faster by a reload."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,7 +55,7 @@ def store(process: MasterProcess, certificates: Certificates) -> StoredCertifica
     previous = load(process)
     stored = StoredCertificates(thumbprint=certificates.acme_thumbprint)
     for host, pem in certificates.pems.items():
-        path = process.directory / f"{hashlib.sha256(pem).hexdigest()[:32]}.pem"
+        path = process.directory / f"{hashlib.sha256(host.encode() + pem).hexdigest()[:32]}.pem"
         if path.exists() or not (problem := _problem(process.write("candidate", pem))):
             stored.paths[host] = str(path if path.exists() else process.write(path.name, pem))
             continue
@@ -71,6 +85,47 @@ def with_placeholder(process: MasterProcess, stored: StoredCertificates) -> dict
         )
         process.write(_PLACEHOLDER, (bundle.chain + bundle.key).encode())
     return {ANY_HOST: str(path), **stored.paths}
+
+
+async def sync(directory: Path, paths: Mapping[str, str]) -> bool:
+    """Give the current worker these hosts' files, and return whether it has them now. Raises ProxyError.
+
+    The default certificate, for ANY_HOST, is left to a reload.
+    """
+    socket = directory / WORKER_SOCKET
+    listing = directory / CERTIFICATES_FILE
+    wanted = {path: host for host, path in paths.items() if host != ANY_HOST}
+    present = parse_list(await runtime.ask(socket, f"show ssl crt-list {listing}"))
+    if present == wanted.keys():
+        return True
+    if len(present ^ wanted.keys()) > MAX_CHANGES:
+        return False
+    for path in sorted(wanted.keys() - present):
+        pem = payload(await asyncio.to_thread(Path(path).read_bytes))
+        if not 0 < len(pem) <= MAX_PAYLOAD:
+            return False
+        await runtime.ask(socket, f"new ssl cert {path}")
+        await runtime.ask(socket, f"set ssl cert {path} <<\n{pem}")
+        await runtime.ask(socket, f"commit ssl cert {path}")
+        await runtime.ask(socket, f"add ssl crt-list {listing} <<\n{path} {word(wanted[path])}\n")
+    if not wanted.keys() <= parse_list(await runtime.ask(socket, f"show ssl crt-list {listing}")):
+        return False  # so no host loses its old certificate
+    for path in sorted(present - wanted.keys()):
+        await runtime.ask(socket, f"del ssl crt-list {listing} {word(path)}")
+        await runtime.ask(socket, f"del ssl cert {path}")
+    return parse_list(await runtime.ask(socket, f"show ssl crt-list {listing}")) == wanted.keys()
+
+
+def parse_list(lines: Sequence[str]) -> set[str]:
+    """Parse `show ssl crt-list` into the files, apart from the default one."""
+    matches = (re.fullmatch(r"(/\S+) (?!default\.invalid$)\S+", line) for line in lines)
+    return {match[1] for match in matches if match}
+
+
+def payload(pem: bytes) -> str:
+    """Return only the PEM blocks. An empty line would end the command, and let the rest run as commands."""
+    lines = (line.strip() for line in pem.decode(errors="replace").split("\n"))
+    return "".join(_BLOCK.findall("".join(f"{line}\n" for line in lines if line)))
 
 
 def _problem(path: Path) -> str:

@@ -17,6 +17,8 @@ from swarmpy.features.routes.adapter.proxy.backends import (
     HOLDS_FILE,
     LATENCY_TABLE,
     RESUME,
+    TURNS_KEY,
+    TURNS_TABLE,
     cookie_name,
     stream_marks,
 )
@@ -33,13 +35,14 @@ from swarmpy.model.routes import ALL_REQUESTS, CANARY_SUFFIX, Backend, ProxyConf
 from swarmpy.model.streams.traffic import LATENCY_BOUNDS_MS
 
 MAIN_FILE, SHARES_FILE, WORKER_SOCKET = "haproxy.cfg", "shares.map", "run/worker.sock"
-SCRIPT_FILE = "requests.lua"
 NO_ROUTE = "no-route"
-TURNS_TABLE = "turns"
+SCRIPT_FILE, CERTIFICATES_FILE = "requests.lua", "certificates.list"
 PREVIEW = "swarmpy-canary"
 """The name of the header and of the cookie that choose a version."""
 MAX_HELD, MAX_HELD_PER_ROUTE = 2000, 1000
 """Requests that may wait for a task. One takes two buffers at most, and the rest of its body stays unread."""
+MAX_UPLOADS = 40_000
+"""However large the node is, so that sockets remain for other requests."""
 MAX_REPEATABLE_RATE = 1000
 """Requests per second above which no GET is kept for a second attempt. HAProxy copies the whole buffer for
 that, which at its size for large headers would halve the rate that a node can serve.
@@ -91,25 +94,24 @@ def render(
     *,
     ipv6: bool,
     epoch: float = 0.0,
+    memory: int = 1 << 30,
 ) -> Rendered:
     """Render the files for `directory`. `certificates` has each host's file, named for its content, and
-    under ANY_HOST the one for all other names. See `holds` for `epoch`.
+    under ANY_HOST the one for all other names. See `holds` for `epoch`. `memory` is the node's, in bytes.
     """
     routes = [backend.route for backend in config.backends]
     canaries = [backend for backend in config.backends if backend.canary]
+    uploads = max_uploads(memory, config.settings)
     files = {
         "routes.map": _route_map(config.backends),
         "latency.map": "".join(f"0:{bound} {bucket}\n" for bucket, bound in enumerate(LATENCY_BOUNDS_MS)),
         "acme.list": "".join(sorted({f"{word(one.host)}\n" for one in routes if one.tls == AUTO})),
-        "certificates.list": "".join(  # ANY_HOST sorts first, and the first is the default
-            f"{word(path)} {'default.invalid' if host == ANY_HOST else word(host)}\n"
-            for host, path in sorted(certificates.items())
-        ),
+        CERTIFICATES_FILE: f"{word(certificates[ANY_HOST])} default.invalid\n",  # the first is the default
         SCRIPT_FILE: _SCRIPT,
         versions.SCRIPT_FILE: versions.SCRIPT,
     }
     lines = [
-        *_globals(word(directory), config.settings),
+        *_globals(word(directory), config.settings, uploads),
         *_defaults(max((one.idle_timeout for one in routes), default=DEFAULT_IDLE_TIMEOUT)),
         *_listeners(config.settings, directory, ipv6=ipv6),
         " http-request allow if { stopping }",
@@ -127,19 +129,33 @@ def render(
         f"backend {LATENCY_TABLE}",
         " stick-table type string len 128 size 1m store http_req_cnt",
         f"backend {TURNS_TABLE}",
-        " stick-table type string len 128 size 1m store gpc0",
+        " stick-table type string len 128 size 1m store gpc0,conn_cur",
         *_handover_backend(directory),
         f"backend {NO_ROUTE}",
         page(404, "Not found", "No service has a route for this address."),
-        *(line for one in config.backends for line in route_backends.render(one, config.settings, directory)),
+        *(
+            line
+            for one in config.backends
+            for line in route_backends.render(one, config.settings, directory, uploads)
+        ),
     ]
     structure = [*files.values(), *(line for line in lines if not line.startswith(" server "))]
     generation = hashlib.sha256("\n".join(structure).encode()).hexdigest()[:16]
+    named = sorted((host, path) for host, path in certificates.items() if host != ANY_HOST)
+    files[CERTIFICATES_FILE] += "".join(f"{word(path)} {word(host)}\n" for host, path in named)
     files[SHARES_FILE] = "".join(f"{word(name)} {share:d}\n" for name, share in shares(config).items())
     files[versions.MAP_FILE] = "".join(f"{name} {one}\n" for name, one in versions.entries(config).items())
     files[HOLDS_FILE] = "".join(f"{name} {end}\n" for name, end in holds(config, epoch).items())
     files[MAIN_FILE] = "\n".join(["global", f" description {generation}", *lines, ""])
     return Rendered(files, generation)
+
+
+def max_uploads(memory: int, settings: Settings) -> int:
+    """Return how many uploads fit into an eighth of the node's memory. A stalled one takes two buffers."""
+    step = 256 << 20  # so that a small change of the size causes no reload
+    return min(
+        MAX_UPLOADS, (memory + step - 1) // step * step // 8 // (2 * (settings.max_header_size + HEADER_ROOM))
+    )
 
 
 def shares(config: ProxyConfig) -> dict[str, int]:
@@ -165,7 +181,7 @@ def _route_map(backends: Iterable[Backend]) -> str:
     return "".join(f"{_words(entry)}\n" for entry in sorted(entries.items(), reverse=True))
 
 
-def _globals(directory: str, settings: Settings) -> list[str]:
+def _globals(directory: str, settings: Settings, uploads: int) -> list[str]:
     return [
         f" stats socket {directory}/{WORKER_SOCKET} mode 600 level admin",
         " stats maxconn 64",
@@ -182,6 +198,7 @@ def _globals(directory: str, settings: Settings) -> list[str]:
         f" setenv QUEUE_TIMEOUT {route_backends.QUEUE_TIMEOUT}",
         f" setenv RETRY_AFTER {route_backends.RETRY_AFTER}",
         f" setenv RESUME_SLOTS {route_backends.RESUME_SLOTS}",
+        f" setenv MAX_UPLOADS {uploads:d}",
         f" setenv HOLDS_FILE {directory}/{HOLDS_FILE}",
         *with_lua([f" lua-load {directory}/{SCRIPT_FILE}"]),
         *versions.global_lines(directory),
@@ -213,7 +230,7 @@ def _defaults(client_timeout: int) -> list[str]:
 
 def _listeners(settings: Settings, directory: str, *, ipv6: bool) -> Iterator[str]:
     yield "frontend routes"
-    tls = f"ssl crt-list {directory}/certificates.list alpn h2,http/1.1"
+    tls = f"ssl crt-list {directory}/{CERTIFICATES_FILE} alpn h2,http/1.1"
     for port, options in ((settings.http_port, "name http"), (settings.https_port, f"name https {tls}")):
         # One line for both IP versions, because each line loads its own copy of the certificates.
         yield f" bind 0.0.0.0:{port:d}{f',:::{port:d} v6only' if ipv6 else ''} {options}"
@@ -367,7 +384,7 @@ def _choose_version(backends: Sequence[Backend], directory: str) -> Iterator[str
     yield " acl chosen var(txn.version) -m found"
     yield " acl canary var(txn.version) -m str sticky asset preview share"
     yield f"{choose} str(share) if {{ {share} eq {ALL_REQUESTS} }} !canary"
-    yield f" http-request track-sc1 var(txn.route) table {TURNS_TABLE} if {{ {share} gt 0 }} !chosen"
+    yield f" http-request track-sc1 {TURNS_KEY} table {TURNS_TABLE} if {{ {share} gt 0 }} !chosen"
     yield " http-request set-var(txn.turn) sc_inc_gpc0(1),sub(1) if { sc_tracked(1) }"
     rank = "var(txn.turn),div(100),add(txn.turn),mul(37),add(99),mod(100)"
     yield f"{choose} str(share) if {{ {rank},sub(txn.share) -m int lt 0 }}"

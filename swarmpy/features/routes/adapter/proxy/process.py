@@ -127,6 +127,12 @@ class MasterProcess:
         with self._opened(self.pid()) as process:
             signal.pidfd_send_signal(process, signal.SIGUSR2)
 
+    def end_worker(self, pid: int) -> None:
+        """End an old worker at once. With any other signal, the master would end all workers."""
+        with suppress(ProcessLookupError), self._opened(pid) as process:
+            if self._is_ours(pid):
+                signal.pidfd_send_signal(process, signal.SIGTERM)
+
     def kill(self) -> None:
         """End the master and all workers, including those that have lost their master."""
         for pid in [int(name) for name in os.listdir("/proc") if name.isdigit() and self._is_ours(int(name))]:

@@ -1,9 +1,9 @@
 """The `Proxy` port on HAProxy.
 
-Servers, versions and shares change through the runtime API. Any other change is a reload, after which the old
-worker only finishes its requests. The files always hold the whole state, and the running process is compared
-with them, so a restarted daemon adopts it without a reload. A reload also executes the program again, which
-is how an update of HAProxy or of its libraries takes effect.
+Servers, versions, shares and certificates change through the runtime API. Any other change is a reload, after
+which the old worker only finishes its requests. The files always hold the whole state, and the running
+process is compared with them, so a restarted daemon adopts it without a reload. A reload also executes the
+program again, which is how an update of HAProxy or of its libraries takes effect.
 """
 
 from __future__ import annotations
@@ -21,6 +21,7 @@ from typing import TypeVar
 from msgspec.structs import replace
 
 from swarmpy.adapters.linux import http_probe
+from swarmpy.adapters.linux.meminfo import read_memory
 from swarmpy.features.routes.adapter.proxy import (
     access_log,
     backends,
@@ -34,7 +35,7 @@ from swarmpy.features.routes.adapter.proxy.counters import RequestTotals
 from swarmpy.features.routes.adapter.proxy.lost_tasks import abort_connections
 from swarmpy.features.routes.adapter.proxy.process import MasterProcess
 from swarmpy.features.routes.adapter.proxy.refusal import Refusal
-from swarmpy.features.routes.adapter.proxy.servers import ServerReading, parse_pools, read_servers
+from swarmpy.features.routes.adapter.proxy.servers import ServerReading, Waits, parse_pools, read_servers
 from swarmpy.features.routes.adapter.proxy.sessions import Sessions
 from swarmpy.features.routes.adapter.proxy.syntax import word
 from swarmpy.features.routes.port.proxy import ProxyError
@@ -54,6 +55,7 @@ MAX_SILENCE = 20.0
 UPDATE_INTERVAL = 5.0
 """Seconds between checks for a replaced program or library."""
 UPDATE_RETRY_INTERVAL = 60.0
+RETIREMENT_INTERVAL = 5.0
 KEPT_LOG_LINES = 2000
 """Lines of the access log that are carried over a reload."""
 _SHOW_BACKENDS = "show stat -1 2 -1"
@@ -83,6 +85,10 @@ class HAProxy:
         self._earlier_log = deque[str](maxlen=KEPT_LOG_LINES)
         self._replaced = frozenset[str]()
         self._next_update_check = 0.0
+        self._next_retirement = 0.0
+        self._waits = Waits()
+        self._certified: tuple[Mapping[str, str], int] | None = None
+        """The certificates that the current worker has, and its PID."""
 
     async def apply(self, namespace: str, config: ProxyConfig) -> Mapping[str, str]:
         """See `Proxy.apply`."""
@@ -100,8 +106,9 @@ class HAProxy:
                 worker = await self._identify()
             pid, loaded = worker
             try:
-                if loaded != generation:
+                if loaded != generation or not await self._sync_certificates(pid, stored.paths):
                     await self._reload(generation)
+                    self._certified = (stored.paths, (await self._identify())[0])
             except ProxyError:
                 with suppress(ProxyError):  # a refused configuration must not keep stopped tasks in use
                     await self._sync_servers(config)
@@ -114,7 +121,23 @@ class HAProxy:
             self._lost = config.lost
             if config.refusing:
                 await self._dismiss_clients()
+            await self._retire_workers()
             return stored.unusable
+
+    async def _sync_certificates(self, pid: int, paths: Mapping[str, str]) -> bool:
+        """Return whether the worker has these certificates now. Otherwise it takes a reload."""
+        if self._certified != (paths, pid) and await certificates.sync(self._process.directory, paths):
+            self._certified = (paths, pid)
+        return self._certified == (paths, pid)
+
+    async def _retire_workers(self) -> None:
+        """Bound the number of old workers. `mworker-max-reloads` would also end ordinary requests."""
+        now = asyncio.get_running_loop().time()
+        if now >= self._next_retirement:
+            self._next_retirement = now + RETIREMENT_INTERVAL
+            with suppress(ProxyError, OSError):  # a worker may be exiting
+                for pid in await self._sessions.retire_workers((await self._workers())[1:]):
+                    self._process.end_worker(pid)
 
     async def _dismiss_clients(self) -> None:
         """Reset the connections from before a refusal, once that is due.
@@ -140,7 +163,13 @@ class HAProxy:
         ipv6 = os.path.exists("/proc/net/if_inet6")
         paths = certificates.with_placeholder(process, stored)
         rendered = files.render(
-            config, str(process.directory), paths, stored.thumbprint, ipv6=ipv6, epoch=self._epoch
+            config,
+            str(process.directory),
+            paths,
+            stored.thumbprint,
+            ipv6=ipv6,
+            epoch=self._epoch,
+            memory=read_memory().total,
         )
         for name, text in rendered.files.items():
             process.write(name, text.encode())
@@ -389,7 +418,9 @@ class HAProxy:
     async def _count_tasks(self) -> list[ServerReading]:
         """Update the tasks' totals, and return the readings."""
         worker, _ = await self._identify()
-        readings = await read_servers(worker, lambda command: runtime.ask(self._worker_socket, command))
+        readings = await read_servers(
+            worker, lambda command: runtime.ask(self._worker_socket, command), self._waits
+        )
         if (await self._identify())[0] != worker:
             return []
         self._totals.record_servers(readings)

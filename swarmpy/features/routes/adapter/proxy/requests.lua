@@ -1,10 +1,11 @@
--- What HAProxy's configuration cannot express. Neither action runs for a request that is served as usual.
+-- What HAProxy's configuration cannot express. No action runs for a request that is served as usual.
 
 local POLL_MS, CLOCK_TOLERANCE_MS = 100, 20
 local MAX_HELD = tonumber(os.getenv("MAX_HELD"))
 local MAX_HELD_PER_ROUTE = tonumber(os.getenv("MAX_HELD_PER_ROUTE"))
 local QUEUE_MS = tonumber(os.getenv("QUEUE_TIMEOUT")) * 1000
 local RETRY_AFTER, RESUME_SLOTS = os.getenv("RETRY_AFTER"), os.getenv("RESUME_SLOTS")
+local MAX_UPLOADS = tonumber(os.getenv("MAX_UPLOADS"))
 local HOLDS = Map.new(os.getenv("HOLDS_FILE"), Map._str)
 local MAX_SOCKET_LIST = 4000000 -- bytes, or about 25,000 sockets
 local ENOENT = 2
@@ -185,6 +186,20 @@ core.register_action("hold", { "http-req" }, function(txn, seconds)
   end
   if not (slept_at and has_left(txn, slept_at)) then
     txn:unset_var("txn.reason")
+  end
+end, 1)
+
+-- Runs for the uploads of a route that has many. `key` is its entry in the table "turns".
+local uploading = {}
+
+core.register_action("limit_uploads", { "http-req" }, function(txn, key)
+  uploading[key] = true
+  local total = 0
+  for other in pairs(uploading) do
+    total = total + (txn.c:table_conn_cur(other, "turns") or 0)
+  end
+  if total > MAX_UPLOADS or txn.c:table_conn_cur(key, "turns") > MAX_UPLOADS // 2 then
+    unavailable(txn, "upload-limit")
   end
 end, 1)
 

@@ -70,8 +70,9 @@ async def ask_worker(master: Path, pid: int, commands: Sequence[str]) -> list[st
 
 
 def parse_workers(lines: Sequence[str]) -> list[int]:
-    """Parse `show proc` into the workers' PIDs, the current one first."""
-    return [int(match[1]) for line in lines if (match := re.match(r"(\d{1,9}) +worker ", line, re.ASCII))]
+    """Parse `show proc` into the workers' PIDs, the current one first, and then by the reloads since."""
+    matches = filter(None, (re.match(r"(\d{1,9}) +worker +(\d{0,9})", line, re.ASCII) for line in lines))
+    return [int(match[1]) for match in sorted(matches, key=lambda match: int(match[2] or 0))]
 
 
 def parse_reloads(lines: Sequence[str]) -> tuple[int, bool]:

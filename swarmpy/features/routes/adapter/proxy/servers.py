@@ -9,16 +9,20 @@ from __future__ import annotations
 
 import csv
 import re
+import time
 from collections import Counter
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence, Set
 from typing import NamedTuple
 
 from swarmpy.model.streams.traffic import STATUS_CLASSES, PoolTraffic
 
 _SHOW_SERVERS = "show stat -1 4 -1"
 _SESSION = re.compile(
-    r" be=(\S+:\S+) srv=(\S+\.\d+) .* age=(\S+) .* rq\[\S*an=([0-9a-f]+)h.* rp\[\S*an=([0-9a-f]+)h"
+    r"(0x[0-9a-f]+): .* be=(\S+:\S+) srv=(\S+\.\d+) .* epoch=(\S+) "
+    r".* rq\[\S*an=([0-9a-f]+)h.* rp\[\S*an=([0-9a-f]+)h.* scb=\[(\d+),"
 )
+_QUEUED = "2"
+"""SC_ST_QUE. A sticky request has its server already while it waits for a slot."""
 _WAITS_FOR_HEADERS = 0x400000
 """AN_RES_WAIT_HTTP, the same in HAProxy 2.6 to 3.4."""
 
@@ -61,14 +65,40 @@ class ServerStats(NamedTuple):
     sessions: int
 
 
-async def read_servers(worker: int, ask: Callable[[str], Awaitable[list[str]]]) -> list[ServerReading]:
+class Request(NamedTuple):
+    """A request to BACKEND/SERVER. HAProxy reuses `session`, but each listing begins a new `epoch`."""
+
+    server: str
+    session: str
+    epoch: str
+
+
+class Waits:
+    """Since when the readings have shown each pending request.
+
+    HAProxy's `age` is no substitute: it is rounded, and in 2.6 includes the connection's idle time.
+    """
+
+    def __init__(self) -> None:
+        self._since: dict[tuple[int, Request], float] = {}
+
+    def update(self, now: float, worker: int, pending: Set[Request]) -> Counter[str]:
+        """Take a reading, and return each server's requests that have waited for a second or more."""
+        self._since = {(worker, one): self._since.get((worker, one), now) for one in pending}
+        return Counter(one.server for (_, one), since in self._since.items() if now - since >= 1)
+
+
+async def read_servers(
+    worker: int, ask: Callable[[str], Awaitable[list[str]]], waits: Waits
+) -> list[ServerReading]:
     """Read the servers of the worker that `ask` sends commands to. Raises ProxyError."""
     first = last = parse_stats(await ask(_SHOW_SERVERS))
-    pending = Counter[str]()
-    waiting = Counter[str]()
+    requests = set[Request]()
     if any(row.sessions and row.sent > row.answered for row in first.values()):
-        pending, waiting = parse_pending(await ask("show sess"))
+        requests = parse_pending(await ask("show sess"))
         last = parse_stats(await ask(_SHOW_SERVERS))  # a request may have been answered in between
+    pending = Counter(one.server for one in requests)
+    waiting = waits.update(time.monotonic(), worker, requests)
     readings = []
     for name, row in last.items():
         missing = first.get(name, row).sent - row.answered - row.retried - pending[name]
@@ -116,14 +146,12 @@ def _sum(row: dict[str, str], *columns: str) -> int:
     return sum(int(value) for value in values if re.fullmatch(r"[0-9]{1,18}", value))
 
 
-def parse_pending(lines: Sequence[str]) -> tuple[Counter[str], Counter[str]]:
-    """Parse `show sess` into each server's requests without response headers, and those aged 1 s or more."""
-    pending = Counter[str]()
-    waiting = Counter[str]()
-    for match in filter(None, map(_SESSION.search, lines)):
-        backend, server, age, request, response = match.groups()
-        is_connecting = int(request, 16) and not int(response, 16)
+def parse_pending(lines: Sequence[str]) -> set[Request]:
+    """Parse `show sess` into the requests that tasks have been given, and that lack response headers."""
+    pending = set()
+    for match in filter(None, map(_SESSION.match, lines)):
+        session, backend, server, epoch, request, response, state = match.groups()
+        is_connecting = int(request, 16) and not int(response, 16) and state != _QUEUED
         if is_connecting or int(response, 16) & _WAITS_FOR_HEADERS:
-            pending[f"{backend}/{server}"] += 1
-            waiting[f"{backend}/{server}"] += 0 if age == "0s" else 1
-    return pending, waiting
+            pending.add(Request(f"{backend}/{server}", session, epoch))
+    return pending

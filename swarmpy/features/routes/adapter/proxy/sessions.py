@@ -1,4 +1,4 @@
-"""The requests in progress in HAProxy's workers, and the ending of streams that would lengthen a gap."""
+"""The requests in progress in HAProxy's workers, and the ending of streams that keep a task or a worker."""
 
 from __future__ import annotations
 
@@ -16,6 +16,7 @@ from swarmpy.model.routes import STREAM_GRACE, TRANSFER_STALL, ProxyConfig
 
 _SESSION = re.compile(r"(0x[0-9a-f]+): .* be=(\S+:\S+) srv=(\S+\.\d+) ", re.ASCII)
 _ROUTED = re.compile(r"(0x[0-9a-f]+): .* be=\S+:\S+ ", re.ASCII)
+_REQUEST = re.compile(r"(0x[0-9a-f]+): .* fe=(?:routes|resume) ", re.ASCII)
 _MARK = re.compile(r" +task=\S+ \(state=\S+ nice=(\d{1,4}) ", re.ASCII)
 _TRANSACTION = re.compile(r" +txn=.*? req\.st=(\w+) rsp\.st=(\w+) req\.f=0x([0-9a-f]{1,8}) ", re.ASCII)
 _RECEIVED = re.compile(r" +(?:re[qs]=.* total|sc[fb]=.* in)=(\d{1,18})", re.ASCII)
@@ -25,6 +26,10 @@ _HAS_LENGTH = 0x1
 """HTTP_MSGF_CNT_LEN."""
 TRANSFER_INTERVAL = 2.0
 """Seconds between readings of the transfers' progress, which take a command for each session."""
+MAX_OLD_WORKERS = 4
+"""Workers from before a reload that may keep their streams. Each takes up to 20 MB."""
+UNBOUNDED_GRACE = 600.0
+"""Seconds for which a further worker may go on with a response without a length, which may be a download."""
 
 
 class Session(NamedTuple):
@@ -59,6 +64,11 @@ def parse_routed(lines: Sequence[str]) -> list[str]:
     return [match[1] for match in map(_ROUTED.match, lines) if match]
 
 
+def parse_requests(lines: Sequence[str]) -> list[str]:
+    """Parse `show sess` into the IDs of all the clients' requests."""
+    return [match[1] for match in map(_REQUEST.match, lines) if match]
+
+
 def parse_details(lines: Sequence[str]) -> dict[str, Details]:
     """Parse the replies to `show sess ID`, by session. One that has ended meanwhile is left out."""
     found: dict[str, Details] = {}
@@ -87,6 +97,8 @@ class Sessions:
         self._transfers: dict[tuple[int, Session], _Progress] = {}
         """By worker and session, when its transfer last moved."""
         self._transfers_read_at = -inf
+        self._surplus_since: dict[int, float] = {}
+        self._idle_workers: set[int] = set()
 
     async def read(self, pid: int) -> list[Session]:
         """Return a worker's sessions."""
@@ -128,6 +140,28 @@ class Sessions:
         """End a worker's requests to routes, without an answer."""
         routed = parse_routed(await runtime.ask_worker(self._master, pid, ["show sess"]))
         await runtime.ask_worker(self._master, pid, [f"shutdown session {one}" for one in routed])
+
+    async def retire_workers(self, old: Sequence[int]) -> list[int]:
+        """End the streams of all but the latest of these workers, which are ordered from new to old.
+
+        Returns those that had no request at this call or the last, and so stay only for idle connections.
+        """
+        now = asyncio.get_running_loop().time()
+        self._surplus_since = {pid: self._surplus_since.get(pid, now) for pid in old[MAX_OLD_WORKERS:]}
+        idle = set()
+        for pid, since in self._surplus_since.items():
+            marks = (ENDLESS, UNBOUNDED) if now >= since + UNBOUNDED_GRACE else (ENDLESS,)
+            requests = parse_requests(await runtime.ask_worker(self._master, pid, ["show sess"]))
+            if not requests:
+                idle.add(pid)
+            for start in range(0, len(requests), runtime.COMMANDS_PER_LINE):
+                shown = [f"show sess {one}" for one in requests[start : start + runtime.COMMANDS_PER_LINE]]
+                details = parse_details(await runtime.ask_worker(self._master, pid, shown))
+                ended = [f"shutdown session {key}" for key, one in details.items() if one.mark in marks]
+                await runtime.ask_worker(self._master, pid, ended)
+        finished = idle & self._idle_workers
+        self._idle_workers = idle
+        return sorted(finished)
 
     async def end_streams(self, config: ProxyConfig, retired: Mapping[int, set[runtime.ServerKey]]) -> None:
         """End the streams of routes without a task. `retired` has each worker's unwanted servers."""
