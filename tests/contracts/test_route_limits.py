@@ -141,7 +141,7 @@ async def test_queued_requests_are_held_when_a_gap_begins(site, cause):
 
 @versions
 @pytest.mark.parametrize("size", [1, 16_000, 100_000])
-@pytest.mark.parametrize("sticky", [False])
+@pytest.mark.parametrize("sticky", [False, True])
 async def test_a_queued_request_whose_client_has_left_is_not_passed_on(site, version, size, sticky):
     route = f"a.test,max-requests=1,sticky={str(sticky).lower()}"
     await site.apply({route: "t1 t2" if sticky else "t1"}, Certificates({"a.test": self_signed("a.test")}))

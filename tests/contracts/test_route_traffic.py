@@ -10,8 +10,8 @@ import pytest
 from swarmpy.model.labels.routes import HEALTH_PATH
 from swarmpy.model.routes import Certificates
 from tests.contracts.proxy_site import DEAD, PAGE, self_signed
-from tests.contracts.route_sites import PASSWORD, A, both, root, site
-from tests.contracts.test_route_gaps import TIMEOUT, certificates, logged, until_logged, versions
+from tests.contracts.route_sites import PASSWORD, TIMEOUT, A, both, logged, root, site, until_logged, versions
+from tests.contracts.test_route_gaps import certificates
 
 __all__ = ["site"]
 

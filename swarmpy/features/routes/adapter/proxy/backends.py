@@ -26,6 +26,8 @@ HOLDS_FILE = "holds.map"
 """By backend, when its hold ends, in ms since the epoch. It changes at run time."""
 LATENCY_TABLE, GAVE_UP = "latency", "gave-up"
 """The table counts responses as BUCKET/BACKEND, and clients that gave up while held as GAVE_UP/BACKEND."""
+STICKY_FILE = "sticky.map"
+"""By backend, the servers of a sticky route with `max-requests`. It changes at run time."""
 TURNS_TABLE, TURNS_KEY = "turns", "var(txn.route),concat(,txn.upload)"
 """Numbers a route's requests for its canary, and counts its uploads in progress. These share a table because
 a request can be tracked in only three.
@@ -110,6 +112,8 @@ def render(backend: Backend, settings: Settings, directory: str, uploads: int) -
     waits = [_VACANT, held] if route.hold_timeout else []
     if route.max_requests:
         waits += _FULL
+        if route.sticky:  # its own task may be full
+            waits.append("{ var(txn.upload) -m found }")
     for pool, servers in backend.pools_with_standby.items():
         yield f"backend {pool}"
         yield f" description {word(route.address)} {word(route.protocol)}"

@@ -10,6 +10,7 @@ import hashlib
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from importlib import resources
+from ipaddress import ip_address
 
 from swarmpy.features.routes.adapter.proxy import access_log, versions
 from swarmpy.features.routes.adapter.proxy import backends as route_backends
@@ -17,6 +18,7 @@ from swarmpy.features.routes.adapter.proxy.backends import (
     HOLDS_FILE,
     LATENCY_TABLE,
     RESUME,
+    STICKY_FILE,
     TURNS_KEY,
     TURNS_TABLE,
     cookie_name,
@@ -146,6 +148,7 @@ def render(
     files[SHARES_FILE] = "".join(f"{word(name)} {share:d}\n" for name, share in shares(config).items())
     files[versions.MAP_FILE] = "".join(f"{name} {one}\n" for name, one in versions.entries(config).items())
     files[HOLDS_FILE] = "".join(f"{name} {end}\n" for name, end in holds(config, epoch).items())
+    files[STICKY_FILE] = "".join(f"{name} {one}\n" for name, one in sticky_servers(config).items())
     files[MAIN_FILE] = "\n".join(["global", f" description {generation}", *lines, ""])
     return Rendered(files, generation)
 
@@ -167,6 +170,19 @@ def holds(config: ProxyConfig, epoch: float) -> dict[str, str]:
     """Return the entries of HOLDS_FILE. `epoch` is the Unix time at which the event loop's clock was 0."""
     held = (backend for backend in config.backends if backend.held_until)
     return {word(pool): f"{(epoch + one.held_until) * 1000:.0f}" for one in held for pool in one.pools}
+
+
+def sticky_servers(config: ProxyConfig) -> dict[str, str]:
+    """Return the entries of STICKY_FILE: each server's name, and the bytes that its cookie is a hash of."""
+    entries = {}
+    for backend in config.backends:
+        if backend.route.sticky and backend.route.max_requests:
+            for pool, servers in backend.pools.items():
+                entries[word(pool)] = ",".join(
+                    f"{route_backends.server_name(one)}={ip_address(one.address).packed.hex()}{one.port:08x}"
+                    for one in servers
+                )
+    return {pool: entry for pool, entry in entries.items() if 0 < len(entry) <= versions.MAX_ENTRY_LENGTH}
 
 
 def _route_map(backends: Iterable[Backend]) -> str:
@@ -199,6 +215,7 @@ def _globals(directory: str, settings: Settings, uploads: int) -> list[str]:
         f" setenv RETRY_AFTER {route_backends.RETRY_AFTER}",
         f" setenv RESUME_SLOTS {route_backends.RESUME_SLOTS}",
         f" setenv MAX_UPLOADS {uploads:d}",
+        f" setenv STICKY_FILE {directory}/{STICKY_FILE}",
         f" setenv HOLDS_FILE {directory}/{HOLDS_FILE}",
         *with_lua([f" lua-load {directory}/{SCRIPT_FILE}"]),
         *versions.global_lines(directory),

@@ -300,6 +300,7 @@ class HAProxy:
             for server in servers
         }
         await self._set_map(current, backends.HOLDS_FILE, files.holds(config, self._epoch))
+        await self._set_map(current, backends.STICKY_FILE, files.sticky_servers(config))
         retired = {current: await self._set_servers(current, wanted, config)}
         for pid in await self._workers():
             if pid != current:

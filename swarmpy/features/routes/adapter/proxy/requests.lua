@@ -7,6 +7,7 @@ local QUEUE_MS = tonumber(os.getenv("QUEUE_TIMEOUT")) * 1000
 local RETRY_AFTER, RESUME_SLOTS = os.getenv("RETRY_AFTER"), os.getenv("RESUME_SLOTS")
 local MAX_UPLOADS = tonumber(os.getenv("MAX_UPLOADS"))
 local HOLDS = Map.new(os.getenv("HOLDS_FILE"), Map._str)
+local STICKY = Map.new(os.getenv("STICKY_FILE"), Map._str)
 local MAX_SOCKET_LIST = 4000000 -- bytes, or about 25,000 sockets
 local ENOENT = 2
 local PAGE = "<!doctype html><title>%s</title><h1>%s</h1><p>%s</p>"
@@ -102,8 +103,25 @@ local function is_vacant(txn)
   return txn.f:be_conn_free() >= tonumber(RESUME_SLOTS) // 2
 end
 
--- Whether `max-requests` would put a request in HAProxy's queue.
-local function is_full(txn)
+-- Returns the server that a sticky request's cookie names, or nil. HAProxy itself looks only after all rules.
+local function sticky_server(txn, backend)
+  local route = backend:gsub("%.canary$", "")
+  local cookie = txn.sf:req_cook("swarmpy-" .. route:match("[^:]*$"))
+  for name, hex in (STICKY:lookup(backend) or ""):gmatch("([^,=]+)=(%x+)") do
+    local address = hex:gsub("..", function(byte)
+      return string.char(tonumber(byte, 16))
+    end)
+    if ("%016x"):format(txn.c:xxh64(route .. address)) == cookie then
+      return name
+    end
+  end
+end
+
+-- Whether `max-requests` would put a request in HAProxy's queue. `server` may have been deleted.
+local function is_full(txn, server)
+  if server and select(2, pcall(txn.f.srv_conn_free, txn.f, server)) == 0 then
+    return true
+  end
   return (txn.f:be_conn_free() == 0 and txn.f:nbsrv() > 0) or txn.f:queue() > 0
 end
 
@@ -158,10 +176,11 @@ core.register_action("hold", { "http-req" }, function(txn, seconds)
   end
   count(last_second, backend)
   txn:set_var("txn.reason", "left") -- stays if HAProxy drops the action
+  local server = sticky_server(txn, backend)
   local counted_in, slept_at
   while true do
     local in_gap = is_in_gap()
-    if not in_gap and not is_full(txn) then
+    if not in_gap and not is_full(txn, server) then
       break
     end
     was_held = was_held or in_gap
