@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Generator, Sequence
+from collections.abc import Awaitable, Generator, Sequence
 from typing import TypeVar
 
 from swarmpy.api import host_names, lookup
@@ -37,25 +37,39 @@ from swarmpy.streams.fan_out import ask_each
 TIME_SLICE = 0.005
 """Seconds of computing before other work gets a turn on the event loop."""
 CAVEAT = "Losses are simulated with reservations and current memory use, not CPU use. Nothing was changed."
+_SIMULATION = "the simulation of losses"
 
 T = TypeVar("T")
 
 
-async def report(control: ControlPlane, clock: Clock, rules: Rules, without: Sequence[str]) -> Json:
-    """Examine the whole cluster, or only the loss of the nodes `without`. Raises ClusterError."""
-    state, managers = await control.read_state_and_managers()
+async def _noted(waits: list[str], what: str, step: Awaitable[T]) -> T:
+    waits.append(what)
+    try:
+        return await step
+    finally:
+        waits.remove(what)
+
+
+async def report(
+    control: ControlPlane, clock: Clock, rules: Rules, without: Sequence[str], waits: list[str]
+) -> Json:
+    """Examine the whole cluster, or only the loss of the nodes `without`. Raises ClusterError.
+
+    Meanwhile, `waits` names the steps in progress.
+    """
+    state, managers = await _noted(waits, "the leader", control.read_state_and_managers())
     wall = clock.now()
     cache = StatusCache()
     facts = Facts(max(wall, state.at), wall, state, managers.leader, managers.reachable, cache.statuses)
     nodes = list({node.id: node for node in (lookup.node(state, name) for name in without)}.values())
-    use, unmeasured = await _measure_memory(control, state, nodes or list(state.nodes))
+    use, unmeasured = await _measure_memory(control, state, nodes or list(state.nodes), waits)
     if nodes:
-        problems = await in_slices(survival.without(facts, nodes, use))
+        problems = await _noted(waits, _SIMULATION, in_slices(survival.without(facts, nodes, use)))
     else:
         answers, problems, dns_risks = await asyncio.gather(
-            _ask_nodes(control, clock, state),
-            in_slices(examine(facts, cache, rules, use)),
-            _check_dns(state, rules),
+            _ask_nodes(control, clock, state, waits),
+            _noted(waits, _SIMULATION, in_slices(examine(facts, cache, rules, use))),
+            _noted(waits, "DNS", _check_dns(state, rules)),
         )
         problems += host_problems(state, answers)
         problems += dns_risks
@@ -91,7 +105,7 @@ async def in_slices(steps: Generator[None, None, T]) -> T:
 
 
 async def _measure_memory(
-    control: ControlPlane, state: ClusterState, lost: Sequence[Node]
+    control: ControlPlane, state: ClusterState, lost: Sequence[Node], waits: list[str]
 ) -> tuple[MemoryUse, str]:
     """Measure all nodes, and the tasks of the `lost` ones. Also name the nodes that did not report."""
     hosts: dict[str, NodeUsage] = {}
@@ -99,13 +113,15 @@ async def _measure_memory(
     async def ask(node: Node) -> str:
         if not supports(node, USAGE):
             return "the node is too old"
-        hosts[node.id] = await call_node(control.open_stream, node, USAGE, Empty())
+        usage = call_node(control.open_stream, node, USAGE, Empty())
+        hosts[node.id] = await _noted(waits, f"the memory use of node {node.hostname}", usage)
         return ""
 
     tasks = (task for node in filter(is_reachable, lost) for task in state.tasks_on(node.id))
+    running = [task for task in tasks if task.status.state == TaskState.RUNNING]
     failures, usage = await asyncio.gather(
         ask_each(filter(is_reachable, state.nodes), ask),
-        control.usage(state, [task for task in tasks if task.status.state == TaskState.RUNNING]),
+        _noted(waits, "the tasks' memory use", control.usage(state, running)),
     )
     sizes = {
         key: max(0, sample.counters.memory_bytes - sample.counters.cache_bytes)
@@ -120,7 +136,7 @@ async def _check_dns(state: ClusterState, rules: Rules) -> list[Problem]:
     return [risk for check in rules.dns_checks for risk in check.risks(state, answers)]
 
 
-async def _ask_nodes(control: ControlPlane, clock: Clock, state: ClusterState) -> Answers:
+async def _ask_nodes(control: ControlPlane, clock: Clock, state: ClusterState, waits: list[str]) -> Answers:
     answers = Answers()
 
     async def ask(node: Node) -> str:
@@ -137,5 +153,7 @@ async def _ask_nodes(control: ControlPlane, clock: Clock, state: ClusterState) -
             answers.findings[node.id] = (await stream.reply()).findings
         return ""
 
-    answers.failures = await ask_each(state.nodes, ask)
+    answers.failures = await ask_each(
+        state.nodes, lambda node: _noted(waits, f"the checks on node {node.hostname}", ask(node))
+    )
     return answers

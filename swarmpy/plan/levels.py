@@ -127,6 +127,7 @@ PLACEHOLDERS = FeatureGate("volumes that start with a project's placeholder file
 EJECTION = FeatureGate("the settings and records of ejected tasks", 5)
 HEALTH_GRACE = FeatureGate("unhealthy tasks that keep running", 6)
 REPAIR_PAUSES = FeatureGate("pauses of repairs", 6)
+ROUTE_MOVES = FeatureGate("routes with after", 6)
 SECRET_FILES = FeatureGate("stored files of secrets", 6)
 ROUTE_LIMITS = FeatureGate("routes with max-requests or deny", 6)
 OVERLOADS = FeatureGate("records of overloaded routes", 6)
@@ -186,6 +187,8 @@ def used_by_routes(spec: ServiceSpec) -> list[FeatureGate]:
         used.append(FeatureGate("routes with eject", EJECTION.level))
     if option_names(spec.labels[ROUTES_LABEL]).intersection(LIMITS):
         used.append(ROUTE_LIMITS)
+    if any(route.after for route in spec.routes):
+        used.append(ROUTE_MOVES)
     return used
 
 

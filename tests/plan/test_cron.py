@@ -23,11 +23,13 @@ from swarmpy.plan.cron import clock
 from swarmpy.plan.diagnostics.explain import explain
 from swarmpy.plan.orchestrator.progress import compute_progress
 from swarmpy.plan.pipeline import reconcile
+from swarmpy.plan.problems.services import job_problems
 from swarmpy.plan.types import Plan
 from swarmpy.state.changes import Put
 from swarmpy.state.cluster_state import ClusterState
 from tests.features.rules import ADMIT_STEP
 from tests.plan.harness import SECOND, PlanHarness, make_node, spec
+from tests.plan.problems.harness import facts_of
 
 GLOBAL: dict[str, Any] = {"GlobalJob": {}}
 MODES = pytest.mark.parametrize("mode", [None, GLOBAL], ids=["replicated", "global"])
@@ -339,3 +341,27 @@ def test_clock_that_is_far_behind_for_a_moment_repeats_no_run():
     assert cluster.states == ["succeeded"]
     cluster.wait()
     assert cluster.states == ["succeeded", "running"]
+
+
+@pytest.mark.parametrize("settings", [{}, {"overlap": "queue"}, {"history": "1"}])
+def test_a_run_that_holds_up_later_ones_is_a_problem_until_the_advice_ends_it(settings):
+    h = Scheduled(job(**settings))
+    found = []
+    for _ in range(7):
+        h.wait()
+        found.append([problem.detail for problem in job_problems(facts_of(h))])
+    assert found[:2] == [[], []]
+    assert found[-1] == ["run 1 is still in progress, so the 6 after it have not started"]
+    h.deploy(job(**settings | {"overlap": "replace"}))
+    h.wait()
+    assert not list(job_problems(facts_of(h)))
+
+
+def test_a_job_that_always_outlasts_its_interval_is_no_problem():
+    h = Scheduled(job())
+    for _ in range(4):
+        h.wait()
+    h.finish()
+    for _ in range(5):
+        h.wait()
+        assert not list(job_problems(facts_of(h)))

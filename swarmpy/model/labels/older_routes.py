@@ -24,7 +24,7 @@ def option_names(text: str) -> set[str]:
 
 def label_without_limits(routes: Iterable[Route]) -> str:
     """Return the label's value for a node with 0.6.0."""
-    return format_routes(route._replace(max_requests=0, deny=()) for route in routes)
+    return format_routes(route._replace(max_requests=0, deny=(), after="") for route in routes)
 
 
 def label_without_eject(routes: Iterable[Route]) -> str:

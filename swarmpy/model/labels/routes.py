@@ -86,6 +86,8 @@ class Route(NamedTuple):
     """The requests that each node may have in progress with one task, or 0 for any number."""
     deny: tuple[str, ...] = ()
     """The client networks (CIDR) that are refused, even if `allow` includes them."""
+    after: str = ""
+    """A service that may have the same address. This route takes effect once that one gives it up."""
 
     @property
     def needs_tasks(self) -> bool:
@@ -274,6 +276,12 @@ def _max_requests(text: str) -> int:
     return int(text)
 
 
+def _service_name(text: str) -> str:
+    if not re.fullmatch(_SECRET_NAME, text):
+        raise ValueError(f"{_quoted(text)} is not valid: use the full name of a service, such as shop_web")
+    return text
+
+
 def _user(text: str) -> str:
     if not re.fullmatch(rf"[A-Za-z0-9._@-]{{1,64}}:(?:{_PASSWORD_HASH})", text):
         raise ValueError(
@@ -305,6 +313,7 @@ _OPTIONS: dict[str, Callable[[str], Any]] = {
     "eject": _switch,
     "max-requests": _max_requests,
     "deny": lambda text: text if text == NONE else _network(text),
+    "after": _service_name,
 }
 OPTIONS = tuple(_OPTIONS)
 REPEATABLE = ("allow", "basic-auth", "deny")

@@ -16,7 +16,7 @@ from swarmpy.plan.allocator import ports
 from swarmpy.plan.allocator.attachments import uses_ingress
 from swarmpy.plan.canary.staging import runs_other_program
 from swarmpy.plan.canary.status import wants_canary
-from swarmpy.plan.lookup.routes import cluster_settings
+from swarmpy.plan.lookup.routes import cluster_settings, is_waiting, taken
 from swarmpy.plan.network import host_conflicts
 from swarmpy.plan.orchestrator.slots import new_task
 from swarmpy.plan.volumes.affinity import exclusive_volumes, has_one_replica
@@ -44,7 +44,7 @@ def check_service(state: ClusterState, spec: ServiceSpec) -> None:
             "routes need the ingress network: create one with 'swarmpy network create --ingress NAME'"
         )
     _check_older_proxies(state, spec)
-    _check_claims(spec, others)
+    _check_claims(spec, state.service_named(spec.name), others)
     _check_default_port(state, spec)
     if not ports.has_routes(state):
         _check_free(state, _numbers(settings), others)
@@ -134,16 +134,22 @@ def _require_newer_proxies(
         raise FailedPrecondition(f"{subject} swarmpy {version} or later on every node: upgrade {older}")
 
 
-def _check_claims(spec: ServiceSpec, others: Iterable[Service]) -> None:
-    addresses = {route.address for route in spec.routes}
+def _check_claims(spec: ServiceSpec, old: Service | None, others: Iterable[Service]) -> None:
+    """Refuse an address that another service has, unless exactly one of the two waits for the other."""
+    wanted = {route.address: route for route in spec.routes}
+    held = {route.address for route in old.view.routes} if old else set()
     tls = {route.host: route.tls_text for route in spec.routes}
     for other in others:
         for route in (*other.view.routes, *other.requested.view.routes):
-            if route.address in addresses:
-                raise AlreadyExists(
-                    f"route {route.address} already leads to service {other.name}: remove it there, or use "
-                    "another host or path"
-                )
+            own = wanted.get(route.address)
+            if own and route.after == spec.name:
+                if own.after == other.name or route.address not in held:
+                    raise AlreadyExists(
+                        f"route {route.address} already leads to service {other.name}, with "
+                        f"after={spec.name}: to move it back, first remove that option there"
+                    )
+            elif own and own.after != other.name:
+                raise taken(route.address, other.name)
             if tls.get(route.host, route.tls_text) != route.tls_text:
                 raise InvalidArgument(
                     f"service {other.name} serves {route.host} with tls={route.tls_text}, and a host has one "
@@ -166,6 +172,9 @@ def _check_default_port(state: ClusterState, spec: ServiceSpec) -> None:
 def warnings(state: ClusterState, old: Service | None, new: Service) -> Iterator[str]:
     """Warn about what keeps a service's routes from answering every request."""
     yield from _address_warning(state, old, new)
+    for route in new.view.routes:
+        if is_waiting(state, new, route):
+            yield f"route {route.address} takes effect once you remove it from service {route.after}"
     names = new_options(new.view.labels[LABEL])
     if names and (older := _older_proxies(state)):
         yield f"these nodes cannot apply {' and '.join(names)} to routes until they are upgraded: {older}"

@@ -39,6 +39,16 @@ def find(service: Service, *states: str) -> JobRun | None:
     return next((run for run in reversed(runs_of(service).history) if run.state in states), None)
 
 
+def hung_run(now: int, service: Service) -> JobRun | None:
+    """Return the run in progress if it has held up two later ones, and takes over twice as long as usual."""
+    active = find(service, RUNNING)
+    history = runs_of(service).history
+    if active is None or history[-1].number - active.number < 2:
+        return None
+    usual = max((run.ended_at - run.started_at for run in history if run.state == SUCCEEDED), default=0)
+    return active if wall_time(now, service) - active.started_at > 2 * usual else None
+
+
 def next_iteration(state: ClusterState, service: Service) -> int:
     """Return a job iteration that no task has, even if the service already changed in this batch."""
     return max(state.version, service.spec_version, service.previous_spec_version) + 1

@@ -27,7 +27,13 @@ from swarmpy.plan.network import host_conflicts
 from swarmpy.plan.nodes import liveness
 from swarmpy.plan.nodes.eligibility import ineligible_reason
 from swarmpy.plan.orchestrator import completion, moves, stop_first, update
-from swarmpy.plan.orchestrator.failures import Failing, find_failing, is_failure, log_task
+from swarmpy.plan.orchestrator.failures import (
+    Failing,
+    find_failing,
+    inherited_check_notes,
+    is_failure,
+    log_task,
+)
 from swarmpy.plan.orchestrator.modes.registry import is_job_completion, mode_of
 from swarmpy.plan.orchestrator.progress import compute_progress
 from swarmpy.plan.orchestrator.promotion import start_time, stop_timeout, stopping_tasks
@@ -58,6 +64,7 @@ NOTES: tuple[Notes, ...] = (
     schedule_notes,
     rebalance_notes,
     hold_notes,
+    inherited_check_notes,
     canary_notes,
     sharing_notes,
     health_notes,

@@ -13,7 +13,13 @@ from swarmpy.plan.admission.held_services import hold_status
 from swarmpy.plan.canary import notes as canary_notes
 from swarmpy.plan.diagnostics import earlier_failures, node_waits, unhealthy
 from swarmpy.plan.orchestrator import completion, progress
-from swarmpy.plan.orchestrator.failures import Failing, failure_message, find_failing, update_failures
+from swarmpy.plan.orchestrator.failures import (
+    Failing,
+    failure_message,
+    find_failing,
+    inherited_check_notes,
+    update_failures,
+)
 from swarmpy.plan.orchestrator.slots import service_slots
 from swarmpy.plan.releases import history, specs
 from swarmpy.plan.volumes import checkpoints, conversions
@@ -106,7 +112,9 @@ def _cause(state: ClusterState, service: Service, failing: Failing | None) -> st
 
 
 def _advice(state: ClusterState, service: Service) -> str:
-    """Return a suffix for a service that fails only in that it exits with 0 and is restarted."""
+    """Return a suffix for a service that fails only its image's health check, or only exits with 0."""
+    for note in inherited_check_notes(state.at, state, service):
+        return f"; {note}"
     failed = update_failures(state, service)
     if service.view.routes or not failed or any(task.status.err for task in failed):
         return ""

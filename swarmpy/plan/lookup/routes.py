@@ -5,6 +5,7 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import NamedTuple
 
+from swarmpy.model.errors import AlreadyExists
 from swarmpy.model.labels.routes import Route, Settings, parse_settings
 from swarmpy.model.objects import Service
 from swarmpy.state.cluster_state import ClusterState
@@ -26,9 +27,27 @@ def cluster_routes(state: ClusterState) -> list[ServiceRoute]:
     tls: dict[str, str] = {}
     for service in sorted(state.services.rows.values(), key=lambda one: (one.created_at, one.id)):
         for route in service.view.routes:
+            if is_waiting(state, service, route):
+                continue
             if tls.setdefault(route.host, route.tls_text) == route.tls_text:
                 found.setdefault(route.address, ServiceRoute(service, route))
     return sorted(found.values(), key=lambda one: (one.route.host, one.route.path))
+
+
+def is_waiting(state: ClusterState, service: Service, route: Route) -> bool:
+    """Return whether the service that the route's `after` names still has its address."""
+    holder = state.service_named(route.after) if route.after else None
+    if holder is None or holder.id == service.id:
+        return False
+    return any(one.address == route.address for one in holder.view.routes)
+
+
+def taken(address: str, holder: str) -> AlreadyExists:
+    """Return the error for a route that another service has."""
+    return AlreadyExists(
+        f"route {address} already leads to service {holder}: use another host or path. To move it without "
+        f"failed requests, add it here with the option after={holder}, and then remove it there"
+    )
 
 
 def cluster_settings(state: ClusterState) -> Settings:

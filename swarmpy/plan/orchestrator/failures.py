@@ -22,6 +22,10 @@ from swarmpy.state.cluster_state import ClusterState
 MIN_STABLE, MAX_STABLE = 10 * SECOND, 300 * SECOND
 """A slot has recovered once its task has run twice as long as the failed ones did, within these bounds."""
 _EXIT_ERROR = re.compile(r"task: non-zero exit \((-?\d+)\)(.*)", re.DOTALL)
+INHERITED_CHECK = (
+    "it has its own command, but inherits the image's HEALTHCHECK: if that is for another program, add "
+    "`healthcheck: {disable: true}` to the service, or use --no-healthcheck"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -124,8 +128,29 @@ def describe_cause(task: Task) -> str:
 
 def failure_message(task: Task) -> str:
     """Return a failed task's error without its health check's output, which may contain anything."""
-    error, found, _ = task.status.err.partition(UNHEALTHY)
-    return error + found or "the container exited with 0"
+    return without_check_output(task.status.err) or "the container exited with 0"
+
+
+def without_check_output(text: str) -> str:
+    """Cut off a message where it begins to quote a health check."""
+    error, found, _ = text.partition(UNHEALTHY)
+    return error + found
+
+
+def inherited_check_notes(_now: int, state: ClusterState, service: Service) -> list[str]:
+    """Return the advice for a service whose own command fails the health check of its image, if it is one.
+
+    That is usually a worker from a web server's image. A service with a route or a port is no worker.
+    """
+    if service.view.routes or service.view.ports:
+        return []
+    starting = (task for task in state.tasks_of(service.id) if task.status.state == TaskState.STARTING)
+    for task in (*update_failures(state, service), *starting):
+        container = task.view.container
+        has_own_check = container.healthcheck and container.healthcheck.test
+        if UNHEALTHY in task.status.err and (container.command or container.args) and not has_own_check:
+            return [INHERITED_CHECK]
+    return []
 
 
 def _current_history(state: ClusterState, service: Service, slot: Slot) -> list[Task]:

@@ -240,10 +240,25 @@ def with_outage(state: ClusterState, problem: Problem, services: Iterable[Servic
 
 
 def job_problems(facts: Facts) -> Iterator[Problem]:
-    """Yield the scheduled jobs whose last run failed. That lasts until a run succeeds."""
+    """Yield the scheduled jobs whose last run failed, until a run succeeds, and those that a run holds up."""
     for service in facts.state.indexes["service", "scheduled"].get("", {}).values():
         last = runs.find(service, runs.SUCCEEDED, runs.FAILED)
-        if last is not None and last.state == runs.FAILED:
+        if hung := runs.hung_run(facts.now, service):
+            missed = runs.runs_of(service).history[-1].number - hung.number
+            yield Problem(
+                kind="job",
+                subject=service.id,
+                name=service.name,
+                severity="warning",
+                label="Run does not end",
+                detail=f"run {hung.number} is still in progress, so the {missed} after it have not started",
+                fix=f"see 'swarmpy service logs {service.name}'. To let the next run end it, run 'swarmpy "
+                f"service update --schedule-overlap replace {service.name}'",
+                link=f"services/{service.id}",
+                stack=history.stack_of(service),
+                delay=0,
+            )
+        elif last is not None and last.state == runs.FAILED:
             yield Problem(
                 kind="job",
                 subject=service.id,

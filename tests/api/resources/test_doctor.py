@@ -2,7 +2,7 @@
 
 import asyncio
 import json
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 
 import pytest
 from msgspec.structs import replace
@@ -102,3 +102,31 @@ async def test_lost_quorum_is_a_finding(rig, doctor):
     rig.control.broken = NO_LEADER
     code, text = await doctor("--cluster", "--format", "json")
     assert (code, [item["label"] for item in json.loads(text)["findings"]]) == (1, ["Quorum lost"])
+
+
+async def test_a_step_that_ignores_its_timeout_is_named_and_holds_up_no_command(rig, doctor, monkeypatch):
+    upgrade(rig)
+    nodes = rig.control.current.nodes
+    rig.control.evolve(
+        [Put(replace(one, description=replace(one.description, feature_level=2))) for one in nodes]
+    )
+    frozen, thawed = asyncio.Event(), asyncio.Event()
+
+    @asynccontextmanager
+    async def open_stream(node, kind, _params):
+        while (node.hostname, kind) == ("host2", "doctor") and not thawed.is_set():
+            frozen.set()
+            with suppress(asyncio.CancelledError):
+                await thawed.wait()
+        raise TimeoutError
+        yield
+
+    rig.control.open_stream = open_stream
+    monkeypatch.setattr("swarmpy.api.resources.doctor.DEADLINE", 3)
+    try:
+        code, text = await doctor("--cluster")
+        assert (code, frozen.is_set()) == (1, True)
+        assert "not complete after 3 s, and still waits for the checks on node host2" in text
+        assert "not complete after 3 s" in (await doctor("--cluster"))[1]
+    finally:
+        thawed.set()

@@ -18,11 +18,12 @@ from swarmpy.model.network import floating as f
 from swarmpy.model.network.host_usage import HostAddress, HostUsage
 from swarmpy.model.network.paths import BrokenPath
 from swarmpy.model.objects import Address, NodeDescription
+from swarmpy.plan.diagnostics.explain import explain
 from swarmpy.plan.problems.registry import find_problems
 from swarmpy.plan.restore import restore
 from swarmpy.state.changes import Put
 from tests.features.rules import RULES
-from tests.plan.harness import PlanHarness, make_node
+from tests.plan.harness import PlanHarness, make_node, spec
 from tests.plan.leader import describe_command
 from tests.plan.problems.harness import facts_of
 
@@ -257,3 +258,17 @@ def test_one_of_two_members_that_are_cut_apart_gives_way(site):
     assert giving_way() == ["a"]
     site.hear({"a": election.NO_KEEPALIVED}, a=f.STOPPED)
     assert giving_way() == []
+
+
+@pytest.mark.parametrize(
+    ("mode", "replicas", "named"), [("host", 1, True), ("host", None, False), ("ingress", 1, False)]
+)
+def test_a_host_port_that_a_possible_holder_does_not_serve_is_named(site, mode, replicas, named):
+    site.create_ingress()
+    ports = [{"PublishedPort": 25, "TargetPort": 25, "PublishMode": mode}]
+    site.create(spec("mail", replicas, EndpointSpec={"Ports": ports}))
+    site.run_agents()
+    text = f"port 25 has mode=host, and does not answer on {IP} while that is on "
+    risks = [risk.detail for source in RULES.risks for risk in source(facts_of(site))]
+    assert any(text in detail for detail in risks) == named
+    assert (text in str(explain(site.state, "mail", rules=RULES))) == named

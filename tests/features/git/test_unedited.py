@@ -3,11 +3,13 @@
 import pytest
 
 from swarmpy import compose
-from swarmpy.features.git.plan import previews
+from swarmpy.features.git.plan import previews, status
+from swarmpy.features.status.plan import findings
 from swarmpy.model.errors import AlreadyExists, InvalidArgument
 from swarmpy.model.labels import ROUTES_LABEL
 from swarmpy.model.labels.routes import Route
 from tests.features.git.commits import commits
+from tests.plan.problems.harness import facts_of
 
 __all__ = ["commits"]
 
@@ -253,3 +255,15 @@ def test_a_route_keeps_the_unusual_port_that_it_has(commits):
     commits.follow("web=shop.test")
     commits.push()
     assert routes(commits) == {"s_web": "shop.test,port=2222"}
+
+
+def test_a_stack_that_was_never_deployed_is_an_open_problem(commits):
+    def verdict():
+        problems = status.follow_problems(facts_of(commits))
+        return findings.verdict(findings.select(commits.state, problems, ""))
+
+    commits.push("services: [", "failed")
+    assert verdict() == "problems"
+    commits.push("services: {web: {image: app}}")
+    commits.push("services: [", "failed")
+    assert verdict() == "ok"

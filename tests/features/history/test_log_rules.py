@@ -104,6 +104,20 @@ async def test_the_source_its_copy_and_the_engine_give_each_line_once():
     assert [line[0] async for lines in merged(streams) for line in overlap.remove(lines)] == [*range(1, 8)]
 
 
+@given(st.lists(st.booleans(), max_size=30), st.integers(0, 30))
+def test_a_line_is_shown_once_if_either_the_engine_or_the_history_has_it(in_engine, recorded):
+    engine = [(at, "n/t", -100 + at, 1, b"x") for at, is_there in enumerate(in_engine) if is_there]
+    history = [(at, "n/t", at, 1, b"x") for at in range(recorded)]
+    shown = Overlap().remove(sorted(engine + history))
+    assert [line[0] for line in shown] == sorted({line[0] for line in engine + history})
+
+
+def test_a_line_that_the_engine_sends_out_of_order_is_not_repeated():
+    arrivals = [(1, -9), (1, 0), (2, 1), (3, -8), (3, 2), (2, -7)]
+    shown = Overlap().remove((at, "n/t", position, 1, b"x") for at, position in arrivals)
+    assert [line[0] for line in shown] == [1, 2, 3]
+
+
 @pytest.mark.parametrize(
     ("now", "since", "until", "expected"),
     [

@@ -8,7 +8,8 @@ from typing import Any
 
 from swarmpy.cli.format.output import echo_lines, echo_verbatim
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
-from swarmpy.client.api import ApiError, Client
+from swarmpy.client.api import REQUEST_TIMEOUT, ApiError, Client
+from swarmpy.client.errors import RequestTimeoutError
 
 
 def doctor(parsed: ParsedArgs) -> int:
@@ -20,6 +21,11 @@ def doctor(parsed: ParsedArgs) -> int:
         report = Client(parsed.host).get(
             "/swarmpy/v1/doctor", **({"without": ",".join(without)} if without else {})
         )
+    except RequestTimeoutError:
+        raise CommandError(
+            f"no answer after {REQUEST_TIMEOUT:g} s: still waiting for the manager itself, whose daemon or "
+            "disk may hang. Ask another manager with -H"
+        ) from None
     except ApiError as error:
         if error.reason == "unknown-route":
             raise CommandError("this manager is too old for doctor --cluster: upgrade it to 0.3.0") from None

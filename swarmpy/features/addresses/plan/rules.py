@@ -9,6 +9,7 @@ from swarmpy.features.addresses.plan import (
     dns_admission,
     dns_problems,
     floating_status,
+    host_ports,
     members,
     public_addresses,
 )
@@ -39,5 +40,6 @@ RULES = Rules(
         floating_status.suspended_addresses,
         dns_problems.dns_problems,
     ),
-    risks=(floating_status.lone_holders,),
+    risks=(floating_status.lone_holders, host_ports.risks),
+    notes=(host_ports.notes,),
 )

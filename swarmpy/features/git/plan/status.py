@@ -233,7 +233,21 @@ def follow_problems(facts: Facts) -> Iterator[Problem]:
                 stack=follow.id,
                 delay=10 * MINUTE,
             )
-        if last and last.state == "failed" and not last.release:  # a failed release is a problem itself
+        has_failed = last is not None and last.state == "failed"
+        if has_failed and follow.settings and not owned(facts.state, SERVICE, follow.id):
+            yield Problem(
+                kind="undeployed",
+                subject=follow.id,
+                name=f"stack {follow.id}",
+                severity="warning",
+                label="Not deployed",
+                detail="it has no services, and its newest commit has failed",
+                fix=f"see 'swarmpy stack build-log {follow.id}', or run 'swarmpy stack unfollow {follow.id}'",
+                link=link,
+                stack=follow.id,
+                delay=60 * MINUTE,  # the failure itself is notified at once
+            )
+        if last and has_failed and not last.release:  # a failed release is a problem itself
             yield Problem(
                 kind="commit",
                 subject=last.id,

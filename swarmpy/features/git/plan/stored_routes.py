@@ -5,9 +5,10 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Mapping
 
-from swarmpy.model.errors import AlreadyExists, InvalidArgument
+from swarmpy.model.errors import InvalidArgument
 from swarmpy.model.labels import routes
 from swarmpy.plan.access.ownership import Owner
+from swarmpy.plan.lookup.routes import taken
 
 _SERVICE = re.compile(r"[A-Za-z0-9._-]{1,63}")
 _FORM = "write SERVICE=ROUTE, as in web=shop.example.com or web=shop.example.com,port=8000"
@@ -75,11 +76,9 @@ def _address_to_remove(text: str, present: Mapping[str, tuple[str, routes.Route]
 
 def check_unclaimed(owner: Owner, old: Mapping[str, str], new: Mapping[str, str]) -> None:
     """Raise AlreadyExists for a new route that another stack serves, because it would fail every commit."""
-    added = by_address(new).keys() - by_address(old).keys()
+    present = by_address(old)
+    added = {key: route for key, (_, route) in by_address(new).items() if key not in present}
     for service in owner.other_services:
         for route in service.requested.view.routes:
-            if route.address in added:
-                raise AlreadyExists(
-                    f"route {route.address} already leads to service {service.name}: remove it there, or "
-                    "use another host or path"
-                )
+            if route.address in added and added[route.address].after != service.name:
+                raise taken(route.address, service.name)

@@ -20,7 +20,7 @@ from swarmpy.model.objects import Node, Object, Release, Task
 from swarmpy.model.streams.records import MINUTE, Event, MemoryKill, Record
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.orchestrator.enforcer import is_evicted
-from swarmpy.plan.orchestrator.failures import failure_message, is_failure, log_task
+from swarmpy.plan.orchestrator.failures import failure_message, is_failure, log_task, without_check_output
 from swarmpy.plan.problems.nodes import outage_reason
 from swarmpy.plan.releases.history import releases_of
 from swarmpy.plan.volumes.mounts import node_name
@@ -85,7 +85,7 @@ def _changed(old: Table[T], new: Table[T]) -> Iterator[tuple[T | None, T]]:
 
 
 def _details(*texts: str) -> tuple[str, ...]:
-    return tuple(" ".join(text.split())[:MAX_TEXT] for text in texts if text)
+    return tuple(" ".join(without_check_output(text).split())[:MAX_TEXT] for text in texts if text)
 
 
 def _origin(commit: str, author: str, message: str) -> str:

@@ -19,6 +19,8 @@ FIRST_ENGINE_POSITION = -(1 << 62)
 ESCAPE = b"\x1b["
 _COLOR = re.compile(rb"\x1b\[[0-9;:]*[mK]")
 """GCC and grep follow each colour with K, which extends it to the end of the line."""
+MAX_REORDERING = 100
+"""The lines by which the Engine's order may differ from that of their times."""
 
 
 def contains(line: bytes, text: bytes) -> bool:
@@ -52,13 +54,16 @@ class Joiner:
 class Overlap:
     """Passes on once the lines that both the history and the Engine have.
 
-    The Engine has all of a task's lines from some point on, so it takes over with the first that is new.
+    Whichever has a line that is new takes over. Usually that is the Engine, from some point on. But it omits
+    what follows the zeros that a power cut leaves in its file, and the history then takes over again.
     """
 
     def __init__(self) -> None:
         self.latest: dict[str, int] = {}
         """By source, the time of the newest line that was passed on."""
         self._from_engine: set[str] = set()
+        self._from_history: deque[tuple[int, str]] = deque(maxlen=MAX_REORDERING)
+        """The last lines from the history. The Engine may yet send one, since it does not sort by time."""
 
     def remove(self, lines: Iterable[Line]) -> list[Line]:
         """Return the lines that are no repeats."""
@@ -66,11 +71,19 @@ class Overlap:
         for line in lines:
             at, key, position, _, _ = line
             latest = self.latest.get(key, -1)
-            if position < 0 and at > latest:
+            is_engines = position < 0
+            if at > latest and is_engines:
                 self._from_engine.add(key)
-            if (position < 0) == (key in self._from_engine):
-                self.latest[key] = max(at, latest)
-                kept.append(line)
+            elif at > latest:
+                self._from_engine.discard(key)
+            if is_engines != (key in self._from_engine):
+                continue
+            if not is_engines:
+                self._from_history.append((at, key))
+            elif at < latest and (at, key) in self._from_history:
+                continue
+            self.latest[key] = max(at, latest)
+            kept.append(line)
         return kept
 
 

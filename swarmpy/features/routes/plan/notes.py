@@ -13,7 +13,7 @@ from swarmpy.plan import levels
 from swarmpy.plan.agent.tasks.readiness import reported_wait
 from swarmpy.plan.allocator.ports import route_ports
 from swarmpy.plan.http_routes.outages import serving_ports
-from swarmpy.plan.lookup.routes import cluster_routes, cluster_settings
+from swarmpy.plan.lookup.routes import cluster_routes, cluster_settings, is_waiting
 from swarmpy.plan.network import host_conflicts
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.state.cluster_state import ClusterState
@@ -24,6 +24,8 @@ def route_notes(now: int, state: ClusterState, service: Service) -> Iterator[str
     in_effect = {route for owner, route in cluster_routes(state) if owner.id == service.id}
     for route in service.view.routes:
         conflict = "is not in effect, because an older service has its address or another tls for its host"
+        if is_waiting(state, service, route):
+            conflict = f"takes effect once it is removed from service {route.after}"
         status = route_status(now, state, service, route) if route in in_effect else conflict
         yield f"route {cluster_settings(state).url(route)} {status}"
     for node in filter(is_reachable, state.nodes):

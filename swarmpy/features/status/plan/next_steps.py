@@ -51,6 +51,7 @@ STEPS = {
     "release": _RELEASES,
     "checkpoint": EXPLAIN,
     "commit": Step("swarmpy stack build-log {stack}"),
+    "undeployed": Step("swarmpy stack build-log {stack}"),
     "registry": _RELEASES,
     "variables": Step("swarmpy stack env ls {stack}", admin=True),
     "repository": _RELEASES,
