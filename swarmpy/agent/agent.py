@@ -41,9 +41,10 @@ from swarmpy.model import messages as m
 from swarmpy.model.network.tables import encrypted_port
 from swarmpy.model.objects import NodeDescription
 from swarmpy.model.streams import traffic
-from swarmpy.model.streams.images import PREPARE
+from swarmpy.model.streams.images import PREPARE, PrepareParams
 from swarmpy.plan.template import NodeContext
 from swarmpy.ports import (
+    Channel,
     EngineError,
     NetworkError,
     NetworkPorts,
@@ -363,7 +364,7 @@ class Agent:
             *UsageStreams(self._ports.engine, self._worker.container_of).handlers(),
             *ImageVolumeStreams(self._ports.engine, self._worker.container_of).handlers(),
             *self._volumes.handlers(),
-            handle(PREPARE, self._worker.images.serve_prepare),
+            handle(PREPARE, self._prepare_image),
         ]
         if bind_sources:
             handlers += BindSourceStreams(bind_sources).handlers()
@@ -458,7 +459,15 @@ class Agent:
         if self._session_started:
             self._session.report_description()
 
+    async def _prepare_image(self, channel: Channel, wanted: PrepareParams) -> None:
+        try:
+            await self._worker.images.serve_prepare(channel, wanted)
+        finally:
+            if self._worker.images.standby_images() != self.description.standby_images:
+                self._describe_parts()
+
     def _with_parts(self, description: NodeDescription) -> NodeDescription:
+        description = replace(description, standby_images=self._worker.images.standby_images())
         for part in self._parts:
             description = part.describe(description)
         return self._health.describe(description)

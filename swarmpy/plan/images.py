@@ -20,7 +20,7 @@ from swarmpy.model.images import (
     repository_of,
 )
 from swarmpy.model.lifecycle import TERMINAL, TaskState
-from swarmpy.model.objects import ADOPTED_LABEL, Image, Service, Task, Variant
+from swarmpy.model.objects import ADOPTED_LABEL, Image, Node, Service, Task, Variant
 from swarmpy.model.specs import service_view
 from swarmpy.plan import levels
 from swarmpy.plan.orchestrator.moves import with_working_spec
@@ -168,15 +168,16 @@ def blob_sizes(images: Iterable[Image]) -> dict[str, int]:
 
 
 def may_fetch(state: ClusterState, node_id: str, image_id: str) -> bool:
-    """Return whether the node has a task that runs the image and has not ended, or is about to get one.
+    """Return whether the node has a task that runs the image and has not ended, or may be about to get one.
 
     An adopted task does not count, because its spec is only the node's word.
     """
+    failovers = (task for node, task in secondary_tasks(state) if node.id == node_id)
     return any(
         task.status.state not in TERMINAL
         and ADOPTED_LABEL not in task.labels
         and image_id in (pushed_variants(task.view.container).values() or [pushed_id(task.view.container)])
-        for task in (*state.tasks_on(node_id), *arriving_tasks(state, node_id))
+        for task in (*state.tasks_on(node_id), *arriving_tasks(state, node_id), *failovers)
     )
 
 
@@ -187,13 +188,26 @@ def arriving_tasks(state: ClusterState, node_id: str) -> Iterator[Task]:
             yield from successors(state, volume.name, volume.node_id)
 
 
+def secondary_tasks(state: ClusterState) -> Iterator[tuple[Node, Task]]:
+    """Yield each node with a volume's second copy, with each task that it would get in a failover."""
+    for volume in state.replicated_volumes:
+        node = state.nodes.get(volume.secondary.node_id) if volume.secondary else None
+        if node is not None and volume.phase == "replicated":
+            yield from ((node, task) for task in successors(state, volume.name, volume.node_id))
+
+
 def successors(state: ClusterState, name: str, node_id: str) -> Iterator[Task]:
     """Yield the replacement that each task which serves from the node's volume would get after a move."""
     for task in tasks_using(state, name, node_id):
         service = state.services.get(task.service_id)
         if service is not None and task.desired is task.status.state is TaskState.RUNNING:
-            new = new_task(state.at, state, service, task.slot_key, origin="volume")
-            yield with_working_spec(service, new, task)
+            yield successor(state, service, task)
+
+
+def successor(state: ClusterState, service: Service, task: Task) -> Task:
+    """Return the task that would replace this one on another node."""
+    new = new_task(state.at, state, service, task.slot_key, origin="volume")
+    return with_working_spec(service, new, task)
 
 
 def has_plain_layers(image: Image, config: bytes) -> bool:

@@ -131,6 +131,7 @@ ROUTE_MOVES = FeatureGate("routes with after", 6)
 SECRET_FILES = FeatureGate("stored files of secrets", 6)
 ROUTE_LIMITS = FeatureGate("routes with max-requests or deny", 6)
 OVERLOADS = FeatureGate("records of overloaded routes", 6)
+STANDBY_IMAGES = FeatureGate("reports of the images that are kept for a failover", 6)
 
 LABEL_FEATURES = {
     ROUTES_LABEL: ROUTES,

@@ -50,6 +50,7 @@ from swarmpy.ports.engine import (
     LogQuery,
     NameConflictError,
     ObservedContainer,
+    RateLimitError,
 )
 from swarmpy.ports.log import (
     AmbiguousError,
@@ -167,6 +168,7 @@ __all__ = [
     "RaftMember",
     "RaftRole",
     "RaftStatus",
+    "RateLimitError",
     "ReadIndex",
     "RemoteError",
     "ReplicatedLog",

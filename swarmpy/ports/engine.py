@@ -33,6 +33,10 @@ class DownloadError(EngineError):
     """A pull failed although the registry has the image, so a local image with that tag may be outdated."""
 
 
+class RateLimitError(EngineError):
+    """A pull failed because the registry's rate limit is reached, so it may succeed later."""
+
+
 class EngineUnavailableError(EngineError):
     """The Engine is not responding."""
 

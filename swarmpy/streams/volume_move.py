@@ -198,12 +198,13 @@ class Move:
             logger.warning("cannot mark a volume: volume=%s node=%s error=%s", name, node.hostname, error)
 
 
-async def prepare_image(open_stream: OpenStream, node: Node, task: Task) -> None:
+async def prepare_image(
+    open_stream: OpenStream, node: Node, task: Task, *, standby: bool = False, check_only: bool = False
+) -> None:
     """Have the node get the image of a task that it may be given. Raises ClusterError or ValueError."""
     image = engine_image(task.view.container, node.description.architecture)
-    params = PrepareParams(
-        image=image, auth=task.auth, copy_key=image_copy_key(task.service_id, task.template)
-    )
+    key = image_copy_key(task.service_id, task.template)
+    params = PrepareParams(image=image, auth=task.auth, copy_key=key, standby=standby, check_only=check_only)
     async with open_call(open_stream, node, PREPARE, params) as stream:
         while not await next_message(stream):
             pass

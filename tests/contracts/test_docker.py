@@ -31,6 +31,7 @@ from swarmpy.adapters.docker.engine import LOG_FRAMES_PER_YIELD
 from swarmpy.agent.description import describe_node
 from swarmpy.ports import (
     DownloadError,
+    RateLimitError,
     EngineError,
     EngineUnavailableError,
     LogFrame,
@@ -142,6 +143,22 @@ async def test_a_failed_download_differs_from_a_failed_lookup(
     with pytest.raises(EngineError) as refused:
         await scripted(chunked(lines)).pull("web:1")
     assert isinstance(refused.value, DownloadError) == offered
+
+
+@pytest.mark.parametrize(
+    "error",
+    [
+        "toomanyrequests: You have reached your pull rate limit.",
+        "error from registry: You have reached your unauthenticated pull rate limit.",
+        "unexpected status from GET request to https://registry.test/v2/web: 429 Too Many Requests",
+    ],
+)
+async def test_a_rate_limit_is_recognized_after_progress(
+    scripted: Callable[[bytes], DockerEngine], error: str
+) -> None:
+    lines = b'{"status":"Pulling from web","id":"1"}\r\n{"error":"%s"}\r\n' % error.encode()
+    with pytest.raises(RateLimitError):
+        await scripted(chunked(lines)).pull("web:1")
 
 
 async def test_overlapping_networks_are_reported(scripted: Callable[[bytes], DockerEngine]) -> None:

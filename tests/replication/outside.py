@@ -49,6 +49,26 @@ def servers(cluster: Cluster, site_address: str) -> Iterator[Outside]:
         yield Outside(ca, run_in_netns(cluster.namespace, _fetch_root, ca), project)
 
 
+@contextmanager
+def plain_registry(cluster: Cluster) -> Iterator[str]:
+    """Run a registry without TLS, which the running nodes' Engines accept, and yield its address."""
+    folder = cluster.directory / "registry"
+    folder.mkdir()
+    address = f"{ADDRESS}:{REGISTRY_PORT}"
+    storage = {"filesystem": {"rootdirectory": str(folder / "images")}}
+    settings = folder / "registry.yml"
+    settings.write_text(json.dumps({"version": 0.1, "storage": storage, "http": {"addr": address}}))
+    insecure = json.dumps({"insecure-registries": [address]})
+    for node in cluster.running:
+        node.run(f"mkdir -p /etc/docker && echo '{insecure}' >/etc/docker/daemon.json")
+        node.run("until docker version; do sleep 1; done; kill -HUP $(cat /run/docker.pid)")
+    cluster.ip("link set lo up")
+    with ExitStack() as stack:
+        server = serving(["docker-registry", "serve", str(settings)], folder, ADDRESS, REGISTRY_PORT)
+        run_in_netns(cluster.namespace, stack.enter_context, server)
+        yield address
+
+
 def _registry_command(folder: Path) -> list[str]:
     certificate = str(folder / "pebble-server.pem")
     settings = {

@@ -28,6 +28,7 @@ from swarmpy.model.objects import (
     NodeDescription,
     PortStatus,
     ReplicaSupport,
+    StandbyImage,
     Resource,
     TaskStatus,
 )
@@ -42,6 +43,7 @@ NODE_REPORTED = {
     DiskPressure,
     NodeDescription,
     ReplicaSupport,
+    StandbyImage,
     TaskStatus,
     PortStatus,
     Resource,

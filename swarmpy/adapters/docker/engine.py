@@ -6,6 +6,7 @@ import asyncio
 import json
 import logging
 import math
+import re
 from collections.abc import AsyncIterator, Awaitable, Iterable, Mapping
 from typing import Any, TypeVar
 from urllib.parse import quote
@@ -36,12 +37,15 @@ from swarmpy.ports import (
     LogQuery,
     NameConflictError,
     ObservedContainer,
+    RateLimitError,
 )
 
 T = TypeVar("T")
 logger = logging.getLogger(__name__)
 
 _NO_SPACE = "no space left on device"
+_RATE_LIMIT = re.compile(r"toomanyrequests:|too many requests|rate limit|rate exceeded", re.IGNORECASE)
+"""The containerd image store omits the registry's error code, and passes on only its text or status."""
 
 EVENT_ACTIONS = ("create", "start", "kill", "die", "destroy", "oom", "pause", "unpause", "health_status")
 """Events that change an `ObservedContainer`. The rest (exec_*, attach, top) are filtered out."""
@@ -156,9 +160,11 @@ class DockerEngine:
         except EngineUnavailableError:
             raise
         except EngineError as error:
-            kind = (
-                DownloadError if isinstance(error, DownloadError) or _NO_SPACE in str(error) else EngineError
-            )
+            kind = EngineError
+            if _RATE_LIMIT.search(str(error)):
+                kind = RateLimitError
+            elif isinstance(error, DownloadError) or _NO_SPACE in str(error):
+                kind = DownloadError
             message = str(error) if name in str(error) else f"cannot pull {image}: {error}"
             raise kind(message, missing=error.missing) from error
 

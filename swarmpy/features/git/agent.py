@@ -17,7 +17,7 @@ from swarmpy.model.errors import FailedPrecondition, Unavailable
 from swarmpy.model.images import engine_tag
 from swarmpy.model.objects import Image
 from swarmpy.model.streams.builds import BUILD, Base, BuildKitStatus, Event, Recipe
-from swarmpy.ports import Channel, DownloadError, EngineError, EngineUnavailableError
+from swarmpy.ports import Channel, DownloadError, EngineError, EngineUnavailableError, RateLimitError
 
 
 async def check_buildkit(ports: GitPorts) -> BuildKitStatus:
@@ -106,7 +106,7 @@ class BuildStream:
         return engine_tag(base.image.id)
 
     async def _pull(self, base: Base) -> None:
-        """Pull a base image. Raises Unavailable if its registry is down.
+        """Pull a base image. Raises Unavailable if its registry is down, or its rate limit is reached.
 
         The Engine reports an outage as it does a refused login, so the registry is asked which it was.
         """
@@ -115,6 +115,8 @@ class BuildStream:
             await self._builder.pull(base.reference, base.auth)
         except EngineUnavailableError:
             raise
+        except RateLimitError as error:
+            raise Unavailable(f"the registry of {base.reference} limits pulls: {str(error)[:500]}") from None
         except EngineError as error:
             if not error.missing and (await self._registries.look_up(base.reference, base.auth)).is_down:
                 raise Unavailable(f"the registry of {base.reference} is down: {str(error)[:500]}") from None

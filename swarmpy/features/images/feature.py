@@ -24,11 +24,11 @@ class Images(Feature):
 
     @staticmethod
     def rules() -> Rules:
-        """Return the commands on pushed images."""
-        from swarmpy.features.images.plan import admission
+        """Return the commands on pushed images, and the risk of a missing standby image."""
+        from swarmpy.features.images.plan import admission, standby
         from swarmpy.plan.rules import Rules
 
-        return Rules(commands=admission.COMMANDS)
+        return Rules(commands=admission.COMMANDS, risks=(standby.risks,))
 
     def manager_part(self, manager: ManagerContext) -> ManagerPart | None:
         """Return the manager's copies of the images."""

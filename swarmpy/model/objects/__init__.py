@@ -36,6 +36,7 @@ from swarmpy.model.objects.nodes import (
     NodeStatus,
     ReplicaSupport,
     Resource,
+    StandbyImage,
 )
 from swarmpy.model.objects.notifications import Alert, Notification, NotificationLevel, Receiver
 from swarmpy.model.objects.releases import (
@@ -204,6 +205,7 @@ __all__ = [
     "SnapshotState",
     "StackGrants",
     "StandaloneContainer",
+    "StandbyImage",
     "StoredFile",
     "Subnet",
     "Task",

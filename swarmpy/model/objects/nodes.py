@@ -54,6 +54,17 @@ class ReplicaSupport(msgspec.Struct, frozen=True, kw_only=True):
     """The type of the file system that holds its copies, or "" if that is not known."""
 
 
+class StandbyImage(msgspec.Struct, frozen=True, kw_only=True):
+    """An image that a node was asked to keep for a failover."""
+
+    key: str
+    """The service and its image, as `image_copy_key` gives them."""
+    name: str = ""
+    """The image's name in the node's Engine, or "" if it is missing."""
+    error: str = ""
+    """Why it is missing."""
+
+
 class Liveness(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """What the leader has found out about a node's outages. Times are cluster time, in ns."""
 
@@ -128,6 +139,11 @@ class NodeDescription(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """Like `unconfirmed`, only the leader sets it."""
     problem_since: int = 0
     """When the leader learned that the node has a `problem` (cluster time, ns)."""
+    standby_images: tuple[StandbyImage, ...] = ()
+
+    def keeps_image(self, key: str) -> bool:
+        """Return whether the node has the standby image with this key."""
+        return any(one.key == key and one.name for one in self.standby_images)
 
     def condition(self, kind: str) -> Condition | None:
         """Return the node's condition of this kind, if it has one."""

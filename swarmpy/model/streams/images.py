@@ -13,6 +13,10 @@ class PrepareParams(msgspec.Struct, frozen=True, kw_only=True):
     image: str
     auth: str = ""
     copy_key: str = ""
+    standby: bool = False
+    """Whether it is for a failover. An image that the node has then suffices, and the node reports on it."""
+    check_only: bool = False
+    """With `standby`, whether a missing image is only reported."""
 
 
 PREPARE = NodeCall("image.prepare", PrepareParams, Done, level=3, timeout=None)

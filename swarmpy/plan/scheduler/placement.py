@@ -13,6 +13,7 @@ import msgspec
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import PULLED_ON_LABEL, Task, TaskStatus
 from swarmpy.model.specs import SECOND
+from swarmpy.plan.agent.tasks.container import image_copy_key
 from swarmpy.plan.allocator.attachments import summarize_networks
 from swarmpy.plan.nodes.status import is_usable
 from swarmpy.plan.scheduler.filters import (
@@ -35,6 +36,7 @@ from swarmpy.plan.scheduler.queue import K, PriorityQueue
 from swarmpy.plan.scheduler.ranking import NodeRanker
 from swarmpy.plan.scheduler.volumes import Choice, VolumePlacement
 from swarmpy.plan.types import EMPTY_PLAN, Plan, run_to_completion
+from swarmpy.plan.volumes.affinity import has_one_replica
 from swarmpy.plan.volumes.waits import Wait
 from swarmpy.state.changes import Put
 from swarmpy.state.cluster_state import ClusterState
@@ -264,12 +266,25 @@ class SchedulingPass:
         discouraged = candidates & self._node_set.discouraged_for(service_id)
         last_resort = candidates & self._node_set.last_resort & ~discouraged
         preferred = candidates & ~(last_resort | discouraged)
-        for nodes in filter(None, (preferred, last_resort, discouraged)):
+        standby = preferred & self._standby_nodes(group, task_group)
+        for nodes in filter(None, (standby, preferred & ~standby, last_resort, discouraged)):
             if task_group.requirements.spread:
                 taken = 0 if nodes == preferred else candidates  # `_placed` lacks this group's tasks so far
                 yield from ranker.spread_nodes(nodes, self._service_nodes(service_id) | taken)
             else:
                 yield from ranker.best_nodes(nodes)
+
+    def _standby_nodes(self, group: GroupKey, task_group: TaskGroup) -> NodeMask:
+        """Return the nodes that keep the image for an only replica whose node is lost, sick or drained."""
+        service = self.state.services.get(group[0])
+        if service is None or not has_one_replica(service):
+            return 0
+        old = self.state.tasks.get(next(iter(task_group.tasks.values())).replaces)
+        rank = self._node_set.ranks.get(old.node_id) if old else None
+        if old is None or (rank is not None and self._node_set.infos[rank].ready):
+            return 0
+        key = image_copy_key(service.id, group[2])
+        return sum(1 << info.rank for info in self._node_set.infos if info.node.description.keeps_image(key))
 
     def _service_nodes(self, service_id: str) -> NodeMask:
         """Return the nodes that have tasks of the service, including those assigned in this pass."""

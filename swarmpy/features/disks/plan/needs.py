@@ -7,7 +7,7 @@ from functools import lru_cache
 
 from msgspec.structs import replace
 
-from swarmpy.model.images import canonical_name, pinned_id, pushed_variants
+from swarmpy.model.images import canonical_name, id_in_tag, pinned_id, pushed_variants
 from swarmpy.model.kinds import SERVICE
 from swarmpy.model.lifecycle import TERMINAL
 from swarmpy.model.objects import Image
@@ -36,7 +36,8 @@ def on_nodes(state: ClusterState, stored: Container[str]) -> set[str]:
     """Return the keys of the images that no node may remove. `stored` are the blobs that this manager has.
 
     A release needs the nodes' copies of a registry's image, since the registry may have dropped it. Pushed
-    images can be fetched again, unless the managers have lost them, as after a restore.
+    images can be fetched again, unless the managers have lost them, as after a restore. A standby image
+    that came from another node has the name of a pushed one.
     """
     specs = (spec for service in state.services for spec, _ in images.specs_in_use(service))
     templates = {task.template for task in state.tasks.rows.values() if task.status.state not in TERMINAL}
@@ -47,7 +48,8 @@ def on_nodes(state: ClusterState, stored: Container[str]) -> set[str]:
     released = (kept.image for kept in state.release_specs.rows.values() if not kept.pushed_image)
     lost = (image.id for image in state.images if any(blob.digest not in stored for blob in image.blobs))
     keys = {key for container in containers if container.image for key in image_keys(container)}
-    return keys.union(map(image_key, filter(None, released)), lost)
+    standby = (id_in_tag(one.name) for node in state.nodes for one in node.description.standby_images)
+    return keys.union(map(image_key, filter(None, released)), lost, filter(None, standby))
 
 
 def expire_pushed(now: int, state: ClusterState) -> list[Change]:

@@ -5,16 +5,18 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from swarmpy.features.images.manager.replica import ImageReplica
+from swarmpy.features.images.manager.standby import keep_standby_images
 from swarmpy.features.images.port import BlobStore
+from swarmpy.manager.leader_loop import LeaderLoop
 from swarmpy.manager.parts import ManagerContext, ManagerPart
 from swarmpy.ports import CallHandler
 
 
 class ReplicaPart(ManagerPart):
-    """Runs the replica, whether or not its manager leads."""
+    """Runs the replica, whether or not its manager leads. The leader also keeps standby images."""
 
     def __init__(self, manager: ManagerContext, blobs: BlobStore) -> None:
-        super().__init__()
+        super().__init__(LeaderLoop("standby-images", keep_standby_images))
         self._store = manager.store
         self._replica = ImageReplica(manager.node_id, blobs, manager.control)
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from swarmpy.features.images.plan.standby import SETTLE_TIME, standbys
 from swarmpy.model.errors import FailedPrecondition, NotFound, PermissionDenied
 from swarmpy.model.images import pinned_id, pushed_id
 from swarmpy.model.labels.devices import NOTHING, request_of
@@ -31,7 +32,7 @@ def sources(state: ClusterState, node: Node, key: str) -> list[tuple[Node, Task]
     container of it. The node itself and managers come first, and sick nodes last. Raises ClusterError if
     there is nobody.
     """
-    wanted = next((task for task in _needing(state, node) if _key(task) == key), None)
+    wanted = next((task for task in _needing(state, node, key) if _key(task) == key), None)
     if wanted is None or (service := state.services.get(wanted.service_id)) is None:
         raise PermissionDenied("this node has no task that runs the image")
     newest = {task.node_id: task for task in _with_same_image(state, service, wanted)}
@@ -74,11 +75,14 @@ def _key(task: Task) -> str:
     return image_copy_key(task.service_id, task.template)
 
 
-def _needing(state: ClusterState, node: Node) -> Iterator[Task]:
+def _needing(state: ClusterState, node: Node, key: str) -> Iterator[Task]:
     """Yield the tasks for which the node may get an image. An adopted one's spec is only the node's word."""
     for task in (*state.tasks_on(node.id), *arriving_tasks(state, node.id)):
         if task.status.state not in TERMINAL and ADOPTED_LABEL not in task.labels:
             yield task
+    if service := state.services.get(key.partition("/")[0]):
+        settled_at = state.at + SETTLE_TIME  # the state's time stands still in an idle cluster
+        yield from (one.task for one in standbys(settled_at, state, [service]) if one.node.id == node.id)
 
 
 def _with_same_image(state: ClusterState, service: Service, wanted: Task) -> list[Task]:

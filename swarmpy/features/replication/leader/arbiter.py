@@ -7,7 +7,6 @@ import logging
 
 import msgspec
 
-from swarmpy.features.replication.leader.images import keep_images_ready
 from swarmpy.features.replication.plan import assignments, planner
 from swarmpy.manager.leader_loop import LeaderContext
 from swarmpy.model.commands import AdvanceReplicas
@@ -41,7 +40,6 @@ class Arbiter:
         """Plan after each change of the state or of a report."""
         with self._watch:
             async with TaskGroup() as group:
-                group.create_task(keep_images_ready(self._leader), name="replica-images")
                 while True:
                     state = self._watch.read()
                     self._follow(group, assignments.holders(state))
