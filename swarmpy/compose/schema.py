@@ -263,6 +263,14 @@ def _short_dependencies(node: Node, path: str, context: Context) -> Section:
     return result
 
 
+def _pull_policy(node: Node, path: str, context: Context) -> str | None:
+    """Return a policy that a followed stack honours, and warn of any other."""
+    if isinstance(node.value, str) and node.value.lower() in ("always", "missing", "if_not_present"):
+        return node.value.lower()
+    ignored("pull_policy", "a deployment resolves each tag to a digest")["pull_policy"](node, path, context)
+    return None
+
+
 def _external_links(node: Node, path: str, context: Context) -> None:
     """Warn that the aliases in `external_links` are ignored.
 
@@ -319,7 +327,7 @@ SERVICE_FIELDS: dict[str, Reader] = {
     "platform": lenient(parsed(lambda text: text and platforms.parse(text), "use one such as linux/amd64")),
     **unused("attach develop"),  # they concern Compose's terminal, and its `watch`
     "external_links": _external_links,
-    **ignored("pull_policy", "a deployment resolves each tag to a digest", "always missing if_not_present"),
+    "pull_policy": _pull_policy,
     **ignored("cgroup cgroupns_mode ipc", _UNSUPPORTED, "private"),
     **ignored("oom_kill_disable use_api_socket", _UNSUPPORTED, "false"),
     **ignored("volume_driver", _UNSUPPORTED, "local"),

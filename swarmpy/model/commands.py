@@ -806,6 +806,8 @@ class UpdateBuild(Command, frozen=True, kw_only=True, tag="update-build"):
     release: Release | None = None
     overrides: tuple[Override, ...] = ()
     """The stack's overrides when `release` was planned. It is refused if they have changed since."""
+    has_closed_ports: bool = False
+    """Whether one of the commit's ports was left out."""
 
 
 class SettleBuilds(Command, frozen=True, kw_only=True, tag="settle-builds"):

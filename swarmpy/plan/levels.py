@@ -132,6 +132,7 @@ SECRET_FILES = FeatureGate("stored files of secrets", 6)
 ROUTE_LIMITS = FeatureGate("routes with max-requests or deny", 6)
 OVERLOADS = FeatureGate("records of overloaded routes", 6)
 STANDBY_IMAGES = FeatureGate("reports of the images that are kept for a failover", 6)
+CLOSED_PORTS = FeatureGate("records of the stacks whose ports were left out", 6)
 
 LABEL_FEATURES = {
     ROUTES_LABEL: ROUTES,

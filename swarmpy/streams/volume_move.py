@@ -26,9 +26,9 @@ from swarmpy.model.errors import (
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import MovePhase, Node, Task, VolumeMove
 from swarmpy.model.streams import volumes as vs
-from swarmpy.model.streams.images import PREPARE, PrepareParams
+from swarmpy.model.streams.images import PREPARE, PrepareParams, image_copy_key
 from swarmpy.plan import levels
-from swarmpy.plan.agent.tasks.container import engine_image, image_copy_key
+from swarmpy.plan.agent.tasks.container import engine_image
 from swarmpy.plan.images import successors
 from swarmpy.plan.nodes import sickness
 from swarmpy.plan.volume_lifecycle.moves import check_move, volumes_moving_with

@@ -31,13 +31,13 @@ from swarmpy.adapters.docker.engine import LOG_FRAMES_PER_YIELD
 from swarmpy.agent.description import describe_node
 from swarmpy.ports import (
     DownloadError,
-    RateLimitError,
     EngineError,
     EngineUnavailableError,
     LogFrame,
     LogQuery,
     NameConflictError,
     ObservedContainer,
+    RateLimitError,
 )
 
 VERSION = b'{"ApiVersion":"1.41"}'

@@ -28,8 +28,8 @@ from swarmpy.model.objects import (
     NodeDescription,
     PortStatus,
     ReplicaSupport,
-    StandbyImage,
     Resource,
+    StandbyImage,
     TaskStatus,
 )
 from swarmpy.state.changes import Batch

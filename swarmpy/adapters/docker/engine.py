@@ -54,6 +54,11 @@ LOG_FRAMES_PER_YIELD = 256
 """Log frames delivered before yielding to the event loop."""
 
 
+def names_rate_limit(error: EngineError) -> bool:
+    """Return whether the Engine passes on a registry's refusal because of its rate limit."""
+    return _RATE_LIMIT.search(str(error)) is not None
+
+
 class DockerEngine:
     """A Docker Engine at `url` (unix:///path). Use it from a single event loop."""
 
@@ -161,7 +166,7 @@ class DockerEngine:
             raise
         except EngineError as error:
             kind = EngineError
-            if _RATE_LIMIT.search(str(error)):
+            if names_rate_limit(error):
                 kind = RateLimitError
             elif isinstance(error, DownloadError) or _NO_SPACE in str(error):
                 kind = DownloadError

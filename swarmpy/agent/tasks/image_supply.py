@@ -22,7 +22,7 @@ logger = logging.getLogger(__name__)
 MAX_REMEMBERED_COPIES = 1000
 STANDBY_LIFETIME = 1800.0
 """Seconds for which a standby image is reported after the leader last asked for it."""
-MAX_ERROR_LENGTH = 300
+MAX_ERROR_LENGTH = 500
 
 
 class ImageSupply:

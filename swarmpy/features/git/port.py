@@ -149,7 +149,7 @@ class Registries(Protocol):
         """Ask about NAME:TAG, in a way that Docker Hub does not count as a pull."""
 
     async def describe(self, reference: str, auth: str) -> tuple[str, list[dict[str, str]]] | None:
-        """Return an image's digest and platforms, or None if there is no answer."""
+        """Return an image's digest and platforms, or None if there is no answer. Raises RateLimitError."""
 
 
 class Builder(Protocol):

@@ -108,6 +108,8 @@ class Follow(Object, frozen=True, kw_only=True, tag="follow"):
     committed_at: int = 0
     """When a poll first saw a preview's newest commit."""
     removing: bool = False
+    has_closed_ports: bool = False
+    """Whether a commit's port was ever left out. Each port then needs a grant, even without a route."""
 
 
 BuildState = Literal["building", "deploying", "succeeded", "failed", "superseded"]

@@ -2,9 +2,22 @@
 
 from __future__ import annotations
 
+import hashlib
+
 import msgspec
 
 from swarmpy.model.calls import Done, NodeCall
+from swarmpy.model.images import pinned_id
+from swarmpy.model.specs import template_view
+
+
+def image_copy_key(service_id: str, template: str) -> str:
+    """Return what a node asks for to get the task's image from another node. Tasks with the same key share
+    a copy. A name without a digest may mean another image after any change.
+    """
+    image = template_view(template).container.image
+    identity = image if pinned_id(image) else template
+    return f"{service_id}/{hashlib.sha256(identity.encode()).hexdigest()}"
 
 
 class PrepareParams(msgspec.Struct, frozen=True, kw_only=True):

@@ -426,12 +426,16 @@ def port_grant(port: service.Port) -> Grant:
     return Grant("host-port" if port.publish_mode.lower() == "host" else "port", value)
 
 
+def needs_grant(port: service.Port) -> bool:
+    """Return whether a deployer needs the port's grant. Otherwise the cluster chooses one that is free."""
+    return bool(port.published_port) or port_grant(port).kind == "host-port"
+
+
 def _ports(subject: Subject, endpoint: service.EndpointSpec) -> Iterator[Need]:
     for port in endpoint.ports:
-        grant = port_grant(port)
-        if port.published_port or grant.kind == "host-port":  # otherwise the cluster chooses one that is free
+        if needs_grant(port):
             objection = _objection_to_port(subject.spec, port.target_port, port.protocol.lower() or "tcp")
-            yield Need("", grant, port.host_ip, objection=objection)
+            yield Need("", port_grant(port), port.host_ip, objection=objection)
 
 
 # ---- networks

@@ -13,7 +13,7 @@ import msgspec
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import PULLED_ON_LABEL, Task, TaskStatus
 from swarmpy.model.specs import SECOND
-from swarmpy.plan.agent.tasks.container import image_copy_key
+from swarmpy.model.streams.images import image_copy_key
 from swarmpy.plan.allocator.attachments import summarize_networks
 from swarmpy.plan.nodes.status import is_usable
 from swarmpy.plan.scheduler.filters import (

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from swarmpy.features.images.plan.copies import sources
 from swarmpy.model.errors import FailedPrecondition, NotFound, PermissionDenied
 from swarmpy.model.lifecycle import Role
-from swarmpy.plan.agent.tasks.container import image_copy_key
+from swarmpy.model.streams.images import image_copy_key
 from swarmpy.plan.levels import FEATURE_LEVEL
 from swarmpy.state.changes import Put
 from tests.plan.harness import PlanHarness, make_node, spec

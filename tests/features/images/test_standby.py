@@ -15,8 +15,8 @@ from swarmpy.model.errors import PermissionDenied
 from swarmpy.model.images import LABEL, PUSHED, engine_tag
 from swarmpy.model.lifecycle import NodeState, Role
 from swarmpy.model.objects import Replica, ReplicatedVolume, StandbyImage
+from swarmpy.model.streams.images import image_copy_key
 from swarmpy.plan import images
-from swarmpy.plan.agent.tasks.container import image_copy_key
 from swarmpy.plan.levels import FEATURE_LEVEL
 from swarmpy.plan.problem_types import Facts
 from swarmpy.state.changes import Put
@@ -64,7 +64,7 @@ def listed(stage):
 
 
 def with_second_copy_on(stage, node):
-    copies = tuple(Replica(node_id=f"node-{name}", node_name=name, current=True) for name in ("n1", node))
+    copies = tuple(Replica(id=name, node_id=f"node-{name}", current=True) for name in ("n1", node))
     stage.put(
         Put(ReplicatedVolume(id="volume", name="data", size=1 << 30, phase="replicated", copies=copies))
     )

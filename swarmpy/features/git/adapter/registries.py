@@ -12,9 +12,10 @@ from urllib.parse import urlsplit
 import aiohttp
 
 from swarmpy.adapters.docker.client import DockerClient
+from swarmpy.adapters.docker.engine import names_rate_limit
 from swarmpy.features.git.port import PRIVATE_IMAGE, TagLookup
 from swarmpy.model.images import DIGEST, canonical_name, registry_of
-from swarmpy.ports import EngineError
+from swarmpy.ports import EngineError, RateLimitError
 
 TIMEOUT = 20.0
 _HUB = "https://registry-1.docker.io"
@@ -34,8 +35,12 @@ class EngineRegistries:
 
     async def describe(self, reference: str, auth: str) -> tuple[str, list[dict[str, str]]] | None:
         """Have the Engine fetch the manifest, as `stack deploy` does."""
-        with suppress(EngineError, *_FAILURES):
-            return await self._ask_engine(reference, auth)
+        with suppress(*_FAILURES):
+            try:
+                return await self._ask_engine(reference, auth)
+            except EngineError as error:
+                if names_rate_limit(error):
+                    raise RateLimitError(str(error)) from None
         return None
 
     async def look_up(self, name: str, auth: str) -> TagLookup:

@@ -29,6 +29,7 @@ from swarmpy.model.commands import FollowStack, RequestPoll, UnfollowStack
 from swarmpy.model.kinds import SERVICE
 from swarmpy.model.objects import Build, BuildLimits, Follow, FollowSettings, GitRepository
 from swarmpy.plan import levels
+from swarmpy.plan.access.ownership import Owner
 from swarmpy.plan.access.roles import LOGS, READ
 from swarmpy.plan.lookup.stacks import owned
 from swarmpy.state.cluster_state import ClusterState
@@ -150,7 +151,8 @@ class FollowsApi:
         if not accepted:
             message = f"cannot read {repository.url}: {listing.error}"
             return render.json_response(reply | {"message": message, "denied": listing.denied}, 424)
-        for warning in _preview_warnings(state, name, changes, settings, listing.heads):
+        loosened = stored_routes.loosened(Owner(state, name), old.settings, settings.routes)
+        for warning in (*loosened, *_preview_warnings(state, name, changes, settings, listing.heads)):
             reply.setdefault("warnings", []).append(warning)
         port = state.cluster.api.port if state.cluster and state.cluster.api else 0
         webhook = {"webhook_secret": settings.webhook_secret, "webhook_port": port} if changes.webhook else {}

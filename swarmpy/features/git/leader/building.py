@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Mapping
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass, field
 
 from msgspec.structs import replace
@@ -25,6 +25,7 @@ from swarmpy.model.lifecycle import Role
 from swarmpy.model.objects import BuildLimits, Image, Node, User
 from swarmpy.model.specs import SECOND
 from swarmpy.model.streams.builds import CHECK_BUILDKIT, Base, Recipe
+from swarmpy.ports import RateLimitError
 from swarmpy.streams.calls import call_node
 from swarmpy.streams.fan_out import MAX_ERROR_LENGTH, ask_each
 
@@ -95,8 +96,9 @@ class ImageBuilds:
             return pinned
         if name not in self._digests:
             self._digests[name] = (await self.registries.look_up(name, base.auth)).digest
-            if not self._digests[name] and (found := await self.registries.describe(name, base.auth)):
-                self._digests[name] = found[0]  # the Engine may have a proxy or a CA of its own
+            with suppress(RateLimitError):
+                if not self._digests[name] and (found := await self.registries.describe(name, base.auth)):
+                    self._digests[name] = found[0]  # the Engine may have a proxy or a CA of its own
         return self._digests[name]
 
     async def _build(self, job: builds.Job, nodes: list[Node], plain: Recipe, checkout: Checkout) -> Image:

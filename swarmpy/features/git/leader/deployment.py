@@ -18,6 +18,7 @@ from swarmpy.features.git.leader.pinning import Pinning
 from swarmpy.features.git.plan import (
     builds,
     deployment,
+    kept_images,
     manual,
     preview_grants,
     preview_hosts,
@@ -97,6 +98,7 @@ class Deployment:
         self._project = Project(author=build.author, subject=build.subject)
         self._digests: dict[str, str] = {}
         self._waits_for = ""
+        self._has_closed_ports = False
         self._memory = BuildMemory(site.leader, build.stack, site.promised_memory)
         self._found_overrides: tuple[Override, ...] = ()
         self._kept_overrides: tuple[Override, ...] = ()
@@ -141,6 +143,7 @@ class Deployment:
             outcome=outcome,
             release=release,
             overrides=self._found_overrides,
+            has_closed_ports=self._has_closed_ports,
         )
         await self._leader.submit(command)
 
@@ -173,6 +176,8 @@ class Deployment:
                 notes = []
             else:
                 notes = published_ports.leave_out(self._owner, request.services, self._build.commit)
+                self._has_closed_ports = bool(notes)
+                notes += published_ports.first_notes(self._owner, request.services)
             await self._plan(user, request)  # a stack that would be refused is not built
             for note in notes:
                 self._log.say(f"Note: {note}")
@@ -278,8 +283,12 @@ class Deployment:
         names = {canonical_name(name) for section in self._project.sections for name in section.names}
         pulled = [spec for spec in request.services if not deployment.is_built(spec, names)]
         registries = self._site.ports.registries
-        pinning = Pinning(self._leader.state, self._build, registries, self._logins, self._log.say)
+        kept = kept_images.reasons(self._owner, pulled, request.pull_policies, watched=self._settings.images)
+        pinning = Pinning(self._leader.state, self._build, registries, self._logins, self._log.say, kept)
         self._digests = await pinning.pin_all(pulled)
+        if not self._settings.images:  # if it is turned on, it also watches the tags of kept images
+            for image in (image_of(spec) for spec in pulled if spec["Name"] in kept):
+                self._digests.setdefault(canonical_name(image), image.partition("@")[2])
 
     async def _wait_for_release(self) -> None:
         leader = self._leader

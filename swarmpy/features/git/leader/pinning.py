@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 
 from swarmpy.features.git.plan import deployment
@@ -13,6 +13,7 @@ from swarmpy.model.images import canonical_name, repository_of
 from swarmpy.model.objects import Build
 from swarmpy.plan import images
 from swarmpy.plan.admission.validate import check_image
+from swarmpy.ports import RateLimitError
 from swarmpy.state.cluster_state import ClusterState
 
 
@@ -25,10 +26,12 @@ class Pinning:
     registries: Registries
     logins: dict[str, str]
     say: Callable[[str], None]
+    kept: Mapping[str, str] = field(default_factory=dict)
+    """By service, why it keeps the digest that it runs."""
     _reported: set[str] = field(default_factory=set)
 
     async def pin_all(self, specs: list[Json]) -> dict[str, str]:
-        """Pin the specs in place, and return each tag's digest. Raises Unavailable if a registry is down."""
+        """Pin the specs in place, and return each tag's digest. Raises Unavailable if it must wait."""
         deployed = deployment.deployed_specs(self.state, self.build.stack)
         digests: dict[str, str] = {}
         for spec in specs:
@@ -42,33 +45,63 @@ class Pinning:
                 deployment.pin(spec, pushed.digest, None)
                 continue
             check_image(reference)
+            if spec["Name"] in self.kept:
+                await self._keep(spec, deployed[spec["Name"]])
+                continue
             known = digests.get(name) or self.build.digests.get(name, "")
             await self._pin(spec, known, deployed.get(spec["Name"]))
             if "@" not in reference:
-                digests[name] = image_of(spec).partition("@")[2]
+                digests[name] = _digest_of(spec)
         return digests
+
+    async def _keep(self, spec: Json, old: Json) -> None:
+        """Keep a spec's digest whatever its registry answers, and say if the tag has moved."""
+        name = canonical_name(image_of(spec))
+        auth = deployment.auth_for(self.state, self.logins, spec, self.build.stack)
+        deployment.keep_deployed(spec, old)
+        newest = (await self.registries.look_up(name, auth)).digest
+        if newest and newest != _digest_of(spec):
+            self.say(
+                f"Note: service {spec['Name']} keeps its image, because {self.kept[spec['Name']]}. {name} "
+                f"now has a newer one; to take it, commit `image: {name}@{newest}`"
+            )
 
     async def _pin(self, spec: Json, known: str, old: Json | None) -> None:
         reference = image_of(spec)
         name = canonical_name(reference)
         wanted = reference if "@" in reference else f"{name}@{known}".removesuffix("@")
         auth = deployment.auth_for(self.state, self.logins, spec, self.build.stack)
-        if found := await self.registries.describe(wanted, auth):
-            deployment.pin(spec, found[0], deployment.placement_of(found[1]))
+        runs = _digest_of(old) if old and canonical_name(image_of(old)) == name else ""
+        if runs and runs == _digest_of(spec):
+            deployment.keep_deployed(spec, old)
             return
+        is_limited = False
+        try:
+            if found := await self.registries.describe(wanted, auth):
+                deployment.pin(spec, found[0], deployment.placement_of(found[1]))
+                return
+        except RateLimitError:
+            is_limited = True
         answer = await self.registries.look_up(name, auth)
         if answer.is_down and not _runs_unpinned(old, name):
             raise Unavailable(
                 f"the registry of {name} is down: {answer.error}. If the managers cannot reach it, give "
                 "the cluster the image with 'swarmpy image push'"
             )
-        if known:
-            deployment.pin(spec, known, None)
+        digest = wanted.partition("@")[2] or answer.digest
+        if digest and digest != runs and not _runs_unpinned(old, name):
+            if is_limited:
+                raise Unavailable(f"the registry of {name} refuses pulls for now: its rate limit is reached")
+            deployment.pin(spec, digest, None)
             return
-        if name not in self._reported:
+        if not digest and name not in self._reported:
             self._reported.add(name)
             self.say(f"Warning: cannot look up {name} in its registry: {answer.error or 'no manifest'}")
         deployment.keep_deployed(spec, old)
+
+
+def _digest_of(spec: Json) -> str:
+    return image_of(spec).partition("@")[2]
 
 
 def _keep_running_image(spec: Json, old: Json | None) -> bool:

@@ -22,7 +22,7 @@ from swarmpy.plan import levels
 from swarmpy.plan.access.ownership import Owner
 from swarmpy.plan.declaration import ROUTINE, AdmitStep, Admitted, Compound, Declaration
 from swarmpy.plan.diagnostics import release_outcome
-from swarmpy.plan.levels import FOLLOWS, STORED_ENV, FeatureGate
+from swarmpy.plan.levels import CLOSED_PORTS, FOLLOWS, STORED_ENV, FeatureGate
 from swarmpy.plan.lookup.stacks import owned
 from swarmpy.plan.orchestrator import completion
 from swarmpy.plan.releases import history
@@ -326,6 +326,9 @@ def _update_build(
     follow = state.follows[build.stack]
     ledger = Ledger(now, state)
     ledger.apply([Put(build, "build progress")])
+    if command.has_closed_ports and not follow.has_closed_ports and levels.is_available(state, CLOSED_PORTS):
+        follow = replace(follow, has_closed_ports=True)
+        ledger.apply([*levels.require(state, [CLOSED_PORTS]), Put(follow, "ports left out")])
     if command.outcome == "expired":
         _expire(ledger, follow)
     elif command.outcome == "failed":

@@ -41,6 +41,8 @@ class Request(msgspec.Struct, frozen=True, rename="pascal"):
     binds: dict[str, stacks.Bind] = msgspec.field(default_factory=dict)
     optional: dict[str, stacks.OptionalKeys] = msgspec.field(default_factory=dict)
     variables: tuple[str, ...] = ()
+    pull_policies: dict[str, str] = msgspec.field(default_factory=dict)
+    """By service name."""
     locations: dict[str, str] = msgspec.field(default_factory=dict)
     """`KIND/NAME` to `FILE:LINE`."""
 

@@ -7,8 +7,9 @@ from swarmpy.features.git.plan.deployment import Json
 from swarmpy.features.stacks.plan.obstacles import Obstacles
 from swarmpy.model.labels import ROUTES_LABEL
 from swarmpy.model.specs import Port, compact_json, service_view
-from swarmpy.plan.access.fields import PORT_KINDS, Need, port_grant
+from swarmpy.plan.access.fields import PORT_KINDS, Need, needs_grant, port_grant
 from swarmpy.plan.access.ownership import Owner, specs_of
+from swarmpy.plan.releases import history, specs
 
 MAX_LISTED = 4
 """The ports of one service that the note names."""
@@ -25,10 +26,12 @@ def has_route(owner: Owner, services: list[Json]) -> bool:
 def leave_out(owner: Owner, services: list[Json], commit: str) -> list[str]:
     """Remove from the specs each port that is neither granted nor open now, and return at most one note.
 
-    Without a route, the ports are the only way in. They stay, and admission asks for their grants.
+    Without a route, the ports are the only way in. They stay, and admission asks for their grants. It asks
+    for none if the cluster chooses the number, so such a port is still left out once the route is gone.
     """
-    if not has_route(owner, services) and not _runs_with_route(owner, commit):
-        return [] if owner.own_services else [_route_advice(owner.stack)]
+    is_routed = has_route(owner, services) or _runs_with_route(owner, commit)
+    if not is_routed and not _may_have_closed_ports(owner):
+        return []
     deployed = (spec for service in owner.own_services for spec in specs_of(service))
     open_now = {_identity(spec.name, port) for spec in deployed for port in spec.ports}
     listed = []
@@ -37,7 +40,8 @@ def leave_out(owner: Owner, services: list[Json], commit: str) -> list[str]:
         kept = []
         omitted = []
         for raw, port in zip(spec.get("EndpointSpec", {}).pop("Ports", ()), view.ports, strict=True):
-            if owner.has_grant(port_grant(port)) or _identity(view.name, port) in open_now:
+            is_open = owner.has_grant(port_grant(port)) or _identity(view.name, port) in open_now
+            if is_open or (not is_routed and needs_grant(port)):
                 kept.append(raw)
             else:
                 omitted.append(port)
@@ -46,6 +50,20 @@ def leave_out(owner: Owner, services: list[Json], commit: str) -> list[str]:
         if omitted:
             listed.append(f"{view.name} ({_numbers(omitted)})")
     return [f"`ports` without a grant are not published: {', '.join(listed)}"] if listed else []
+
+
+def first_notes(owner: Owner, services: list[Json]) -> list[str]:
+    """Return the advice for a new stack without a route."""
+    return [] if owner.own_services or has_route(owner, services) else [_route_advice(owner.stack)]
+
+
+def _may_have_closed_ports(owner: Owner) -> bool:
+    """Versions before 0.7.0 recorded none, so a route in the stack's history counts too."""
+    if owner.state.follows[owner.stack].has_closed_ports:
+        return True
+    releases = history.releases_of(owner.state, owner.stack)
+    kept = {spec.id: spec for one in releases for spec in history.specs_of(owner.state, one).values()}
+    return any(service_view(specs.text_of(spec)).routes for spec in kept.values())
 
 
 def _runs_with_route(owner: Owner, commit: str) -> bool:

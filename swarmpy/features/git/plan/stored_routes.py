@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 
 from swarmpy.model.errors import InvalidArgument
 from swarmpy.model.labels import routes
+from swarmpy.model.objects import FollowSettings
 from swarmpy.plan.access.ownership import Owner
 from swarmpy.plan.lookup.routes import taken
+from swarmpy.plan.releases import route_protection
 
 _SERVICE = re.compile(r"[A-Za-z0-9._-]{1,63}")
 _FORM = "write SERVICE=ROUTE, as in web=shop.example.com or web=shop.example.com,port=8000"
@@ -72,6 +74,15 @@ def _address_to_remove(text: str, present: Mapping[str, tuple[str, routes.Route]
         listed = ", ".join(f"{name}={key}" for key, (name, _) in present.items()) or "none"
         raise InvalidArgument(f"--route-rm: no such route for {address} is stored; the stack has: {listed}")
     return address
+
+
+def loosened(owner: Owner, settings: FollowSettings | None, new: Mapping[str, str]) -> Iterator[str]:
+    """Describe the stored routes that have less protection than those that they replace."""
+    old = settings.routes if settings else {}
+    running = [route for service in owner.own_services for route in service.requested.view.routes]
+    for service, text in new.items():
+        before = routes.parse(old[service]) if service in old else ()
+        yield from route_protection.loosened(before, routes.parse(text), running)
 
 
 def check_unclaimed(owner: Owner, old: Mapping[str, str], new: Mapping[str, str]) -> None:

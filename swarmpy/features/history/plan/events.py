@@ -22,6 +22,7 @@ from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.orchestrator.enforcer import is_evicted
 from swarmpy.plan.orchestrator.failures import failure_message, is_failure, log_task, without_check_output
 from swarmpy.plan.problems.nodes import outage_reason
+from swarmpy.plan.releases import route_protection
 from swarmpy.plan.releases.history import releases_of
 from swarmpy.plan.volumes.mounts import node_name
 from swarmpy.plan.volumes.waits import is_blocked
@@ -33,6 +34,7 @@ T = TypeVar("T", bound=Object)
 RELEASE = "release"
 BUILD = "build-failed"
 UPDATE = "update"
+LOOSENED = "route-loosened"
 TASK = "task-failed"
 UNHEALTHY = "task-unhealthy"
 STRANDED = "task-not-replaced"
@@ -64,6 +66,7 @@ def between(old: ClusterState, new: ClusterState) -> list[Event]:
         _releases,
         _builds,
         _updates,
+        _loosened_routes,
         _tasks,
         _unhealthy,
         _nodes,
@@ -179,6 +182,13 @@ def _updates(old: ClusterState, new: ClusterState) -> Iterator[Event]:
                 details=_details(update.message),
                 failed=update.state not in ("updating", "completed"),
             )
+
+
+def _loosened_routes(old: ClusterState, new: ClusterState) -> Iterator[Event]:
+    for before, service in _changed(old.services, new.services):
+        for text in route_protection.of_service(old, before, service):
+            subject = subjects.of_service(service)
+            yield Event(kind=LOOSENED, subject=subject, variant=text, at=new.at, end=new.at, text=text)
 
 
 def _tasks(old: ClusterState, new: ClusterState) -> Iterator[Event]:

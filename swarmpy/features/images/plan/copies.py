@@ -16,8 +16,8 @@ from swarmpy.model.lifecycle import TERMINAL, NodeState, Role, TaskState
 from swarmpy.model.objects import ADOPTED_LABEL, Node, Service, Task
 from swarmpy.model.specs import Mount, TaskTemplate
 from swarmpy.model.specs.container import Privileges
+from swarmpy.model.streams.images import image_copy_key
 from swarmpy.plan import levels
-from swarmpy.plan.agent.tasks.container import image_copy_key
 from swarmpy.plan.images import arriving_tasks
 from swarmpy.plan.nodes import sickness
 from swarmpy.plan.orchestrator.slots import is_template_dirty

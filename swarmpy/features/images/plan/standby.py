@@ -14,8 +14,8 @@ from swarmpy.model.images import pushed_id
 from swarmpy.model.lifecycle import Role, TaskState
 from swarmpy.model.objects import Node, Service, StandbyImage, Task
 from swarmpy.model.specs import SECOND
+from swarmpy.model.streams.images import image_copy_key
 from swarmpy.plan import images, levels
-from swarmpy.plan.agent.tasks.container import image_copy_key
 from swarmpy.plan.allocator.attachments import summarize_networks
 from swarmpy.plan.nodes.status import is_last_resort
 from swarmpy.plan.problem_types import MINUTE, Facts, Problem

@@ -13,6 +13,7 @@ from swarmpy.features.routes.plan import (
 )
 from swarmpy.model.objects import Service
 from swarmpy.plan.explanation import Explanation
+from swarmpy.plan.releases import route_protection
 from swarmpy.plan.rules import Rules
 from swarmpy.state.cluster_state import ClusterState
 
@@ -33,7 +34,11 @@ def _explain(now: int, state: ClusterState, reference: str, rules: Rules) -> Exp
 
 RULES = Rules(
     commands=(*certificate_admission.COMMANDS, *health_admission.COMMANDS),
-    amendments=(certificate_admission.check_secrets, health_admission.REPLACEMENT.amend),
+    amendments=(
+        certificate_admission.check_secrets,
+        health_admission.REPLACEMENT.amend,
+        route_protection.amend,
+    ),
     notes=(_notes, health_problems.health_notes),
     explainers=(_explain,),
     gauges=(metrics.certificate_gauges,),

@@ -6,14 +6,13 @@ rejects unsupported settings.
 
 from __future__ import annotations
 
-import hashlib
 import math
 import re
 from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
 
-from swarmpy.model.images import engine_tag, pinned_id, pushed_id_on
+from swarmpy.model.images import engine_tag, pushed_id_on
 from swarmpy.model.messages import AssignedTask
 from swarmpy.model.specs import (
     ContainerSpec,
@@ -76,15 +75,6 @@ def engine_image(spec: ContainerSpec, architecture: str) -> str:
     """Return the name of the container's image in a node's Engine. Raises ValueError."""
     image_id = pushed_id_on(spec, architecture)
     return engine_tag(image_id) if image_id else spec.image
-
-
-def image_copy_key(service_id: str, template: str) -> str:
-    """Return what a node asks for to get the task's image from another node. Tasks with the same key share
-    a copy. A name without a digest may mean another image after any change.
-    """
-    image = template_view(template).container.image
-    identity = image if pinned_id(image) else template
-    return f"{service_id}/{hashlib.sha256(identity.encode()).hexdigest()}"
 
 
 def create_body(

@@ -20,9 +20,10 @@ from swarmpy.model.limits import MAX_EXPOSED_PORTS
 from swarmpy.model.messages import AssignedTask
 from swarmpy.model.objects import PortStatus, TaskStatus
 from swarmpy.model.specs import network_view, template_view
+from swarmpy.model.streams.images import image_copy_key
 from swarmpy.plan.agent.network import private_networks
 from swarmpy.plan.agent.tasks import answers, image_volumes, listeners, readiness
-from swarmpy.plan.agent.tasks.container import create_body, grace_period, image_copy_key, template_context
+from swarmpy.plan.agent.tasks.container import create_body, grace_period, template_context
 from swarmpy.plan.agent.tasks.model import (
     Action,
     Cancel,

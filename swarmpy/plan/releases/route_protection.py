@@ -1,0 +1,127 @@
+"""Names what a change of routes takes from a site's protection. No text has an address, user or hash."""
+
+from __future__ import annotations
+
+import ipaddress
+from collections.abc import Iterable, Iterator, Sequence
+
+from msgspec.structs import replace
+
+from swarmpy.model.commands import AnyCommand
+from swarmpy.model.labels.routes import OFF, Route, best_host
+from swarmpy.model.objects import Service
+from swarmpy.model.specs import service_view
+from swarmpy.plan.declaration import Admitted
+from swarmpy.plan.releases import history, specs
+from swarmpy.state.changes import Put
+from swarmpy.state.cluster_state import ClusterState
+
+
+def amend(_now: int, state: ClusterState, _command: AnyCommand, admitted: Admitted) -> Admitted:
+    """Add the warnings to the result of any command that changes a service."""
+    changes, result = admitted
+    items = (change.item for change in changes if isinstance(change, Put))
+    warnings: list[str] = []
+    for new in {item.id: item for item in items if isinstance(item, Service)}.values():
+        old = state.services.get(new.id)
+        warnings += of_service(state, old.requested if old else None, new.requested)
+    if not warnings:
+        return admitted
+    return changes, replace(result, warnings=(*result.warnings, *warnings))
+
+
+def of_service(state: ClusterState, old: Service | None, new: Service) -> list[str]:
+    """Describe each route that has less protection than in `state`, which precedes the change."""
+    before = old.view.routes if old else ()
+    if (old is not None and old.spec is new.spec) or before == new.view.routes:
+        return []
+    others = (route for one in state.services if one.id != new.id for route in one.view.routes)
+    return list(loosened(before, new.view.routes, [*_released(state, history.stack_of(new)), *others]))
+
+
+def _released(state: ClusterState, stack: str) -> Iterator[Route]:
+    """Yield the routes before the stack's running release, which may take one away and add it later."""
+    ended = [one for one in history.releases_of(state, stack) if one.state != "running"]
+    for release in ended[-1:]:
+        for kept in history.specs_of(state, release).values():
+            yield from service_view(specs.text_of(kept)).routes
+
+
+def loosened(before: Sequence[Route], after: Sequence[Route], elsewhere: Iterable[Route]) -> Iterator[str]:
+    """Compare a service's routes by what they serve. It may have taken over one of those `elsewhere`."""
+    served = [route for route in before if not route.redirect]
+    moved = {route.address: route for route in elsewhere if not route.redirect}
+    for address, route in {one.address: one for one in (*before, *after)}.items():
+        new = _serving(after, route)
+        if new is None or new.redirect:
+            continue
+        old = _serving(served, route)
+        if old is None or old.address != address:
+            old = moved.get(address, old)
+        if old is not None:
+            losses = [*_access_losses(old, new), *_other_losses(old, new)]
+        elif served and all(any(_access_losses(one, new)) for one in served):
+            losses = ["the service's other routes admit fewer clients"]
+        else:
+            continue
+        if losses:
+            yield f"route {address} is less protected: {', '.join(losses)}"
+
+
+def _serving(routes: Sequence[Route], wanted: Route) -> Route | None:
+    """Return the one of `routes` that gets the requests for the address of `wanted`."""
+    host = best_host(wanted.host, {route.host for route in routes})
+    path = wanted.path.rstrip("/") + "/"
+    matching = (one for one in routes if one.host == host and path.startswith(one.path.rstrip("/") + "/"))
+    return max(matching, key=lambda route: len(route.path), default=None)
+
+
+def _access_losses(old: Route, new: Route) -> Iterator[str]:
+    if old.basic_auth and not new.basic_auth:
+        yield "basic-auth is dropped"
+    elif old.basic_auth and _users(new) - _users(old):
+        yield "basic-auth has a new user"
+    if old.allow and not new.allow:
+        yield "allow is dropped"
+    elif old.allow and not _covers(old.allow, new.allow):
+        yield "allow is wider"
+    if not _covers(new.deny, old.deny):
+        yield "deny is narrower" if new.deny else "deny is dropped"
+
+
+def _other_losses(old: Route, new: Route) -> Iterator[str]:
+    if old.tls != OFF and new.tls == OFF:
+        yield "tls is off"
+    elif old.tls != OFF and old.https_redirect and not new.https_redirect:
+        yield "https-redirect is off"
+    if new.hsts < old.hsts:
+        yield "hsts is shorter" if new.hsts else "hsts is dropped"
+    if old.protocol == "https" and new.protocol != "https":
+        yield "protocol=https is dropped"
+    if old.rate_limit and not new.rate_limit:
+        yield "rate-limit is dropped"
+    elif old.rate_limit and new.rate_limit and _rate(new.rate_limit) > _rate(old.rate_limit):
+        yield "rate-limit is higher"
+    if old.max_requests and not new.max_requests:
+        yield "max-requests is dropped"
+
+
+def _users(route: Route) -> set[str]:
+    return {entry.partition(":")[0] for entry in route.basic_auth}
+
+
+def _rate(limit: tuple[int, int]) -> float:
+    return limit[0] / limit[1]
+
+
+def _covers(outer: Sequence[str], inner: Sequence[str]) -> bool:
+    """Return whether the networks `outer` together contain all of `inner`."""
+    return _merged(outer) == _merged([*outer, *inner])
+
+
+def _merged(texts: Sequence[str]) -> list[object]:
+    networks = list(map(ipaddress.ip_network, texts))
+    return [
+        *ipaddress.collapse_addresses(one for one in networks if isinstance(one, ipaddress.IPv4Network)),
+        *ipaddress.collapse_addresses(one for one in networks if isinstance(one, ipaddress.IPv6Network)),
+    ]

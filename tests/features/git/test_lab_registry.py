@@ -1,0 +1,139 @@
+"""On real Engines: a registry's rebuilds, limits and outages change nothing that runs, and nothing opens."""
+
+from __future__ import annotations
+
+import re
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from swarmpy.lab import lab as labs
+from swarmpy.lab import layout, nodes
+from tests.e2e.cluster import WEB_1, wait_until
+from tests.features.git import limited_registry
+from tests.features.git.lab_site import Site, site
+
+__all__ = ["site"]
+
+pytestmark = [
+    pytest.mark.lab,
+    pytest.mark.ssh,
+    pytest.mark.full,
+    pytest.mark.engines,
+    pytest.mark.timeout(900),
+    pytest.mark.parametrize("site", [1], indirect=True),
+]
+
+LIMITED = f"registry:{layout.AUTH_REGISTRY_PORT}"
+ROUTE = "web=shop.test,port=80,tls=off"
+LOGIN = "basic-auth=ann:$6$salt$" + "a" * 86
+SHOP = f"""\
+services:
+  web: {{image: "{WEB_1}", stop_signal: SIGKILL, environment: [V=1]}}
+  db: {{image: "{LIMITED}/db:17", stop_signal: SIGKILL, ports: ["80"], volumes: ["data:/data"]}}
+"""
+VOLUMES = "volumes: {data: {}}\n"
+
+
+@pytest.fixture
+def limit(site: Site, tmp_path: Path) -> Iterator[Path]:
+    """Put a registry with a rate limit in the place of the one with a login. The file turns the limit on."""
+    lab = site.cluster.lab
+    server = lab.node(layout.REGISTRY)
+    nodes.kill_program(lab, server, "locked-registry")
+    switch = tmp_path / "limit"
+    arguments = [server.address, layout.AUTH_REGISTRY_PORT, layout.REGISTRY_PORT, switch]
+    command = [sys.executable, "-I", limited_registry.__file__, *map(str, arguments)]
+    with subprocess.Popen(labs.node_command(lab, server, command)):
+        yield switch
+        if nodes.init_process(lab, server):
+            labs.kill(lab, server, "node")
+
+
+def publish(site: Site, folder: Path, name: str, content: str) -> None:
+    """Leave an image with a layer of its own in the registry, and on no node."""
+    (folder := folder / f"image-{content}").mkdir()
+    (folder / "proof").write_text(content)
+    (folder / "Dockerfile").write_text(f"FROM {WEB_1}\nCOPY proof /proof\n")
+    image = f"registry:{layout.REGISTRY_PORT}/{name}"
+    for command in (("build", "-q", "-t", image, str(folder)), ("push", "-q", image), ("rmi", image)):
+        site.cluster.engine(*command, node="m1", seconds=90)
+
+
+def test_a_commit_changes_only_what_was_pushed(
+    site: Site, limit: Path, tmp_path: Path, subtests: pytest.Subtests
+) -> None:
+    def push(text: str, **files: str) -> str:
+        return site.project.push("Change", {"compose.yaml": text + VOLUMES, **files})
+
+    def waits(commit: str, reason: str) -> None:
+        def has_reason() -> bool:
+            build = site.rows("stack", "builds", "shop")[-1]
+            assert build["State"] != "failed", build
+            return build["Commit"] == commit[:7] and reason in str(build)
+
+        wait_until(has_reason, 90, f"the commit waits: {reason}")
+
+    publish(site, tmp_path, "db:17", "old")
+    push(SHOP)
+    site.follow("shop", "--route", f"{ROUTE},{LOGIN}")
+    [database] = site.cluster.tasks("shop_db")
+    publish(site, tmp_path, "db:17", "new")
+    with subtests.test("a route that is given again"):
+        warning = "route shop.test is less protected: basic-auth is dropped"
+        assert warning in site.run("stack", "follow", "--route", f"{ROUTE},compress=true", "shop")
+        timeline = ("explain", "--since", "1h", "shop")
+        wait_until(lambda: warning in site.cluster.swarmpy(*timeline, check=False).stdout, 60, "it is listed")
+    site.run("stack", "follow", "--route-rm", "shop.test", "shop")
+    log = site.ended("shop", push(SHOP.replace("V=1", "V=2")), "succeeded")
+    with subtests.test("the database is neither restarted nor published"):
+        assert [task["ID"] for task in site.cluster.tasks("shop_db")] == [database["ID"]]
+        assert [row["Ports"] for row in site.rows("service", "ls")] == ["", ""]
+    with subtests.test("a rate limit makes commits wait"):
+        limit.touch()
+        [newer] = re.findall(r"commit `image: (\S+)`", log)
+        upgraded = SHOP.replace(f"{LIMITED}/db:17", newer)
+        waits(push(upgraded), "its rate limit is reached")
+        built = "  built: {build: ., stop_signal: SIGKILL}\n"
+        waits(push(SHOP + built, Dockerfile=f"FROM {LIMITED}/db:17\n"), "limits pulls")
+        commit = push(upgraded + built)
+        waits(commit, "its rate limit is reached")
+        limit.unlink()
+        site.ended("shop", commit, "succeeded")
+        assert site.run("exec", "shop_db", "cat", "/proof") == "new"
+
+
+def test_an_only_replica_fails_over_without_its_registry(site: Site, limit: Path, tmp_path: Path) -> None:
+    cluster = site.cluster
+
+    def risks() -> str:
+        return cluster.swarmpy("doctor", "--cluster", check=False, seconds=120).stdout
+
+    def copies() -> str:
+        return cluster.engine("images", "-q", "swarmpy.invalid/pushed", node="m1").stdout
+
+    publish(site, tmp_path, "site:1", "site")
+    publish(site, tmp_path, "trusted:1", "trusted")
+    site.run("node", "update", "--availability", "pause", "m1")
+    cluster.create("site", image=f"{LIMITED}/site:1")
+    cluster.create("trusted", "--mount", "type=bind,src=/tmp,dst=/host", image=f"{LIMITED}/trusted:1")
+    for name in ("site", "trusted"):
+        assert cluster.wait_running(name, 1, seconds=90)[0]["Node"] == "w1"
+    limit.touch()
+    site.run("node", "update", "--availability", "active", "m1")
+    wait_until(copies, 120, "m1 has a copy from w1")
+    wait_until(lambda: "lacks the image" in risks(), 120, "the image that no worker may give is a risk")
+    print(listed := risks())
+    assert listed.count("lacks the image") == 1
+    assert "takes no image from a worker" in " ".join(listed.split())
+
+    cluster.kill(layout.REGISTRY, "node")
+    cluster.kill("w1", "node")
+    seconds = wait_until(
+        lambda: [one["Node"] for one in cluster.tasks("site")] == ["m1"], 90, "it runs on m1"
+    )
+    print(f"the replica ran again after {seconds:.1f} s")
+    assert site.run("exec", "site", "cat", "/proof") == "site"
