@@ -125,21 +125,15 @@ def explain_service(now: int, state: ClusterState, service: Service, added: Iter
     if not mode.rolling:
         summary = f"{counts.completed} of {counts.total} tasks completed, {counts.running} running"
     failing = find_failing(now, state, service, slots)
-    summary += _failure_suffix(failing)
-    unhealthy = sum(task.status.unhealthy for slot in slots for task in slot.live)
-    if unhealthy:
-        summary += f", {unhealthy} unhealthy"
+    trouble = _failure_suffix(failing, slots)
+    summary += trouble
     if service.held:
         summary += f"; its {'first start' if service.awaits_start else 'update'} waits for dependencies"
     elif (canary := service.active_canary) is not None:
         summary += f"; a canary has {canary.percent}% of the traffic"
     if remedy and not volume_remedy:
         summary += f"; to schedule the rest: {remedy}"
-    elif (
-        not remedy
-        and counts.converged
-        and not (failing or unhealthy or service.held or service.active_canary)
-    ):
+    elif counts.converged and not (remedy or trouble or service.held or service.active_canary):
         summary += ": converged"
     if service.is_between_runs:
         summary = f"idle: {status_line(service)}"
@@ -172,10 +166,12 @@ def _without_remedy(report: TaskReport, remedy: str) -> TaskReport:
     return replace(report, waits=tuple(wait.removesuffix(f": {remedy}") for wait in report.waits))
 
 
-def _failure_suffix(failing: Failing | None) -> str:
-    if failing is None:
-        return ""
-    return f"; {'crash loop: ' if failing.looping else ''}{failing.summary}"
+def _failure_suffix(failing: Failing | None, slots: Iterable[Slot]) -> str:
+    unhealthy = sum(task.status.unhealthy for slot in slots for task in slot.live)
+    suffix = f"; {unhealthy} unhealthy" if unhealthy else ""
+    if failing is not None:
+        suffix += f"; {'crash loop: ' if failing.looping else ''}{failing.summary}"
+    return suffix
 
 
 def _visible_tasks(state: ClusterState, slot: Slot) -> list[Task]:
