@@ -71,7 +71,7 @@ def test_a_failed_commit_is_a_problem_until_a_person_asks():
     h.poll("a")
     h.end("failed", reason="exit 1", log=zlib.compress(b"noise\n" * 500 + b"the cause\n"))
     h.poll("a")
-    [problem] = h.problems()
+    [problem] = [one for one in h.problems() if one.kind != "undeployed"]
     assert problem.detail.startswith("exit 1")
     assert problem.detail.endswith("the cause")
     h.submit(c.FollowStack(stack="shop", repository=REPOSITORY, settings=SETTINGS))
@@ -85,7 +85,7 @@ def test_a_failed_release_is_one_problem():
     h.end(release=Release(id="r", stack="shop", source="deploy", commit="a"))
     h.put(Put(replace(h.state.releases["r"], state="failed", ended_at=h.now, reason="it crashed")))
     h.submit(c.SettleBuilds())
-    [problem] = h.problems()
+    [problem] = [one for one in h.problems() if one.kind != "undeployed"]
     assert (problem.label, problem.detail) == ("Release 1 of commit a failed", "it crashed")
     assert "push a fix" in problem.fix
 
