@@ -115,10 +115,12 @@ async def test_held_requests_go_on_a_few_at_a_time_and_outlast_the_queue_timeout
     await until_open(site, 8)
     await site.apply({route: "t1", **(OTHER if gap == "reload" else {})})
     await site.entered.wait()
+    if gap != "reload":  # the new worker has seen no gap
+        held.append(asyncio.create_task(site.get("a.test")))
     await asyncio.sleep(2.5)
     assert site.slow_requests == 2
     site.release.set()
-    assert [(await one).task for one in held] == ["t1"] * 8
+    assert [(await one).task for one in held] == ["t1"] * len(held)
 
 
 @pytest.mark.parametrize("cause", ["removed", "crashed"])

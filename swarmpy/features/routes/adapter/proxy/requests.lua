@@ -125,6 +125,26 @@ local function is_full(txn, server)
   return (txn.f:be_conn_free() == 0 and txn.f:nbsrv() > 0) or txn.f:queue() > 0
 end
 
+-- Returns whether the request may go on, and claims its slot. HAProxy counts the slot only after the action has
+-- returned, so the claim stands for other threads until this one is back, or for POLL_MS.
+local claims = {}
+
+local function claim_slot(txn, backend, server)
+  local thread, now, claimed = txn.f:thread(), now_ms(txn), 0
+  claims[thread] = nil
+  for _, claim in pairs(claims) do
+    if claim.backend == backend and now < claim.at + POLL_MS then
+      claimed = claimed + 1
+    end
+  end
+  local free = txn.f:be_conn_free()
+  if is_full(txn, server) or (free > 0 and free <= claimed) then
+    return false
+  end
+  claims[thread] = { backend = backend, at = now }
+  return true
+end
+
 -- When a backend loses its last task, HAProxy leaves its queue to time out. Setting the limit of the backup
 -- server makes that take the queue, if it is in use, and so those requests are held too.
 local queued_at = {}
@@ -151,13 +171,17 @@ end
 -- request that cannot wait is passed on if there is a task. The action also returns in a worker that a reload
 -- has replaced, whose backup server then passes the request to the new one.
 --
--- A request that was held then waits as long for a free slot, and an upload does so for QUEUE_MS.
+-- A request that was held then waits as long for a free slot, and an upload does so for QUEUE_MS. One that
+-- arrives within `seconds` of a gap counts as held, because the slots may still be busy with that backlog.
+local gap_at = {}
+
 core.register_action("hold", { "http-req" }, function(txn, seconds)
   local backend, deadline = txn.f:be_name(), txn:get_var("txn.start") + tonumber(seconds) * 1000
   local function is_in_gap()
     return is_vacant(txn) or (has_gap_behind(txn, backend) and now_ms(txn) < deadline)
   end
   local was_held = is_in_gap() or txn:get_var("txn.hops") ~= nil
+  was_held = was_held or now_ms(txn) < (gap_at[backend] or 0) + tonumber(seconds) * 1000
   local queue_deadline = now_ms(txn) + QUEUE_MS
   if seconds ~= "0" and is_full(txn) then
     queued_at[backend] = core.now().sec
@@ -180,10 +204,12 @@ core.register_action("hold", { "http-req" }, function(txn, seconds)
   local counted_in, slept_at
   while true do
     local in_gap = is_in_gap()
-    if not in_gap and not is_full(txn, server) then
+    if not in_gap and claim_slot(txn, backend, server) then
       break
     end
-    was_held = was_held or in_gap
+    if in_gap then
+      was_held, gap_at[backend] = true, now_ms(txn)
+    end
     if was_held and txn.f:stopping() ~= 0 then
       txn:set_var("txn.server", "resume")
       break
