@@ -76,7 +76,7 @@ echo {key} >/home/admin/.ssh/authorized_keys
 def story() -> str:
     """Return the README's part about three machines, with the test's addresses."""
     page = (ROOT / "README.md").read_text()
-    text = page[page.index("**Take three machines**") : page.index("**Try it**")]
+    text = page[page.index("**Take three machines**") : page.index("## Compared")]
     for written, swapped in SWAPS.items():
         assert written in text
         text = text.replace(written, swapped)
