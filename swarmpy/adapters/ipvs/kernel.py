@@ -48,12 +48,28 @@ from swarmpy.adapters.linux.netlink import (
 )
 from swarmpy.ports import NetworkError
 
-_GENL_ID_CTRL, _GET_FAMILY = 16, struct.pack("=BBH", 3, 1, 0)
+# linux/genetlink.h
+_GENL_ID_CTRL, _CTRL_CMD_GETFAMILY = 16, 3
+_CTRL_ATTR_FAMILY_ID, _CTRL_ATTR_FAMILY_NAME = 1, 2
+_GENL_VERSION, _GENL_HEADER_SIZE = 1, 4
+# linux/ip_vs.h: IPVS_CMD_*, IPVS_CMD_ATTR_*, IPVS_SVC_ATTR_* and IPVS_DEST_ATTR_*
+_GET_SERVICE, _GET_SERVERS, _SET_CONFIG, _GET_CONFIG = 4, 8, 12, 13
+_ATTR_SERVICE, _ATTR_DEST = 1, 2
+_TIMEOUT_ATTRS = (4, 5, 6)  # TIMEOUT_TCP, TIMEOUT_TCP_FIN and TIMEOUT_UDP
+_SVC_AF, _SVC_FWMARK, _SVC_SCHED_NAME, _SVC_FLAGS, _SVC_TIMEOUT, _SVC_NETMASK = 1, 5, 6, 7, 8, 9
+_DEST_ADDR, _DEST_PORT, _DEST_FWD_METHOD, _DEST_WEIGHT = 1, 2, 3, 4
+_DEST_U_THRESH, _DEST_L_THRESH, _DEST_ACTIVE_CONNS, _DEST_INACT_CONNS = 5, 6, 7, 8
+_HASHED, _FWD_MASK, _FWD_NAT = 0x2, 0x7, 0
+# linux/rtnetlink.h and linux/fib_rules.h
 _NEW_LINK, _NEW_ROUTE, _DELETE_ROUTE = 16, 24, 25
 _NEW_RULE, _DELETE_RULE, _GET_RULE = 32, 33, 34
+_LOOPBACK_INDEX, _IFF_UP = 1, 1
+_RTPROT_STATIC, _RT_SCOPE_HOST, _RTN_LOCAL = 4, 254, 2
+_RTA_OIF, _RTA_TABLE = 4, 15
+_FR_ACT_TO_TBL, _RULE_HEADER_SIZE = 1, 12
+_FRA_PRIORITY, _FRA_FWMARK, _FRA_TABLE, _FRA_FWMASK = 6, 10, 15, 16
+
 _PRIORITY = 20_001
-_GET_SERVICE, _GET_SERVERS, _SET_CONFIG, _GET_CONFIG = 4, 8, 12, 13
-_HASHED, _FWD_MASK = 0x2, 0x7
 _PROC_IP_VS = Path("/proc/thread-self/net/ip_vs")
 _MAX_CACHED = 1024
 """Messages of each kind. A network's sandboxes share their commands, and the replies for unused VIPs."""
@@ -96,10 +112,19 @@ def is_loaded() -> bool:
 @cache
 def _genl_family() -> int:
     with Netlink(netlink.GENERIC) as nl:
-        reply = nl.get(_GENL_ID_CTRL, _GET_FAMILY + string(2, "IPVS"), ignore=(errno.ENOENT,))
+        request = _header(_CTRL_CMD_GETFAMILY) + string(_CTRL_ATTR_FAMILY_NAME, "IPVS")
+        reply = nl.get(_GENL_ID_CTRL, request, ignore=(errno.ENOENT,))
     if reply is None:
         raise NetworkError("the kernel has no IPVS support")
-    return int(struct.unpack_from("=H", attributes(reply[4:])[1])[0])
+    return int(struct.unpack_from("=H", _payload(reply)[_CTRL_ATTR_FAMILY_ID])[0])
+
+
+def _header(command: int) -> bytes:
+    return struct.pack("=BBH", command, _GENL_VERSION, 0)
+
+
+def _payload(reply: bytes) -> dict[int, bytes]:
+    return attributes(reply[_GENL_HEADER_SIZE:])
 
 
 def list_services(expected: Iterable[int] = ()) -> dict[int, Service]:
@@ -110,7 +135,7 @@ def list_services(expected: Iterable[int] = ()) -> dict[int, Service]:
     individually.
     """
     with Netlink(netlink.GENERIC) as nl:
-        listed = map(parse_service, nl.dump(_genl_family(), struct.pack("=BBH", _GET_SERVICE, 1, 0)))
+        listed = map(parse_service, nl.dump(_genl_family(), _header(_GET_SERVICE)))
         found = {
             mark: Service(dict(_list_servers(nl, mark)), scheduler)
             for mark, scheduler in listed
@@ -126,7 +151,7 @@ def get_services(marks: Collection[int]) -> dict[int, Service]:
     found = {}
     with Netlink(netlink.GENERIC) as nl:
         for mark in marks:
-            request = struct.pack("=BBH", _GET_SERVICE, 1, 0) + _service_attribute(mark)
+            request = _header(_GET_SERVICE) + _service_attribute(mark)
             reply = nl.get(_genl_family(), request, ignore=(errno.ESRCH,))
             if reply is not None:
                 found[mark] = Service(dict(_list_servers(nl, mark)), parse_service(reply)[1])
@@ -134,7 +159,7 @@ def get_services(marks: Collection[int]) -> dict[int, Service]:
 
 
 def _list_servers(nl: Netlink, mark: int) -> Iterator[tuple[str, RealServer]]:
-    request = struct.pack("=BBH", _GET_SERVERS, 1, 0) + _service_attribute(mark)
+    request = _header(_GET_SERVERS) + _service_attribute(mark)
     for reply in nl.dump(_genl_family(), request):
         yield parse_server(reply, is_ipv6(mark))
 
@@ -142,27 +167,25 @@ def _list_servers(nl: Netlink, mark: int) -> Iterator[tuple[str, RealServer]]:
 @lru_cache(maxsize=_MAX_CACHED)
 def parse_service(body: bytes) -> tuple[int, str]:
     """Parse a service reply into its mark and `Service.scheduler`."""
-    attrs = attributes(attributes(body[4:])[1])
-    flags = int(struct.unpack_from("=I", attrs[7])[0]) & ~_HASHED
-    return read_uint(attrs.get(5)), "" if flags else read_string(attrs[6])
+    attrs = attributes(_payload(body)[_ATTR_SERVICE])
+    flags = int(struct.unpack_from("=I", attrs[_SVC_FLAGS])[0]) & ~_HASHED
+    return read_uint(attrs.get(_SVC_FWMARK)), "" if flags else read_string(attrs[_SVC_SCHED_NAME])
 
 
 @lru_cache(maxsize=_MAX_CACHED)
 def parse_server(body: bytes, v6: bool) -> tuple[str, RealServer]:
     """Parse a real server reply into (address, server)."""
-    attrs = attributes(attributes(body[4:])[2])
-    address = str(ipaddress.ip_address(attrs[1] if v6 else attrs[1][:4]))
-    method = read_uint(attrs[3]) & _FWD_MASK
-    return address, RealServer(
-        read_uint(attrs[4]), read_uint(attrs[7]) + read_uint(attrs[8]), is_nat=not method
-    )
+    attrs = attributes(_payload(body)[_ATTR_DEST])
+    address = str(ipaddress.ip_address(attrs[_DEST_ADDR] if v6 else attrs[_DEST_ADDR][:4]))
+    method = read_uint(attrs[_DEST_FWD_METHOD]) & _FWD_MASK
+    connections = read_uint(attrs[_DEST_ACTIVE_CONNS]) + read_uint(attrs[_DEST_INACT_CONNS])
+    return address, RealServer(read_uint(attrs[_DEST_WEIGHT]), connections, is_nat=method == _FWD_NAT)
 
 
 def execute(commands: Iterable[Command]) -> int:
     """Send `commands` in order and return their number. Raises NetworkError."""
     messages = [
-        Message(_genl_family(), 0, struct.pack("=BBH", command.kind, 1, 0) + _command_body(command))
-        for command in commands
+        Message(_genl_family(), 0, _header(command.kind) + _command_body(command)) for command in commands
     ]
     if messages:
         with Netlink(netlink.GENERIC) as nl:
@@ -174,23 +197,23 @@ def execute(commands: Iterable[Command]) -> int:
 @lru_cache(maxsize=_MAX_CACHED)
 def _service_attribute(mark: int) -> bytes:
     family = socket.AF_INET6 if is_ipv6(mark) else socket.AF_INET
-    return nested(1, attribute(1, struct.pack("=H", family)) + u32(5, mark))
+    return nested(_ATTR_SERVICE, attribute(_SVC_AF, struct.pack("=H", family)) + u32(_SVC_FWMARK, mark))
 
 
 @lru_cache(maxsize=_MAX_CACHED)
 def _command_body(command: Command) -> bytes:
-    family, netmask = (10, 128) if is_ipv6(command.mark) else (2, 0xFFFFFFFF)
-    service = attribute(1, struct.pack("=H", family)) + u32(5, command.mark)
+    family, netmask = (socket.AF_INET6, 128) if is_ipv6(command.mark) else (socket.AF_INET, 0xFFFFFFFF)
+    service = attribute(_SVC_AF, struct.pack("=H", family)) + u32(_SVC_FWMARK, command.mark)
     if command.kind in (CommandType.ADD_SERVICE, CommandType.SET_SERVICE):
-        service += string(6, command.scheduler) + attribute(7, struct.pack("=II", 0, 0xFFFFFFFF))
-        service += attribute(8, bytes(4)) + u32(9, netmask)
-    body = nested(1, service)
+        service += string(_SVC_SCHED_NAME, command.scheduler)
+        service += attribute(_SVC_FLAGS, struct.pack("=II", 0, 0xFFFFFFFF))  # clears all flags
+        service += u32(_SVC_TIMEOUT, 0) + u32(_SVC_NETMASK, netmask)
+    body = nested(_ATTR_SERVICE, service)
     if command.server:
         packed = ipaddress.ip_address(command.server).packed
-        server = attribute(1, packed + bytes(16 - len(packed))) + attribute(2, bytes(2))
-        # NAT forwarding, no connection thresholds
-        server += attribute(3, bytes(4)) + u32(4, command.weight)
-        body += nested(2, server + attribute(5, bytes(4)) + attribute(6, bytes(4)))
+        server = attribute(_DEST_ADDR, packed + bytes(16 - len(packed))) + attribute(_DEST_PORT, bytes(2))
+        server += u32(_DEST_FWD_METHOD, _FWD_NAT) + u32(_DEST_WEIGHT, command.weight)
+        body += nested(_ATTR_DEST, server + u32(_DEST_U_THRESH, 0) + u32(_DEST_L_THRESH, 0))
     return body
 
 
@@ -200,11 +223,10 @@ def add_routing() -> None:
     IPVS reroutes only the packets that it sends elsewhere. Without this route, a packet for a backend in the
     same namespace would leave by the link that leads to the VIP.
     """
-    messages = [Message(_NEW_LINK, 0, struct.pack("=BxHiII", 0, 0, 1, 1, 1))]  # IPVS needs the loopback up
+    loopback_up = struct.pack("=BxHiII", 0, 0, _LOOPBACK_INDEX, _IFF_UP, _IFF_UP)
+    messages = [Message(_NEW_LINK, 0, loopback_up)]
     for family in _enabled_families():
-        # type 2 is RTN_LOCAL, scope 254 is RT_SCOPE_HOST
-        route = struct.pack("=8BI", family, 0, 0, 0, 0, 4, 254, 2, 0)
-        messages.append(Message(_NEW_ROUTE, CREATE | REPLACE, route + u32(15, MARK) + u32(4, 1)))
+        messages.append(Message(_NEW_ROUTE, CREATE | REPLACE, _route_body(family)))
         if _count_rules(family) != 1:
             messages += [Message(_NEW_RULE, CREATE | EXCL, _rule_body(family))]
     with Netlink(netlink.ROUTE) as nl:
@@ -243,24 +265,28 @@ def clear_routing() -> None:
         *([socket.AF_INET6] if ip_config.read_sysctl("ipv6/conf/lo/disable_ipv6") else []),
     ]
     messages = [Message(_DELETE_RULE, 0, _rule_body(family)) for family in families]
-    for family in families:
-        route = struct.pack("=8BI", family, 0, 0, 0, 0, 4, 254, 2, 0)
-        messages.append(Message(_DELETE_ROUTE, 0, route + u32(15, MARK) + u32(4, 1)))
+    messages += [Message(_DELETE_ROUTE, 0, _route_body(family)) for family in families]
     with Netlink(netlink.ROUTE) as nl:
         nl.execute(messages, "remove the IPVS routes and routing rules", ignore=(errno.ENOENT, errno.ESRCH))
 
 
+def _route_body(family: int) -> bytes:
+    head = struct.pack("=8BI", family, 0, 0, 0, 0, _RTPROT_STATIC, _RT_SCOPE_HOST, _RTN_LOCAL, 0)
+    return head + u32(_RTA_TABLE, MARK) + u32(_RTA_OIF, _LOOPBACK_INDEX)
+
+
 def _rule_body(family: int) -> bytes:
-    head = struct.pack("=8BI", family, 0, 0, 0, 0, 0, 0, 1, 0)
-    return head + u32(6, _PRIORITY) + u32(10, MARK) + u32(16, MASK | NO_BACKENDS) + u32(15, MARK)
+    head = struct.pack("=8BI", family, 0, 0, 0, 0, 0, 0, _FR_ACT_TO_TBL, 0)
+    selector = u32(_FRA_FWMARK, MARK) + u32(_FRA_FWMASK, MASK | NO_BACKENDS)
+    return head + u32(_FRA_PRIORITY, _PRIORITY) + selector + u32(_FRA_TABLE, MARK)
 
 
 def _count_rules(family: int) -> int:
     """Return the number of our routing rules for `family`."""
     with Netlink(netlink.ROUTE) as nl:
         replies = nl.dump(_GET_RULE, struct.pack("=B11x", family))
-    desired = attributes(_rule_body(family)[12:])
-    current = (attributes(reply[12:]) for reply in replies)
+    desired = attributes(_rule_body(family)[_RULE_HEADER_SIZE:])
+    current = (attributes(reply[_RULE_HEADER_SIZE:]) for reply in replies)
     return sum(all(item.get(kind) == value for kind, value in desired.items()) for item in current)
 
 
@@ -271,9 +297,9 @@ def configure() -> None:
         if setting not in _OPTIONAL_SYSCTLS or ip_config.read_sysctl(f"ipv4/vs/{setting}"):
             ip_config.write_sysctl(f"ipv4/vs/{setting}", value)
     if read_timeouts() != TIMEOUTS:
-        body = b"".join(u32(4 + number, value) for number, value in enumerate(TIMEOUTS))
+        body = b"".join(map(u32, _TIMEOUT_ATTRS, TIMEOUTS))
         with Netlink(netlink.GENERIC) as nl:
-            message = Message(_genl_family(), 0, struct.pack("=BBH", _SET_CONFIG, 1, 0) + body)
+            message = Message(_genl_family(), 0, _header(_SET_CONFIG) + body)
             nl.execute([message], "set the IPVS timeouts")
 
 
@@ -289,6 +315,6 @@ def has_settings() -> bool:
 def read_timeouts() -> tuple[int, ...]:
     """Return the current timeouts in seconds, in the order of TIMEOUTS."""
     with Netlink(netlink.GENERIC) as nl:
-        reply = nl.get(_genl_family(), struct.pack("=BBH", _GET_CONFIG, 1, 0)) or b""
-    attrs = attributes(reply[4:])
-    return tuple(read_uint(attrs.get(kind)) for kind in (4, 5, 6))
+        reply = nl.get(_genl_family(), _header(_GET_CONFIG)) or b""
+    attrs = _payload(reply)
+    return tuple(read_uint(attrs.get(kind)) for kind in _TIMEOUT_ATTRS)
