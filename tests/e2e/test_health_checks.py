@@ -42,11 +42,11 @@ def test_a_slow_recovery_a_broken_cache_and_a_deadlock(cluster: Cluster) -> None
     cluster.engine("kill", *cluster.container_ids("db", crashed["Node"]), node=crashed["Node"])
     run_in(cluster, "cache", "mv", "/www/cgi-bin", "/www/gone")
     replies, statuses = [], ""
-    for second in range(60):
-        replies.append(get(cluster, "w1"))
-        if second % 5 == 0:
-            statuses += cluster.swarmpy("status", check=False).stdout
-        time.sleep(1)
+    until = time.monotonic() + 60
+    while time.monotonic() < until:
+        replies += [get(cluster, node) for node in cluster.workers]
+        statuses += cluster.swarmpy("status", check=False).stdout
+        time.sleep(2)
     print(statuses)
     assert [reply for reply in replies if not reply.endswith("200")] == []
     assert ids(cluster, "web") == replicas
@@ -64,7 +64,7 @@ def test_a_slow_recovery_a_broken_cache_and_a_deadlock(cluster: Cluster) -> None
     timeline = cluster.swarmpy("explain", "--since", "1h", "web").stdout
     print(timeline)
     assert "began to fail its health check" in timeline
-    assert "hunter2" not in statuses
+    assert "hunter2" not in statuses + timeline
 
 
 @pytest.mark.destructive
