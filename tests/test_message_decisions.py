@@ -46,6 +46,20 @@ def phrases_tested(source):
             item.value for item in found if isinstance(item, ast.Constant) and isinstance(item.value, str)
         ]
         yield from (text for text in texts if PHRASE.search(text) or (text and is_message))
+        yield from searched_constants(node)
+
+
+def searched_constants(node):
+    """Yield the named constants that a message's field is searched for."""
+    if isinstance(node, ast.Compare) and isinstance(node.ops[0], ast.In | ast.NotIn):
+        message, needle = node.comparators[0], node.left
+    elif isinstance(node, ast.Call) and getattr(node.func, "attr", "") in ("startswith", "endswith"):
+        message, needle = node.func.value, node.args[0]
+    else:
+        return
+    name = getattr(needle, "id", "") or getattr(needle, "attr", "")
+    if getattr(message, "attr", "") in MESSAGE_FIELDS and name.isupper():
+        yield name
 
 
 @pytest.mark.parametrize(
@@ -54,6 +68,8 @@ def phrases_tested(source):
         ('row["label"].startswith("Would stay down")', ["Would stay down"]),
         ('"not a manager" in str(error)', ["not a manager"]),
         ('status.label in ("Failing", "")', ["Failing"]),
+        ("MISSING_SOURCE in task.status.err", ["MISSING_SOURCE"]),
+        ("update.message.startswith(texts.PAUSED)", ["PAUSED"]),
         ('error.reason == "no-leader"', []),
     ],
 )

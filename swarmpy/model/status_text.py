@@ -11,6 +11,8 @@ from __future__ import annotations
 import re
 from typing import Literal, NamedTuple
 
+from swarmpy.model.lifecycle import UNHEALTHY
+
 INSUFFICIENT_RESOURCES = "insufficient resources"
 HOST_PORT_IN_USE = "host-mode port already in use"
 MAX_REPLICAS_EXCEEDED = "max replicas per node limit exceed"
@@ -21,6 +23,8 @@ MESSAGE_MAY_HAVE_MIGRATED = "it was not rolled back, because the new image may h
 CLEAN_EXIT = "exit code 0"
 """The cause that the API gives for a crash loop whose tasks end without an error."""
 START_PERIOD_ADVICE = "if the start needs longer, set the health check's start_period"
+MISSING_SOURCE = "bind source path does not exist"
+"""How the Engine rejects a task whose bind source its node lacks."""
 _WAITING = "waiting for"
 _DUPLICATE = "a copy of this node at "
 OUT_OF_MEMORY = "out of memory"
@@ -62,6 +66,16 @@ def pending_reason(error: str) -> PendingReason:
         if phrase in error:
             return reason
     return "other"
+
+
+def lacks_bind_source(error: str) -> bool:
+    """Return whether the task with this error was rejected for a path that its node does not have."""
+    return MISSING_SOURCE in error
+
+
+def failed_health_check(error: str) -> bool:
+    """Return whether the task with this error fails its health check, or was stopped for that."""
+    return UNHEALTHY in error
 
 
 def update_reason(message: str) -> UpdateReason:

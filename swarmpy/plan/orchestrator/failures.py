@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from swarmpy.model.lifecycle import UNHEALTHY, TaskState
 from swarmpy.model.objects import Service, Task
 from swarmpy.model.specs import SECOND
-from swarmpy.model.status_text import CLEAN_EXIT
+from swarmpy.model.status_text import CLEAN_EXIT, failed_health_check
 from swarmpy.plan.orchestrator import completion
 from swarmpy.plan.orchestrator.moves import is_displaced, is_unfinished_move, is_withdrawn
 from swarmpy.plan.orchestrator.restart_policy import exited_on_its_own
@@ -148,7 +148,11 @@ def inherited_check_notes(_now: int, state: ClusterState, service: Service) -> l
     for task in (*update_failures(state, service), *starting):
         container = task.view.container
         has_own_check = container.healthcheck and container.healthcheck.test
-        if UNHEALTHY in task.status.err and (container.command or container.args) and not has_own_check:
+        if (
+            failed_health_check(task.status.err)
+            and (container.command or container.args)
+            and not has_own_check
+        ):
             return [INHERITED_CHECK]
     return []
 

@@ -13,6 +13,7 @@ import msgspec
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import PULLED_ON_LABEL, Task, TaskStatus
 from swarmpy.model.specs import SECOND
+from swarmpy.model.status_text import lacks_bind_source
 from swarmpy.model.streams.images import image_copy_key
 from swarmpy.plan.allocator.attachments import summarize_networks
 from swarmpy.plan.nodes.status import is_usable
@@ -53,8 +54,6 @@ change each reconnecting node would otherwise rewrite thousands of tasks.
 FAILURE_STATES = (TaskState.FAILED, TaskState.REJECTED)
 MAX_FAILURES = 5
 FAILURE_WINDOW = 300 * SECOND
-MISSING_SOURCE = "bind source path does not exist"
-"""How the Engine rejects a task whose bind source its node lacks."""
 
 
 def plan(now: int, state: ClusterState) -> Plan:
@@ -308,7 +307,7 @@ class SchedulingPass:
             and task.spec_version == spec_version
         ]
         last = max(recent, key=lambda task: (task.state_since, task.id), default=None)
-        if last is not None and MISSING_SOURCE in last.status.err:
+        if last is not None and lacks_bind_source(last.status.err):
             return self._search_order(last)
         counts = Counter(task.node_id for task in recent)
         return {node_id: count for node_id, count in counts.items() if count >= MAX_FAILURES}

@@ -11,8 +11,8 @@ from swarmpy.features.stacks.plan.deploy import Bind, Stack, StackError
 from swarmpy.model.bundles import Entry
 from swarmpy.model.commands import RemoveService
 from swarmpy.model.lifecycle import NodeState, TaskState
+from swarmpy.model.status_text import MISSING_SOURCE
 from swarmpy.model.streams.bind_sources import Source
-from swarmpy.plan.scheduler.placement import MISSING_SOURCE
 from swarmpy.state.changes import Put
 from tests.features.stacks.harness import StackHarness, node, service
 
