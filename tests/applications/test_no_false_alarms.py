@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from swarmpy.lab import nodes
-from tests.applications import catalog
+from tests.applications import catalog, client
 from tests.applications.deployment import STACK, WEB, deployed
 from tests.features.git.lab_site import Site, site
 
@@ -29,6 +29,7 @@ pytestmark = [
 ]
 
 ROUNDS, ROUND_SECONDS = 120, 10
+ABANDONED = f"/poll/{2 * client.TIMEOUT}"
 
 
 def extra_pages(chance: random.Random) -> list[str]:
@@ -36,12 +37,15 @@ def extra_pages(chance: random.Random) -> list[str]:
     pages = ["/"] * chance.choice((0, 0, 5, 20))
     pages += ["/broken"] * chance.choice((0, 1, 2, 6))
     pages += chance.choice(([], [], [], ["/slow/1"] * 3, ["/slow/4"], ["/slow/15"]))
+    pages += ["/poll/25", "/stream/40", ABANDONED] * chance.choice((0, 5, 30))
     chance.shuffle(pages)
     return pages
 
 
 @pytest.mark.parametrize("site", [1], indirect=True)
-def test_uneven_load_slow_pages_a_broken_url_and_a_database_restart(site: Site, tmp_path: Path) -> None:
+def test_uneven_load_slow_pages_streams_long_polls_a_broken_url_and_a_database_restart(
+    site: Site, tmp_path: Path
+) -> None:
     chance = random.Random(1)
     lab = site.cluster.lab
     with deployed(site.cluster, catalog.DJANGO, tmp_path) as deployment:
@@ -62,5 +66,7 @@ def test_uneven_load_slow_pages_a_broken_url_and_a_database_restart(site: Site, 
         messages = map(json.loads, site.messages.read_text().splitlines()[earlier:])
         assert [one["message"] for one in messages if one["type"] != "success"] == []
         assert any(one.unavailable == "db" for one in exchanges)
-        failed = (one for one in exchanges if one.failed and one.request != "GET /broken")
+        failed = (
+            one for one in exchanges if one.failed and one.request not in ("GET /broken", f"GET {ABANDONED}")
+        )
         assert [str(one) for one in failed if one.unavailable != "db"] == []
