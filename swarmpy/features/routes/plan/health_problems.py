@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import replace
 
 from swarmpy.model.objects import Ejection, RouteFailure, Service, Task
 from swarmpy.model.specs import SECOND
@@ -37,20 +38,23 @@ def health_notes(_now: int, state: ClusterState, service: Service) -> Iterator[s
 def _problems(state: ClusterState, service: Service) -> Iterator[Problem]:
     health = state.route_health[service.id]
     for failure in health.failures:
-        is_limited = failure.cause == "limit"
-        is_overload = is_limited or failure.max_requests > 0
-        yield Problem(
-            kind="overload" if is_overload else "route",
+        problem = Problem(
+            kind="route",
             subject=failure.route,
             name=failure.route,
-            severity="warning" if is_limited else "critical",
-            label="Overloaded" if is_overload else "Requests are failing",
+            severity="critical",
+            label="Requests are failing",
             detail=failure.evidence,
             fix=_advice(state, service, failure),
             link=f"services/{service.id}",
             stack=stack_of(service),
             delay=0,
         )
+        if failure.cause == "limit":
+            problem = replace(problem, kind="overload", label="Overloaded", severity="warning")
+        elif failure.max_requests:
+            problem = replace(problem, kind="overload", label="Overloaded")
+        yield problem
     for ejection in health.ejections:
         if task := state.tasks.get(ejection.task):
             yield Problem(
