@@ -64,7 +64,9 @@ class Report:
     that cleanup runs. The program then exits.
     """
 
-    def __init__(self, command: str, *, write: bool, page: Path = PERFORMANCE) -> None:
+    def __init__(self, command: str, *, write: bool, page: Path = PERFORMANCE, section: str = "") -> None:
+        """`section` has the options that follow the command in the marker, if it writes several."""
+        self._marker = f"{command} {section}".strip()
         self._command, self._write, self._page = command, write, page
         self._split_page: list[str] = []
         self._charts: dict[Path, str] = {}
@@ -74,7 +76,7 @@ class Report:
     def __enter__(self) -> Self:
         if self._write:  # fail now rather than after an hour-long run
             charts.require()
-            _split_page(self._page, self._command)
+            _split_page(self._page, self._marker)
         interrupts.install_handlers()
         if isinstance(sys.stdout, io.TextIOWrapper):
             sys.stdout.reconfigure(line_buffering=True)  # show progress when redirected to a file
@@ -93,7 +95,7 @@ class Report:
             for path, drawn in self._charts.items():
                 path.parent.mkdir(exist_ok=True)
                 path.write_text(drawn)
-            write(self._page, self._command, text)
+            write(self._page, self._marker, text)
 
     def add(self, *lines: str) -> None:
         """Add a paragraph or table, unless `lines` is empty."""

@@ -18,6 +18,7 @@ from swarmpy.sim.faults.nemesis import REGISTRY
 from swarmpy.sim.mutants.base import planted
 from swarmpy.sim.mutants.cluster import ALL_BUGS
 from swarmpy.sim.runs import SCENARIOS, run_seed
+from swarmpy.sim.scenarios import repairs
 
 if TYPE_CHECKING:
     from swarmpy.sim.scenarios.outcome import Outcome
@@ -91,7 +92,8 @@ def main(argv: Sequence[str] | None = None) -> int:
 
 
 def _validate(options: argparse.Namespace, faults: Sequence[str] | None) -> str:
-    unknown = [name for name in faults or () if name not in REGISTRY]
+    known = repairs.FAULTS if options.world == "repairs" else REGISTRY
+    unknown = [name for name in faults or () if name not in known]
     if unknown:
         return f"unknown fault kind {unknown[0]!r}; see --list"
     if options.bug and options.bug not in ALL_BUGS:
@@ -158,6 +160,7 @@ def _print_catalog() -> None:
     write("fault kinds:")
     for fault in REGISTRY.values():
         write(f"  {fault.name:18} {fault.group:8} {fault.description}")
+    write(f"\nfault kinds of --world repairs:\n  {', '.join(repairs.FAULTS)}")
     write("\nplanted bugs:")
     for bug in ALL_BUGS.values():
         write(f"  {bug.name:22} {bug.scenario:10} {bug.description}")

@@ -30,6 +30,7 @@ SCENARIOS = (
     "dns",
     "slow-nodes",
     "paths",
+    "repairs",
 )
 
 
@@ -95,6 +96,13 @@ def run_seed(
                 faults=faults,
                 sink=sink,
             ).run()
+        elif scenario == "repairs":
+            from swarmpy.sim.scenarios.repairs import run_repairs
+
+            managers = managers or (1, 3)[seed % 2]
+            if workers is None:
+                workers = max(0, (3, 3, 3, 3, 4, 4)[seed % 6] - managers)
+            outcome = run_repairs(seed, managers=managers, workers=workers, faults=faults, sink=sink)
         elif scenario != "consensus":
             outcome = _deployment_scenario(scenario)(
                 seed,

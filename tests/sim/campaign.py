@@ -2,6 +2,7 @@
 
     python -m tests.sim.campaign --seeds 1000..20999 --write               all (about 8 hours on two cores)
     python -m tests.sim.campaign --seeds 1000..20999 --minutes 60 --write  as many as fit
+    python -m tests.sim.campaign --world repairs --minutes 60 --write      the same for another scenario
 
 Ctrl-C stops after the seeds in progress, which are still counted. The exit status is 1 if a seed failed, and
 the output includes the command to replay it.
@@ -23,8 +24,8 @@ from dataclasses import dataclass, field
 
 from tests.report import RELIABILITY, Report, add_write_option
 
-BATCH_SIZE = 50
-"""Number of seeds per child process."""
+BATCH_SIZES = {"cluster": 50, "repairs": 10}
+"""Number of seeds per child process, by scenario."""
 RESULT_LINE = re.compile(
     r"^seed (\d+): (ok|BROKEN) .*?([\d.]+) s virtual, \d+ steps, (\d+) acknowledged, faults: (.*)$",
     re.MULTILINE,
@@ -56,9 +57,10 @@ class Tally:
 class Campaign:
     """Runs batches of seeds in child processes, one per core."""
 
-    def __init__(self, first: int, last: int, minutes: float) -> None:
+    def __init__(self, first: int, last: int, minutes: float, world: str = "cluster") -> None:
+        self._world, self._batch_size = world, BATCH_SIZES[world]
         self.tally, self.reached = Tally(), first - 1
-        self._left = iter(range(first, last + 1, BATCH_SIZE))
+        self._left = iter(range(first, last + 1, self._batch_size))
         self._last, self._end = last, time.monotonic() + 60 * minutes
         self._lock, self._children = threading.Lock(), set[subprocess.Popen[str]]()
 
@@ -82,7 +84,7 @@ class Campaign:
 
     def _run_batches(self) -> None:
         for first, last in self._batches():
-            words = ["--world", "cluster", "--seeds", f"{first}..{last}"]
+            words = ["--world", self._world, "--seeds", f"{first}..{last}"]
             command = [sys.executable, "-m", "swarmpy.sim.main", *words]
             child = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
             with self._lock:
@@ -113,7 +115,7 @@ class Campaign:
                 first = next(self._left, None)
             if first is None:
                 return
-            yield first, min(first + BATCH_SIZE - 1, self._last)
+            yield first, min(first + self._batch_size - 1, self._last)
 
 
 def main() -> int:
@@ -127,11 +129,13 @@ def main() -> int:
         "--seeds", default="1000..20999", metavar="A..B", help="seeds A to B inclusive (default: %(default)s)"
     )
     parser.add_argument("--minutes", type=float, default=24 * 60.0, help="start no new batch after this time")
+    parser.add_argument("--world", choices=BATCH_SIZES, default="cluster", help="the scenario")
     add_write_option(parser)
     args = parser.parse_args()
     first, last = map(int, args.seeds.split(".."))
-    with Report("tests.sim.campaign", write=args.write, page=RELIABILITY) as report:
-        campaign = Campaign(first, last, args.minutes)
+    section = "" if args.world == "cluster" else f"--world {args.world}"
+    with Report("tests.sim.campaign", write=args.write, page=RELIABILITY, section=section) as report:
+        campaign = Campaign(first, last, args.minutes, args.world)
         campaign.run()
         tally = campaign.tally
         report.add(

@@ -43,7 +43,7 @@ def test_early_exit_counts_as_failure() -> None:
 @pytest.mark.timeout(60)
 @pytest.mark.full
 def test_interrupt_keeps_completed_results(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(campaigns, "BATCH_SIZE", 1)
+    monkeypatch.setitem(campaigns.BATCH_SIZES, "cluster", 1)
     campaign = Campaign(0, 99, minutes=10)
     count = campaign.count
 

@@ -25,7 +25,8 @@ SAMPLE = ("no-fsync", "stale-read", "no-drain", "updates-at-once")
 )
 @pytest.mark.slow
 def test_planted_bugs_are_caught(bug: Bug) -> None:
-    options = ["--world", bug.scenario, "--seeds", span(range(bug.max_seeds)), "--bug", bug.name, "--first"]
+    seeds = range(bug.first_seed, bug.first_seed + bug.max_seeds)
+    options = ["--world", bug.scenario, "--seeds", span(seeds), "--bug", bug.name, "--first"]
     if bug.faults is not None:
         options += ["--faults", ",".join(bug.faults)]
     output = simulate(*options, expect=BROKEN)

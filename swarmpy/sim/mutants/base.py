@@ -43,6 +43,8 @@ class Bug:
     """The faults that expose it fastest, or None for any."""
     features: tuple[str, ...] = ()
     """The features of the cluster scenario's workload that it runs with, whatever the seed."""
+    first_seed: int = 0
+    """Where the search begins, for a bug that few seeds expose."""
 
 
 BUGS: dict[str, Bug] = {}
@@ -56,11 +58,12 @@ def bug(
     max_seeds: int = 40,
     faults: tuple[str, ...] | None = None,
     features: tuple[str, ...] = (),
+    first_seed: int = 0,
 ) -> Callable[[Callable[[], list[Patch]]], None]:
     """Register the decorated function, which returns the bug's patches."""
 
     def register(patches: Callable[[], list[Patch]]) -> None:
-        BUGS[name] = Bug(name, description, scenario, patches, max_seeds, faults, features)
+        BUGS[name] = Bug(name, description, scenario, patches, max_seeds, faults, features, first_seed)
 
     return register
 

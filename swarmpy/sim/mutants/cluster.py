@@ -28,6 +28,7 @@ from swarmpy.sim.mutants import (
     features,
     membership,
     network,
+    repairs,
     replication,
     slow_nodes,
     updates,
@@ -154,5 +155,6 @@ BUG_MODULES = (
     updates.__name__,
     volumes.__name__,
     slow_nodes.__name__,
+    repairs.__name__,
 )
 """Modules imported to register their bugs."""

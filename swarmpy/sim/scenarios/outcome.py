@@ -21,4 +21,4 @@ class Outcome:
     acked: int = 0
     events: int = 0
     features: dict[str, int] = field(default_factory=dict)
-    """The number of operations that succeeded, by feature of the workload."""
+    """Counts for the result line, such as the operations that succeeded, by feature of the workload."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from bisect import bisect_left
 from collections import Counter
-from collections.abc import AsyncGenerator, Collection, Mapping
+from collections.abc import AsyncGenerator, Callable, Collection, Mapping
 from dataclasses import replace
 
 from swarmpy.features.routes.port.proxy import ProxyError
@@ -46,6 +46,8 @@ class SimProxy:
         """The IDs of the tasks that never answer."""
         self.unreachable: set[str] = set()
         """The addresses that answer no probe."""
+        self.ask: Callable[[str], int | None] | None = None
+        """If set, it gives the answer at a task's address: 0 if it hangs, and None without a connection."""
         self._in_progress: list[AccessEntry] = []
         self._streams: list[AccessEntry] = []
         self._log: list[AccessEntry] = []
@@ -132,9 +134,15 @@ class SimProxy:
     async def ask_task(self, probe: Probe) -> Answer:
         """See `Proxy.ask_task`."""
         task_id = self._task_at.get((probe.address, probe.port), "")
-        if task_id in self.hanging:
+        status = self._status(task_id)
+        if status == 0:
             await asyncio.Event().wait()
-        return Answer(self.statuses.get(task_id, 200))
+        return Answer(status) if status else Answer(error="connection refused")
+
+    def _status(self, task_id: str) -> int | None:
+        if self.ask is None:
+            return 0 if task_id in self.hanging else self.statuses.get(task_id, 200)
+        return self.ask(next((key[0] for key, one in self._task_at.items() if one == task_id), ""))
 
     def _count_task(self, pool: str, task_id: str, outcome: Outcomes) -> None:
         self._pool_totals[pool, task_id] = self._pool_totals.get((pool, task_id), Outcomes()) + outcome
@@ -196,6 +204,8 @@ class SimProxy:
         share = backend.share
         is_canary = share >= 0 and (preview or self._turn(backend, "share") * share % 100 < share)
         servers = backend.canary.servers if backend.canary and is_canary else backend.servers
+        if self.ask is not None:  # the real proxy tries the next task if it gets no connection
+            servers = tuple(one for one in servers if self.ask(one.address) is not None)
         turn = self._turn(backend, "canary" if is_canary else "stable")
         return servers[turn % len(servers)].task_id if servers else "", is_canary
 
@@ -220,7 +230,7 @@ class SimProxy:
             self._received[matched.name] += 1
         backend, task_id, is_canary = await self._hold(host, path, preview=preview)
         if task_id:
-            status = self.statuses.get(task_id, 200)
+            status = self._status(task_id) or 0
         elif backend:
             status = 503
         else:
@@ -234,7 +244,7 @@ class SimProxy:
         self._count_task(pool, task_id, Outcomes())
         self._in_progress.append(entry)
         try:
-            await (asyncio.Event().wait() if task_id in self.hanging else asyncio.sleep(seconds))
+            await (asyncio.Event().wait() if status == 0 else asyncio.sleep(seconds))
         except asyncio.CancelledError:  # the client gave up
             self._count_task(pool, task_id, Outcomes(1, unanswered=1))
             self._log.append(_ended(replace(entry, status=400, reason=CLIENT_LEFT)))
