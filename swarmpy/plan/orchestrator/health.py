@@ -37,6 +37,8 @@ MAX_START = 1800 * SECOND
 """The start allowance of a volume's only writer, and the limit of any other."""
 RESTART_WAIT = 120 * SECOND
 """How long a task must be unhealthy before it is stopped although nothing serves in its place."""
+WORKING_SITE_WAIT = 600 * SECOND
+"""The same for a service's last task, while the site in front of it still serves its visitors."""
 MAX_BACKOFF = 3600 * SECOND
 DEFAULT_INTERVAL = 30 * SECOND
 """Docker's. It is also assumed for a check that only the image defines."""
@@ -188,6 +190,8 @@ class Replicas:
         allowance = max(health.start_allowance, health.since - task.state_since)
         if is_only_writer(self._state, self._service, task):
             allowance = MAX_START
+        elif task.replaces and not health.start_allowance and self.are_most_failing:
+            allowance = max(allowance, RESTART_WAIT)  # after a power cut, everything starts slowly
         due = max(task.state_since, needs.recovered_at(self._state, self._service)) + allowance
         doubled = min(2 * max(allowance, SECOND), MAX_START)
         reason = f"it did not pass its health check within {allowance // SECOND} s of its start"
@@ -224,11 +228,22 @@ class Replicas:
         is_last = len(self._healthy) + len(self.unhealthy) == 1 and not overlaps
         for task in chosen:
             restarts = _record(task).restarts
-            wait = RESTART_WAIT if is_last else 0
+            wait = self._last_task_wait() if is_last else 0
             if restarts:
-                wait = min(RESTART_WAIT * 2 ** (restarts - 1), MAX_BACKOFF)
+                wait = max(wait, min(RESTART_WAIT * 2 ** (restarts - 1), MAX_BACKOFF))
             due = max(self._settled_at(task), task.health_changed_at + wait)
             yield Repair(task, due, _counted(task, "replace"), reason)
+
+    def _last_task_wait(self) -> int:
+        """Return how long a task is left running if nothing would serve in its place.
+
+        A site that still works shows that the task is not deadlocked. Its replacement might stay unhealthy.
+        """
+        routed = [self._service] if self._service.view.routes else []
+        routed += needs.routed_in_front(self._state, self._service)
+        records = filter(None, (self._state.route_health.get(one.id) for one in routed))
+        is_failing = any(record.failures for record in records)
+        return WORKING_SITE_WAIT if routed and not is_failing else RESTART_WAIT
 
     def _make_room(self, task: Task) -> Iterator[Repair]:
         """Stop an evicted task if its replacement finds no node beside it."""
@@ -236,7 +251,7 @@ class Replicas:
         if newest.status.state < TaskState.ASSIGNED and not self.failing_dependency:
             reason = "it fails its health check, and its replacement has no room beside it"
             stopped = replace(_record(task), action="stop")
-            yield Repair(task, newest.created_at + RESTART_WAIT, stopped, reason)
+            yield Repair(task, newest.created_at + self._last_task_wait(), stopped, reason)
 
     def _is_trying(self) -> bool:
         """Return whether a repair has begun and its new task is not healthy yet."""

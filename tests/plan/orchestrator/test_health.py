@@ -14,6 +14,7 @@ from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.labels import dependencies
 from swarmpy.model.labels.health import GRACE_LABEL
 from swarmpy.model.lifecycle import UNHEALTHY, TaskState
+from swarmpy.model.objects import RouteFailure, RouteHealth
 from swarmpy.plan.admission.tasks import apply_status
 from swarmpy.plan.dependencies import conditions
 from swarmpy.plan.diagnostics.explain import explain
@@ -127,6 +128,10 @@ class Site(PlanHarness):
 
     def deadlock(self, tasks):
         self.deadlocked |= {task.id for task in tasks}
+
+    def fail_route(self, key):
+        failure = RouteFailure(route="a.example", since=self.now, evidence="requests failed")
+        self.put(Put(RouteHealth(id=key, failures=(failure,))))
 
     def serving(self, key):
         return set(serving_tasks(self.state, self.tasks(key)))
@@ -273,6 +278,30 @@ def test_the_only_replica_is_not_stopped_for_a_short_outage():
     assert (site.ended, site.status(web).label) == ([], "Healthy")
 
 
+@pytest.mark.parametrize(("is_site_failing", "seconds"), [(True, 120), (False, 600)])
+def test_the_only_replica_behind_a_working_site_gets_longer(is_site_failing, seconds):
+    site = Site()
+    site.create_ingress()
+    api = site.deploy(checked("api"))
+    labels = {dependencies.ORDER_LABEL: "api", "io.swarmpy.routes": "a.example,port=80"}
+    web = site.deploy(spec("web", Labels=labels))
+    site.deadlock(site.running(api))
+    if is_site_failing:
+        site.fail_route(web)
+    site.run(seconds + 20, lambda: site.serving(api))
+    site.run(30)
+    assert site.is_cured(api, 1)
+
+
+def test_replicas_that_all_restart_slowly_are_not_stopped():
+    site = Site()
+    web = site.deploy(checked("web", 3))
+    site.start_time["web"] = 100
+    site.crash(web)
+    site.run(120)
+    assert (site.ended, len(site.serving(web))) == ([], 3)
+
+
 @pytest.mark.parametrize("order", ORDERS)
 @pytest.mark.parametrize("replicas", [1, 2, 3, 5, None])
 def test_deadlocked_replicas_are_cured(order, replicas):
@@ -291,6 +320,7 @@ def test_a_deadlock_is_cured_where_the_replacement_has_no_room_beside_it():
     site.create_ingress()
     web = site.deploy(json.dumps(text))
     site.deadlock(site.running(web))
+    site.fail_route(web)
     site.run(190)
     assert site.is_cured(web, 1)
 
