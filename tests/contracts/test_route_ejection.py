@@ -47,7 +47,7 @@ async def test_a_pool_whose_tasks_refuse_connections_is_vacant(site):
 async def test_a_failing_task_is_ejected_and_returns_without_a_reload(site, monkeypatch, fault, options):
     for name, seconds in (("INTERVAL", 0.1), ("IDLE_INTERVAL", 0.1), ("PROBE_TIMEOUT", 1)):
         monkeypatch.setattr(health, name, seconds)
-    monkeypatch.setattr(ejection, "MIN_EJECTION", 0)
+    monkeypatch.setattr(ejection, "MIN_BACKOFF", 0)
     monkeypatch.setattr(ejection, "PROBE_PAUSE", 0)
     monitor = health.HealthMonitor(lambda: None)
     wanted = config({A + options: "t1 t2 t3"})
