@@ -15,15 +15,7 @@ from swarmpy.model.network.paths import BrokenPath, PathVerdict
 from swarmpy.model.objects import Node
 from swarmpy.plan.nodes import status
 from swarmpy.plan.paths import sides
-from swarmpy.plan.paths.reach import (
-    Missing,
-    Overlay,
-    Replicas,
-    Reports,
-    is_unusable,
-    missing_services,
-    overlays,
-)
+from swarmpy.plan.paths.reach import Missing, Overlay, Replicas, Reports, missing_services, overlays
 from swarmpy.plan.types import Plan
 from swarmpy.state.changes import Put
 from swarmpy.state.cluster_state import ClusterState
@@ -134,18 +126,13 @@ def _worse_entry_nodes(state: ClusterState, ingress: Overlay, avoided: Replicas)
     """
     offered = {key for key in ingress.hosts if state.services[key].view.routes} or ingress.hosts.keys()
     entries = [one.id for one in state.nodes if status.is_reachable(one) and not status.is_draining(one)]
-    if not entries:
-        return set()
-
-    def failing(node_id: str) -> dict[str, bool]:
-        impaired = ingress.impaired(node_id, avoided)
-        return {key: is_unusable(reached) for key, reached in impaired if key in offered}
-
-    def rank(node_id: str) -> tuple[int, int]:
-        return sum(failing(node_id).values()), len(failing(node_id))
-
-    best = min(entries, key=rank)
-    worse = {node_id for node_id in ingress.cut if rank(node_id) > rank(best)}
-    if 2 * len(worse.intersection(entries)) <= len(entries):
-        return worse
-    return {node_id for node_id in worse if failing(node_id).keys() >= failing(best).keys()}
+    failing = {}
+    ranks = {}
+    for node_id in {*entries, *ingress.cut}:
+        impaired = [one for one in ingress.impaired(node_id, avoided) if one.service_id in offered]
+        failing[node_id] = {one.service_id for one in impaired}
+        ranks[node_id] = (sum(one.is_unusable for one in impaired), len(impaired))
+    best = min(entries, key=ranks.__getitem__, default="")
+    worse = {node_id for node_id in ingress.cut if best and ranks[node_id] > ranks[best]}
+    is_majority = 2 * len(worse.intersection(entries)) > len(entries)
+    return {node_id for node_id in worse if not is_majority or failing[node_id] >= failing[best]}

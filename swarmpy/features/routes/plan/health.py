@@ -24,6 +24,7 @@ from swarmpy.plan.problems.services import assess
 from swarmpy.plan.volumes.mounts import node_name
 from swarmpy.state.cluster_state import ClusterState
 
+KEPT_REPLACEMENTS = 100
 CULPRIT_SHARE = 0.9
 """The share of a route's failures from which one task or node is named."""
 
@@ -61,9 +62,11 @@ def plan(now: int, state: ClusterState, survey: Survey) -> Iterator[RecordRouteH
             continue
         stored = state.route_health.get(key) or RouteHealth(id=key)
         failing = (_route_failure(now, state, stored, address, survey) for address in addresses)
-        health = replace(stored, failures=tuple(filter(None, failing)), ejections=())
-        if addresses:
-            health = _with_ejections(now, state, service, replace(health, ejections=stored.ejections), survey)
+        ejections = _ejections(now, state, service, stored, survey) if addresses else ()
+        health = replace(stored, failures=tuple(filter(None, failing)), ejections=ejections)
+        if task := _task_to_replace(now, state, service, health, survey):
+            new = Replacement(task=task.id, slot=str(task.slot_key), spec_version=task.spec_version, at=now)
+            health = replace(health, replacements=(*health.replacements, new)[-KEPT_REPLACEMENTS:])
         if health != stored:
             yield RecordRouteHealth(health=health)
 
@@ -154,27 +157,28 @@ def _culprit(state: ClusterState, service_id: str, reports: Mapping[str, RouteRe
     return next(found, "")
 
 
-def _with_ejections(
-    now: int, state: ClusterState, service: Service, health: RouteHealth, survey: Survey
-) -> RouteHealth:
-    known = {one.task: one for one in health.ejections}
+def _ejections(
+    now: int, state: ClusterState, service: Service, stored: RouteHealth, survey: Survey
+) -> tuple[Ejection, ...]:
+    known = {one.task: one for one in stored.ejections}
     serving = sorted(filter(replacement.is_serving, state.tasks_of(service.id)), key=lambda task: task.id)
     found = [one for task in serving if (one := _ejection(now, task, known.get(task.id), survey))]
-    if not found:
-        return replace(health, ejections=())
-    health = replace(health, ejections=replacement.with_obstacles(state, service, found, health.replacements))
-    # A node that has not answered may have a request in progress on the task.
-    if _lacks_findings(state, survey) or not replacement.is_settled(now, state, service, health.replacements):
-        return health
+    return replacement.with_obstacles(state, service, found, stored.replacements) if found else ()
+
+
+def _task_to_replace(
+    now: int, state: ClusterState, service: Service, health: RouteHealth, survey: Survey
+) -> Task | None:
+    """Replace none while a node with findings is silent: it may have a request in progress on the task."""
     for ejection in health.ejections:
         task = state.tasks[ejection.task]
         own = _own_verdict(task, survey)
-        if own is None or ejection.kept_because or is_evicted(task):
+        if own is None or ejection.kept_because or is_evicted(task) or _lacks_findings(state, survey):
             continue
-        if replacement.is_due(now, service, task, ejection, own.failing_for * SECOND):
-            new = Replacement(task=task.id, slot=str(task.slot_key), spec_version=task.spec_version, at=now)
-            return replace(health, replacements=(*health.replacements, new)[-replacement.KEPT_REPLACEMENTS :])
-    return health
+        is_due = replacement.is_due(now, service, task, ejection, own.failing_for * SECOND)
+        if is_due and replacement.is_settled(now, state, service, health.replacements):
+            return task
+    return None
 
 
 def _own_verdict(task: Task, survey: Survey) -> EjectedTask | None:
@@ -186,7 +190,7 @@ def _ejection(now: int, task: Task, known: Ejection | None, survey: Survey) -> E
     if task.node_id in survey.missing:
         return known
     others = [one.ejected[task.id] for _, one in sorted(survey.reports.items()) if task.id in one.ejected]
-    if task.node_id in survey.reports:  # otherwise it is too old to have a verdict
+    if task.node_id in survey.reports:  # a node before 0.6.0 cannot probe its own tasks
         others = [one for one in others if one.cause == "requests"]
     verdict = _own_verdict(task, survey) or next(iter(others), None)
     if verdict is None:
@@ -197,6 +201,5 @@ def _ejection(now: int, task: Task, known: Ejection | None, survey: Survey) -> E
     if known is not None and known.cause == cause:
         return known
     since = known.since if known else now
-    return Ejection(
-        task=task.id, since=since, cause=cause, cause_since=now, evidence=printable(verdict.evidence)
-    )
+    evidence = printable(verdict.evidence)
+    return Ejection(task=task.id, since=since, cause=cause, cause_since=now, evidence=evidence)

@@ -19,7 +19,6 @@ from swarmpy.plan.volumes.affinity import exclusive_volumes
 from swarmpy.state.cluster_state import ClusterState
 
 MAX_PER_HOUR = 3
-KEPT_REPLACEMENTS = 100
 
 
 def is_serving(task: Task) -> bool:
@@ -63,9 +62,9 @@ def with_obstacles(
     found = []
     for ejection in ejections:
         task = state.tasks[ejection.task]
-        reason = _task_obstacle(state, service, task, ejection) or _policy_obstacle(
-            state, task, ejection, earlier
-        )
+        reason = _task_obstacle(state, service, task, ejection)
+        if not reason and not _may_restart(state, task, ejection, earlier):
+            reason = "its restart policy forbids that"
         found.append(replace(ejection, kept_because="" if is_evicted(task) else reason or shared))
     return tuple(found)
 
@@ -79,7 +78,7 @@ def _service_obstacle(state: ClusterState, service: Service) -> str:
 
 
 def _futility(state: ClusterState, ejections: Sequence[Ejection], earlier: Sequence[Replacement]) -> str:
-    """Time is counted up to the start of an ejection, so the answer stands for as long as that lasts."""
+    """Give up if the hour before an ejection began had a replacement in its slot, or too many in all."""
     for ejection in ejections:
         task = state.tasks[ejection.task]
         recent = [one for one in earlier if one.at > ejection.since - HOUR and one.task != task.id]
@@ -114,10 +113,8 @@ def _writes_alone(state: ClusterState, service: Service, task: Task, siblings: S
     return bool(mounts) and (has_own_source or all(one.node_id != task.node_id for one in siblings))
 
 
-def _policy_obstacle(
-    state: ClusterState, task: Task, ejection: Ejection, earlier: Sequence[Replacement]
-) -> str:
-    """Replacements and crashes both count as attempts."""
+def _may_restart(state: ClusterState, task: Task, ejection: Ejection, earlier: Sequence[Replacement]) -> bool:
+    """Return whether the restart policy allows another attempt. Replacements and crashes both count."""
     policy = task.view.restart_policy
     run = (str(task.slot_key), task.spec_version)
     crashed = filter(exited_on_its_own, state.tasks_of(task.service_id))
@@ -125,6 +122,4 @@ def _policy_obstacle(
     attempts += [one.state_since for one in crashed if (str(one.slot_key), one.spec_version) == run]
     if policy.window > 0:
         attempts = [at for at in attempts if at > ejection.since - policy.window]
-    if policy.condition == "none" or 0 < max_attempts(task) <= len(attempts):
-        return "its restart policy forbids that"
-    return ""
+    return policy.condition != "none" and not 0 < max_attempts(task) <= len(attempts)
