@@ -116,14 +116,13 @@ def probably_uses(service: Service, other: Service) -> bool:
 def needed(state: ClusterState, service: Service) -> list[Service]:
     """Return the services on its networks that `service` declares or probably uses. Nobody calls a job."""
     names = dependencies.required(service.view.labels)
-    networks = {one.target for one in service.view.task_template.networks}
-    return [
-        other
-        for other in state.services
-        if any(one.target in networks for one in other.view.task_template.networks)
-        and not other.view.is_job
-        and (other.name.lower() in names or probably_uses(service, other))
-    ]
+    neighbours: set[str] = set()
+    for network in service.view.task_template.networks:
+        neighbours.update(state.services_in(network.target) or ())
+        # A service with DNS round robin has no VIP there, only tasks.
+        neighbours.update(task.service_id for task in (state.task_map_in(network.target) or {}).values())
+    servers = (one for one in map(state.services.get, sorted(neighbours)) if one and not one.view.is_job)
+    return [one for one in servers if one.name.lower() in names or probably_uses(service, one)]
 
 
 # ------------------------------------------------------------ explanations of errors

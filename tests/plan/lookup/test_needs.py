@@ -57,7 +57,8 @@ def shop():
         ("blog", "d", {}, {}),
     ):
         placement = {"Placement": {"Constraints": [f"node.hostname=={node}"]}}
-        harness.create(spec(name, template=template | placement, Labels=labels))
+        endpoint = {"Mode": "dnsrr" if name == "db" else "vip"}
+        harness.create(spec(name, template=template | placement, Labels=labels, EndpointSpec=endpoint))
         harness.run_agents()
     return harness
 
