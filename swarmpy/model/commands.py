@@ -34,6 +34,7 @@ from swarmpy.model.objects import (
     Receiver,
     Release,
     RootRotation,
+    RouteBaseline,
     RouteCheckState,
     RouteHealth,
     Snapshot,
@@ -833,6 +834,8 @@ class JudgeRelease(Command, frozen=True, kw_only=True, tag="judge-release"):
     state: RouteCheckState
     reason: str = ""
     service: str = ""
+    baselines: tuple[RouteBaseline, ...] = ()
+    answered_after: int | None = None
 
 
 class AddReceiver(Command, frozen=True, kw_only=True, tag="add-receiver"):

@@ -31,6 +31,9 @@ from swarmpy.plan.orchestrator.progress import (
     has_exhausted_restarts,
 )
 from swarmpy.plan.orchestrator.slots import service_slots
+from swarmpy.plan.orchestrator.update import COMPLETED
+from swarmpy.plan.orchestrator.update_failures import UPDATING
+from swarmpy.plan.releases import history
 from swarmpy.plan.volume_lifecycle.image_volumes import deployment_warnings
 from swarmpy.plan.volumes import checkpoints, conversions
 from swarmpy.state.cluster_state import ClusterState
@@ -86,8 +89,11 @@ def _update_status(state: ClusterState, service: Service) -> render.Json | None:
     status: render.Json = {"state": service.update.state, "message": service.update.message}
     if service.update.by_user:
         status["by_user"] = True
+    release = history.judged_with(state, service) if service.update.state in (UPDATING, COMPLETED) else None
     if service.awaits_verdict and service.traffic_check:
         status["judging"] = service.traffic_check.reason
+    elif release and release.route_check and release.source == "api":  # a deployment waits for its release
+        status["judging"] = release.route_check.reason
     return status | {"error": _error(last) if last else "", "log_task": log_task(last)}
 
 

@@ -8,7 +8,7 @@ from collections import deque
 from collections.abc import AsyncIterator, Callable
 
 from swarmpy.features.stacks.plan.releases import progress
-from swarmpy.features.stacks.streams import keep_logs, sample_routes
+from swarmpy.features.stacks.streams import BASELINE_TIMEOUT, keep_logs, sample_routes
 from swarmpy.manager.leader_loop import LeaderContext
 from swarmpy.model.commands import AdvanceRelease
 from swarmpy.model.errors import ClusterError
@@ -67,7 +67,8 @@ class ReleaseDriver:
         judge = ReleaseJudge()
         while (release := leader.state.releases.get(key)) and release.awaits_verdict:
             queries = judge.queries(leader.now(), leader.state, release)
-            samples = await sample_routes(leader.open_stream, leader.state, queries, MAX_PROBE_TIMEOUT)
+            timeout = BASELINE_TIMEOUT if release.awaits_baselines else MAX_PROBE_TIMEOUT
+            samples = await sample_routes(leader.open_stream, leader.state, queries, timeout)
             if command := judge.look(leader.now(), leader.state, release, samples):
                 try:
                     await leader.submit(command)

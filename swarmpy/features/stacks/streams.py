@@ -6,6 +6,8 @@ import asyncio
 from collections.abc import Mapping
 from dataclasses import replace
 
+from msgspec import structs
+
 from swarmpy.features.images.port import BlobStore
 from swarmpy.features.stacks.plan.deploy import Stack, Step, Survey, hidden_files
 from swarmpy.features.stacks.plan.deploy.binds import paths_to_inspect
@@ -14,7 +16,7 @@ from swarmpy.features.stacks.plan.route_check import baseline
 from swarmpy.features.stacks.plan.route_check.sample import Query, Sample
 from swarmpy.model.errors import ClusterError, FailedPrecondition, Unavailable
 from swarmpy.model.lifecycle import NodeState, Role
-from swarmpy.model.objects import Node, Release
+from swarmpy.model.objects import Node, Release, RouteCheck
 from swarmpy.model.streams import failure_logs, route_health, traffic
 from swarmpy.model.streams.bind_sources import CREATE, INSPECT, Request, Source
 from swarmpy.plan import levels
@@ -127,7 +129,8 @@ async def with_route_check(
     changed = {step.service_name for step in steps.decode(release.steps)} - {""}
     queries = baseline.queries(state, release, changed)
     samples = await sample_routes(open_stream, state, queries, BASELINE_TIMEOUT)
-    return baseline.with_check(now, state, release, changed, samples)
+    found = baseline.from_samples(now, state, release, changed, samples)
+    return structs.replace(release, route_check=RouteCheck(baselines=found)) if found else release
 
 
 async def sample_routes(

@@ -69,11 +69,14 @@ class RouteCheck(StrictStruct, frozen=True, kw_only=True):
     """The comparison of a stack's routes before and after a release; see features/stacks/plan/route_check."""
 
     baselines: tuple[RouteBaseline, ...]
+    """Empty until the leader has taken them, if the release began with an ordinary request."""
     state: RouteCheckState = "judging"
     reason: str = ""
     """Why the release is suspected, or has failed."""
     tasks: tuple[str, ...] = ()
     """After a failure, the IDs of the tasks whose logs may explain it."""
+    answered_after: int | None = None
+    """Once it has passed, the longest time (ns) for which a route's probes failed while its new tasks ran."""
 
 
 class Release(Object, frozen=True, kw_only=True, tag="release"):
@@ -128,6 +131,11 @@ class Release(Object, frozen=True, kw_only=True, tag="release"):
     def awaits_verdict(self) -> bool:
         """Whether its stack's routes are being judged. Until that has ended, it does not succeed."""
         return self.route_check is not None and self.route_check.state == "judging"
+
+    @property
+    def awaits_baselines(self) -> bool:
+        """Whether its updates wait until the leader has seen how the stack's routes do without them."""
+        return self.route_check is not None and self.awaits_verdict and not self.route_check.baselines
 
     @property
     def route_failure(self) -> str:

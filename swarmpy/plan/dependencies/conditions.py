@@ -12,6 +12,7 @@ from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service
 from swarmpy.model.specs import ServiceSpec
 from swarmpy.plan.canary.status import needs_promotion
+from swarmpy.plan.lookup import needs
 from swarmpy.plan.orchestrator import progress
 from swarmpy.plan.orchestrator.failures import find_failing
 from swarmpy.plan.orchestrator.slots import is_dirty, service_slots
@@ -62,11 +63,19 @@ def unmet(state: ClusterState, service: Service) -> Iterator[tuple[str, str]]:
         other = state.service_named(name)
         if other is None or other.held or other.active_canary or _obstacle(service, other, condition):
             yield name, condition
-        else:
+        elif condition != STARTED or service.view.is_job or not _has_only_stopping_workers(state, other):
             count, total = _count(state, other, condition)
             settled = condition != HEALTHY or progress.compute_progress(state, other).converged
             if not (0 < total <= count and settled) or _is_about_to_stop(state, other):
                 yield name, condition
+
+
+def _has_only_stopping_workers(state: ClusterState, service: Service) -> bool:
+    """Return whether all its old tasks are workers that take no new work, but may need minutes to exit."""
+    live = [task for task in state.tasks_of(service.id) if task.desired <= TaskState.RUNNING]
+    if not live or service.view.routes:
+        return False
+    return all(needs.awaits_worker(state, task, needs.routed_in_front(state, service)) for task in live)
 
 
 def _is_about_to_stop(state: ClusterState, service: Service) -> bool:

@@ -66,9 +66,12 @@ def judge_services(now: int, state: ClusterState, release: Release) -> dict[str,
                 verdict = Verdict("succeeded", text, excused=True)
             verdicts[name] = verdict
     check = release.route_check
-    if check and release.awaits_verdict and all(one.state == "succeeded" for one in verdicts.values()):
+    is_done = all(one.state == "succeeded" for one in verdicts.values())
+    if check and release.awaits_verdict and (is_done or check.reason):
         text = "checking the stack's routes" + (f": {check.reason}" if check.reason else "")
-        verdicts |= {one.service: Verdict("running", text) for one in check.baselines[:1]}
+        for before in check.baselines[:1]:
+            if verdicts.get(before.service, Verdict("succeeded")).state == "succeeded":
+                verdicts[before.service] = Verdict("running", text)
     return verdicts
 
 
@@ -136,6 +139,8 @@ def _judge_tasks(
     text = f"{counts.current}/{counts.total} up to date"
     finished = progress.count_finished_slots(state, service)
     converged = counts.converged or (finished and counts.current + finished == counts.total)
+    if service.awaits_verdict and service.traffic_check and service.traffic_check.reason:
+        return Verdict("running", f"{text}, waiting for a verdict: {service.traffic_check.reason}")
     if not converged or phase == "updating" or (failing and failing.looping):
         return Verdict("running", text + (f", {failing.summary}" if failing else ""))
     started = (task.state_since for task in state.tasks_of(service.id) if task.desired == TaskState.RUNNING)

@@ -10,20 +10,20 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 
 from swarmpy.model.conditions import ENGINE_FIREWALL, printable
-from swarmpy.model.labels import NAMESPACE_LABEL, dependencies
+from swarmpy.model.labels import BUILT_LABEL, NAMESPACE_LABEL, dependencies
 from swarmpy.model.lifecycle import MESSAGE_ENFORCED, SELF_TERMINATED, TaskState
-from swarmpy.model.objects import Node, Service, Task
+from swarmpy.model.objects import Node, Release, Service, Task
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.nodes import sickness
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.state.cluster_state import ClusterState
 
-MAX_START = 300 * SECOND
-"""The longest time for which another service's new task excuses errors."""
-RECONNECT = 3 * SECOND
-"""How long it still excuses them once it runs, so that its clients can connect."""
+MAX_EXCUSE = 300 * SECOND
+"""The longest time for which a fault, or another service's new task, excuses errors."""
 RECOVERY = 60 * SECOND
-"""Replaces RECONNECT after the loss of a node, because a database then replays its log before it serves."""
+"""How long errors are still excused after a fault, because a database then replays its log."""
+ORDINARY_STOP = 15 * SECOND
+"""The time in which a task with the default grace period leaves the load balancers and stops."""
 
 # ------------------------------------------------------------ declarations
 
@@ -156,41 +156,96 @@ def _hosts(state: ClusterState, service: Service) -> list[Node]:
     return list(filter(None, (state.nodes.get(task.node_id) for task in (*live, *filter(None, replaced)))))
 
 
-def is_neighbour_starting(now: int, state: ClusterState, service: Service) -> bool:
-    """Return whether a service of the same stack, or one in its `--depends-on`, has a task that is starting.
+class FaultExcuse:
+    """Excuses one change's errors during an `explaining_fault` and RECOVERY, but for MAX_EXCUSE at most."""
 
-    Restarts after a crash do not count, or one service that keeps failing would excuse every update.
+    def __init__(self) -> None:
+        self._fault = ""
+        self._first_seen = self._last_seen = 0
+
+    def check(self, now: int, state: ClusterState, service: Service) -> str:
+        """Return the start of a sentence that excuses the errors that the service has now, or ""."""
+        if fault := explaining_fault(state, service):
+            self._fault = fault
+            self._first_seen = self._first_seen or now
+            self._last_seen = now
+        if now >= min(self._first_seen + MAX_EXCUSE, self._last_seen + RECOVERY):
+            return ""
+        return f"{fault}, which may be why " if fault else f"a fault has just ended ({self._fault}), and "
+
+
+def neighbours_started_at(
+    now: int, state: ClusterState, service: Service, release: Release | None = None
+) -> int:
+    """Return when the other services of its stack, and those in its `--depends-on`, last had a task starting.
+
+    A job starts until it has completed. With a `release`, only tasks since then count, and the services that
+    it changes may take longer than MAX_EXCUSE.
     """
+    since = release.created_at if release else 0
+    started_at = 0
+    for other in _neighbours(state, service):
+        has_limit = release is None or other.name not in release.changed
+        for task in state.tasks_of(other.id):
+            if task.created_at < since or (has_limit and now >= task.created_at + MAX_EXCUSE):
+                continue
+            is_overdue = now >= task.created_at + ORDINARY_STOP and awaits_worker(state, task, [service])
+            if _is_planned_start(state, task) and not is_overdue:
+                started_at = max(started_at, _started_at(now, state, task))
+    return started_at
+
+
+def _neighbours(state: ClusterState, service: Service) -> Iterator[Service]:
     stack = service.requested.view.labels.get(NAMESPACE_LABEL)
     conditions = dependencies.from_labels(service.view.labels)
     if not stack and not conditions:
-        return False
+        return
     for other in state.services:
         is_in_stack = stack and other.requested.view.labels.get(NAMESPACE_LABEL) == stack
-        if other.id == service.id or other.runs is not None:
-            continue
-        if not is_in_stack and other.name.lower() not in conditions:
-            continue
-        if any(_is_starting(now, state, other, task) for task in state.tasks_of(other.id)):
-            return True
-    return False
+        if (
+            other.id != service.id
+            and other.runs is None
+            and (is_in_stack or other.name.lower() in conditions)
+        ):
+            yield other
 
 
-def is_restart(state: ClusterState, task: Task) -> bool:
-    """Return whether the task replaces one of the same version that has ended by itself."""
-    if task.not_before:
-        return True
+def _is_planned_start(state: ClusterState, task: Task) -> bool:
+    """Return False for a restart after a crash, or a service that keeps failing would excuse every update."""
+    if task.desired > TaskState.RUNNING or task.one_off or task.not_before:
+        return False
     replaced = state.tasks.get(task.replaces)
     if replaced is None or replaced.spec_version != task.spec_version:
-        return False
-    return replaced.status.state in SELF_TERMINATED and replaced.status.message != MESSAGE_ENFORCED
+        return True
+    return replaced.status.state not in SELF_TERMINATED or replaced.status.message == MESSAGE_ENFORCED
 
 
-def _is_starting(now: int, state: ClusterState, service: Service, task: Task) -> bool:
-    if task.desired > TaskState.RUNNING or now >= task.created_at + MAX_START or is_restart(state, task):
-        return False
-    ready = TaskState.COMPLETE if service.view.is_job else TaskState.RUNNING
+def _started_at(now: int, state: ClusterState, task: Task) -> int:
+    if task.status.state < (TaskState.COMPLETE if task.job else TaskState.RUNNING):
+        return now
     replaced = state.tasks.get(task.replaces)
-    is_failover = replaced and replaced.node_id and not is_reachable(state.nodes.get(replaced.node_id))
-    wait = RECOVERY if is_failover else RECONNECT
-    return task.status.state < ready or now < task.state_since + wait
+    if replaced and replaced.node_id and not is_reachable(state.nodes.get(replaced.node_id)):
+        return min(now, task.state_since + RECOVERY)
+    return task.state_since
+
+
+def awaits_worker(state: ClusterState, task: Task, clients: Iterable[Service]) -> bool:
+    """Return whether the task waits for an old one that has a long grace period, and that no client misses.
+
+    That is typically a queue's worker, which finishes its work. The `clients` may miss a task that they
+    declare, unless it never listened, and one that looks like a database.
+    """
+    if task.desired is not TaskState.READY or task.only_pulls:
+        return False
+    service = state.services[task.service_id]
+    if BUILT_LABEL not in service.view.labels and service.view.private_mounts(service.shared_names):
+        return False
+    dependents = closure(service, lambda one: state.services_requiring(one.name))
+    is_declared = any(client in dependents for client in clients)
+    return any(
+        old.status.state is TaskState.RUNNING
+        and old.view.container.grace_seconds * SECOND > ORDINARY_STOP
+        and (old.status.listeners == 0 or not is_declared)
+        for old in state.tasks_of(service.id)
+        if old.slot_key == task.slot_key and old.desired > TaskState.RUNNING
+    )

@@ -22,6 +22,7 @@ from swarmpy.plan.orchestrator.standby import standby_until
 from swarmpy.plan.orchestrator.update_failures import ROLLBACK_STARTED, UPDATING
 from swarmpy.plan.orchestrator.update_index import PLACEMENT_TIMEOUT, UpdateIndex, UpdateProgress
 from swarmpy.plan.orchestrator.update_pull import PullTasks
+from swarmpy.plan.releases import history
 from swarmpy.plan.scheduler.volumes import needs_stop_first
 from swarmpy.plan.types import EMPTY_PLAN, Plan, earliest
 from swarmpy.plan.volumes import checkpoints
@@ -32,6 +33,8 @@ COMPLETED, ROLLBACK_COMPLETED = "completed", "rollback_completed"
 PAUSED_STATES = frozenset({update_failures.PAUSED, update_failures.ROLLBACK_PAUSED})
 MESSAGE_UPDATING = "update in progress"
 MESSAGE_COMPLETED = {UPDATING: "update completed", ROLLBACK_STARTED: "rollback completed"}
+BASELINE_WAIT = 20 * SECOND
+"""The longest time for which an update waits until its stack's routes have been probed without it."""
 
 
 def reconcile_update(
@@ -76,6 +79,10 @@ def reconcile_update(
     busy += len(drainer.busy_moves(now, state, service, slot_index) - index.in_flight)
     capacity = len(progress.dirty) if config.parallelism == 0 else max(0, config.parallelism - busy)
     batch, index.has_postponed = _next_slots(state, service, slot_index, progress.dirty, capacity)
+    release = history.judged_with(state, service) if batch else None
+    if release and release.awaits_baselines and now < release.applied_at + BASELINE_WAIT:
+        batch, index.has_postponed = [], True
+        wake_times.append(release.applied_at + BASELINE_WAIT)
     if len(batch) > (max_batch := max(1, (limit - len(changes)) // 2)):  # at most two changes per slot
         batch = batch[:max_batch]
         wake_times.append(now)

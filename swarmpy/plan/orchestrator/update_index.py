@@ -73,7 +73,7 @@ class UpdateIndex:
     failed: dict[SlotKey, Task] = field(default_factory=dict)
     """Slots whose deciding task exited by itself, with that task."""
     has_postponed: bool = False
-    """Whether the last plan passed over a dirty slot because its node starts nothing."""
+    """Whether the last plan passed over a dirty slot because its node starts nothing, or for baselines."""
 
     def refresh(
         self, state: ClusterState, service: Service, slots: Iterable[tuple[SlotKey, Slot | None]]

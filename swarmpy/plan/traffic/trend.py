@@ -77,7 +77,7 @@ class Trend:
         """The figures that show it to be clearly worse, or ""."""
         self.suspicion = ""
         """The figures that call for more requests before it passes, or ""."""
-        self._all = _Tally()
+        self._all = self._proof = _Tally()
         self._since_grace = _Tally()
         self._rose_at: int | None = None
         self._failed_at = 0
@@ -87,28 +87,29 @@ class Trend:
     ) -> None:
         """Judge again after a sample. `settled` is its part from the tasks that have run for GRACE.
 
-        While errors are `excused` by something else, a rise is only suspected.
+        A rise that is `excused` by something else is only suspected. Later requests must prove it alone.
         """
+        self.worse = self.suspicion = ""
         self._all.add(now, sample.total)
-        extra = max(0, sample.waiting - before.waiting)
-        if sample.total.failures or extra:
+        hanging = max(0, sample.waiting - before.waiting)
+        if sample.total.failures or hanging:
             self._failed_at = now
-        rise = _rise(self._all, before, extra) if now - self._failed_at < QUIET else ""
-        if rise and (self._rose_at is None or excused):
+        rise = _rise(self._all, before, hanging)
+        if not rise or now >= self._failed_at + QUIET:
+            return
+        if self._rose_at is None or excused:
             self._rose_at = now
             self._since_grace = _Tally()
-        self.worse = self.suspicion = ""
-        if not rise or self._rose_at is None:
-            return
+        if excused:
+            self._proof = self._since_grace
         if now > self._rose_at + GRACE:
             self._since_grace.add(now, settled)
-        goes_on = any(
-            one.failures + extra > before.tolerated * one.requests for one in self._since_grace.windows
-        )
+        later = self._since_grace.windows
+        goes_on = any(one.failures + hanging > before.tolerated * one.requests for one in later)
         if goes_on or now < self._rose_at + GRACE + CONFIRMATION:
             self.suspicion = rise
-        if any(_failures(one).is_likely_above(before.tolerated, ALPHA) for one in self._since_grace.windows):
-            certain = (one for one in self._all.windows if _is_certain(_failures(one), before.failures))
+        if any(_failures(one).is_likely_above(before.tolerated, ALPHA) for one in later):
+            certain = (one for one in self._proof.windows if _is_certain(_failures(one), before.failures))
             self.worse = next((_describe(one, before) for one in certain), "")
 
 

@@ -13,11 +13,11 @@ from msgspec.structs import replace
 
 from swarmpy.model.commands import JudgeUpdate
 from swarmpy.model.lifecycle import TaskState
-from swarmpy.model.objects import Release, Service, Task, TrafficCheck
+from swarmpy.model.objects import Service, Task, TrafficCheck
 from swarmpy.model.specs import SECOND, service_view
 from swarmpy.model.streams.traffic import Outcomes, TaskTraffic
 from swarmpy.plan import levels
-from swarmpy.plan.lookup.needs import MAX_START, is_neighbour_starting
+from swarmpy.plan.lookup import needs
 from swarmpy.plan.orchestrator.restart_policy import exited_on_its_own
 from swarmpy.plan.orchestrator.slots import service_slots
 from swarmpy.plan.orchestrator.update import COMPLETED, monitor_period
@@ -34,6 +34,8 @@ MAX_EXTENSION = 90 * SECOND
 """How long a suspicion may keep an update from completing."""
 NODE_WAIT = 10 * SECOND
 """How long a new leader waits for all nodes' counters before it passes an update."""
+RECONNECT = 3 * SECOND
+"""How long errors are still excused once another service's new task runs."""
 
 
 def due(now: int, state: ClusterState) -> Iterator[tuple[Service, TrafficCheck]]:
@@ -49,29 +51,18 @@ def _current_check(now: int, state: ClusterState, service: Service) -> TrafficCh
     check = service.traffic_check
     if update is not None and update.state not in (UPDATING, COMPLETED):
         return None
-    # Scaling clears the update's status.
-    if (
-        check
-        and check.spec_version == service.spec_version
-        and (not update or update.started_at == check.started_at)
-    ):
+    is_current = check and (not update or update.started_at == check.started_at)  # scaling clears `update`
+    if check and is_current and check.spec_version == service.spec_version:
         is_open = check.state == "judging" or (check.state == "passed" and now < check.since + AFTERWARDS)
         return check if is_open else None
     if update is None or (update.completed_at and now >= update.completed_at + AFTERWARDS):
         return None
-    release = _release_of(state, service)
+    releases = reversed(history.releases_of(state, history.stack_of(service)))
+    release = next((one for one in releases if service.name in one.changed), None)
     if (release and release.source == "rollback") or not service_view(service.previous_spec or "{}").routes:
         return None
-    return TrafficCheck(
-        spec_version=service.spec_version,
-        started_at=update.started_at,
-        release=release.number if release else 0,
-    )
-
-
-def _release_of(state: ClusterState, service: Service) -> Release | None:
-    releases = reversed(history.releases_of(state, history.stack_of(service)))
-    return next((release for release in releases if service.name in release.changed), None)
+    number = release.number if release else 0
+    return TrafficCheck(spec_version=service.spec_version, started_at=update.started_at, release=number)
 
 
 def is_updating(service: Service) -> bool:
@@ -86,12 +77,13 @@ class UpdateJudge:
         self.ends_at: int | None = None
         """When the update would complete if it were not judged; None while slots remain."""
         self._began_at = self._excused_at = now
-        self._before = trend.Baseline(Proportion(check.failures, check.requests), check.waiting)
-        self._is_final = check is service.traffic_check
-        """Whether the baseline is no longer revised."""
-        self._first_old: Outcomes | None = None
-        self._totals: dict[str, Outcomes] = {}
+        self._baseline = trend.Baseline(Proportion(check.failures, check.requests), check.waiting)
+        self._is_baseline_final = check is service.traffic_check
+        self._old_total_at_start: Outcomes | None = None
+        self._new_totals: dict[str, Outcomes] = {}
         self._trend = trend.Trend()
+        self._faults = needs.FaultExcuse()
+        self._excuse = self._reported_excuse = ""
 
     def look(
         self,
@@ -105,59 +97,61 @@ class UpdateJudge:
     ) -> JudgeUpdate | None:
         """Take in the tasks' totals, which are `complete` if all nodes answered. Return what to submit."""
         complete = complete or now >= self._began_at + NODE_WAIT
-        excused = is_neighbour_starting(now, state, service)
+        self._excuse = self._faults.check(now, state, service) if self._trend.suspicion else ""
+        excused = bool(self._excuse) or now < needs.neighbours_started_at(now, state, service) + RECONNECT
         if excused:
             self._excused_at = now
         previous = _previous_tasks(state, service, check.started_at)
-        if not self._is_final:
+        if not self._is_baseline_final:
             self._revise_baseline(service, previous, check.started_at, tasks)
-            self._is_final = complete and (excused or not is_updating(service))
-        old_waiting = _sum(previous, tasks).waiting
-        self._before = self._before._replace(waiting=max(self._before.waiting, old_waiting))
+            # Otherwise what disturbs the old tasks too would raise it, and let a bad version pass.
+            is_disturbed = excused or bool(needs.explaining_fault(state, service))
+            self._is_baseline_final = complete and (is_disturbed or not is_updating(service))
         new = [task for task in state.tasks_of(service.id) if _is_new(service, task) and task.id in tasks]
-        self._add_sample(now, new, tasks, old_waiting, excused=excused)
-        failures = self._before.failures
-        check = replace(check, requests=failures.total, failures=failures.hits, waiting=self._before.waiting)
+        self._add_sample(now, new, tasks, _sum(previous, tasks).waiting, excused=excused)
+        before = self._baseline
+        check = replace(
+            check, requests=before.failures.total, failures=before.failures.hits, waiting=before.waiting
+        )
         if is_updating(service):
             return self._while_updating(now, state, service, check, complete=complete)
         if self._trend.worse:
-            return _verdict(service, replace(check, state="worsened", reason=self._trend.worse))
+            return _record(service, replace(check, state="worsened", reason=self._trend.worse))
         if check.state == "judging" and self._has_requests():
-            return _verdict(service, replace(check, state="passed", reason=""))
+            return _record(service, replace(check, state="passed", reason=""))
         return None
 
     def _revise_baseline(
         self, service: Service, previous: list[Task], started_at: int, tasks: Mapping[str, TaskTraffic]
     ) -> None:
-        serving = _last_serving(service, previous, started_at)
-        if not serving:
-            if self._first_old is None:  # otherwise the update has replaced them, and no history is kept
-                self._before = trend.Baseline(trend.ALREADY_DOWN)
-            return
-        current = _sum(serving, tasks)
-        if self._first_old is None:
-            self._first_old = current.total
-        meanwhile = current.total.since(self._first_old)
-        failures = trend.usual_failures(_sum(previous, tasks).recent, current.latest, meanwhile)
-        self._before = self._before._replace(failures=failures)
+        """Take the error rate of the old tasks, including what they have served since the update began."""
+        if serving := _last_serving(service, previous, started_at):
+            old = _sum(serving, tasks)
+            self._old_total_at_start = self._old_total_at_start or old.total
+            meanwhile = old.total.since(self._old_total_at_start)
+            failures = trend.usual_failures(_sum(previous, tasks).recent, old.latest, meanwhile)
+            self._baseline = self._baseline._replace(failures=failures)
+        elif self._old_total_at_start is None:  # otherwise they have been replaced, and no history is kept
+            self._baseline = trend.Baseline(trend.ALREADY_DOWN)
 
     def _add_sample(
         self, now: int, new: list[Task], tasks: Mapping[str, TaskTraffic], old_waiting: int, *, excused: bool
     ) -> None:
+        self._baseline = self._baseline._replace(waiting=max(self._baseline.waiting, old_waiting))
         # Long polls that are still on the old tasks explain no waiting request of the new ones.
         sample = TaskTraffic(waiting=old_waiting)
         settled = Outcomes()
         for task in new:
-            added = tasks[task.id].total.since(self._totals.get(task.id, Outcomes()))
+            added = tasks[task.id].total.since(self._new_totals.get(task.id, Outcomes()))
             sample += TaskTraffic(added, tasks[task.id].waiting)
             if now - task.state_since > trend.GRACE:
                 settled += added
-        self._totals = {task.id: tasks[task.id].total for task in new}
-        self._trend.add(now, self._before, sample, settled, excused=excused)
+        self._new_totals = {task.id: tasks[task.id].total for task in new}
+        self._trend.add(now, self._baseline, sample, settled, excused=excused)
 
     def _has_requests(self) -> bool:
-        seen = any(total.requests for total in self._totals.values()) or self._trend.suspicion
-        return bool(seen or self._before.failures.total)
+        has_new = any(total.requests for total in self._new_totals.values())
+        return bool(has_new or self._trend.suspicion or self._baseline.failures.total)
 
     def _while_updating(
         self, now: int, state: ClusterState, service: Service, check: TrafficCheck, *, complete: bool
@@ -165,37 +159,36 @@ class UpdateJudge:
         config = service.view.update
         index = build_update_index(state, service, service_slots(state, service))
         progress = index.progress_at(now, config.delay)
-        self.ends_at = None
-        if not (progress.dirty or progress.in_flight):
-            self.ends_at = progress.last_done_at + monitor_period(config)
-        if worse := self._trend.worse:
-            failed = sum(
-                one.failures > self._before.tolerated * one.requests for one in self._totals.values()
-            )
-            if config.failure_action == "continue":
-                return _verdict(service, replace(check, state="worsened", reason=worse))
-            if max(1, failed) > config.max_failure_ratio * index.count_affected():
-                return JudgeUpdate(service=service.id, check=replace(check, reason=worse), failed=True)
+        has_slots_left = progress.dirty or progress.in_flight
+        self.ends_at = None if has_slots_left else progress.last_done_at + monitor_period(config)
+        worse = self._trend.worse
+        if worse and config.failure_action == "continue":
+            return _record(service, replace(check, state="worsened", reason=worse))
+        tolerated = self._baseline.tolerated
+        failed_tasks = sum(one.failures > tolerated * one.requests for one in self._new_totals.values())
+        if worse and max(1, failed_tasks) > config.max_failure_ratio * index.count_affected():
+            return JudgeUpdate(service=service.id, check=replace(check, reason=worse), failed=True)
         if check.state != "judging" or not (service.awaits_verdict or self._has_requests()):
             return None
-        suspicion = "" if worse or config.failure_action == "continue" else self._trend.suspicion
+        suspicion = ""
+        if self._trend.suspicion and not worse and config.failure_action != "continue":
+            suspicion = self._excuse + self._trend.suspicion
         if complete and self._is_over(now, is_suspected=bool(suspicion)):
-            return _verdict(service, replace(check, state="passed", reason=""))
-        is_news = bool(suspicion) != bool(check.reason) or _has_risen(service.traffic_check, check)
-        return (
-            _verdict(service, replace(check, reason=suspicion))
-            if is_news or not service.awaits_verdict
-            else None
-        )
+            return _record(service, replace(check, state="passed", reason=""))
+        is_news = (bool(suspicion), self._excuse) != (bool(check.reason), self._reported_excuse)
+        self._reported_excuse = self._excuse
+        if is_news or not service.awaits_verdict or _has_risen(service.traffic_check, check):
+            return _record(service, replace(check, reason=suspicion))
+        return None
 
     def _is_over(self, now: int, *, is_suspected: bool) -> bool:
-        if self.ends_at is None:
-            return False
-        excused_for = min(max(0, self._excused_at - self.ends_at), MAX_START)
-        return now >= self.ends_at + (excused_for + MAX_EXTENSION if is_suspected else 0)
+        if self.ends_at is None or not is_suspected:
+            return self.ends_at is not None and now >= self.ends_at
+        excused_for = min(max(0, self._excused_at - self.ends_at), needs.MAX_EXCUSE + MAX_EXTENSION)
+        return now >= self.ends_at + excused_for + MAX_EXTENSION
 
 
-def _verdict(service: Service, check: TrafficCheck) -> JudgeUpdate:
+def _record(service: Service, check: TrafficCheck) -> JudgeUpdate:
     return JudgeUpdate(service=service.id, check=check)
 
 

@@ -100,7 +100,7 @@ def test_the_wait_outlasts_the_monitor_period_while_requests_are_judged(
     watch = ServiceProgress("a", ProgressWriter(stream, plain=True), lambda: next(clock))
     client = Client(daemon.host)
     assert not any(watch.poll(client) for _ in range(20))
-    assert stream.getvalue().endswith("to rule out chance: 3 of 9 requests failed\n")
+    assert stream.getvalue().endswith("waiting for a verdict: 3 of 9 requests failed\n")
 
 
 def test_update_completed_between_polls_is_still_verified(daemon: FakeDaemon) -> None:

@@ -1,162 +1,14 @@
 """A release is judged by its stack's routes, whichever service it changes."""
 
-import random
-
 import pytest
-from msgspec.structs import replace
 
-from swarmpy.features.stacks.plan import deploy as stack
-from swarmpy.features.stacks.plan.releases import steps
-from swarmpy.features.stacks.plan.route_check import baseline
 from swarmpy.features.stacks.plan.route_check.judge import ReleaseJudge
-from swarmpy.features.stacks.plan.route_check.sample import Sample
 from swarmpy.model import commands as c
-from swarmpy.model.labels import BUILT_LABEL, ROUTES_LABEL, dependencies
-from swarmpy.model.lifecycle import TaskState
-from swarmpy.model.objects import Release
-from swarmpy.model.specs import service_view
-from swarmpy.model.streams.traffic import Outcomes, TaskTraffic
+from swarmpy.model.labels import BUILT_LABEL
 from swarmpy.plan.agent.tasks import readiness
-from swarmpy.plan.releases import history
-from swarmpy.plan.volumes import survey
 from swarmpy.state import serialization
-from tests.features.stacks.harness import StackHarness, node, service
-from tests.plan.harness import SECOND
-from tests.plan.leader import admit
-
-ROUTE = "shop.test,port=80,tls=off"
-
-
-def member(name, tag, labels=None, volume="", *, read_only=False, **fields):
-    mounts = (
-        [{"Type": "volume", "Source": volume, "Target": "/data", "ReadOnly": read_only}] if volume else []
-    )
-    image = "postgres" if name == "db" else name
-    return service(name, container={"Image": f"{image}:{tag}"}, labels=labels, mounts=mounts, **fields)
-
-
-def front(tag=1, route=ROUTE, after="app", **fields):
-    return member("front", tag, {ROUTES_LABEL: route, dependencies.ORDER_LABEL: after}, **fields)
-
-
-def app(tag, labels=None, **fields):
-    return member("app", tag, {dependencies.LABEL: "db", BUILT_LABEL: "id"} | (labels or {}), **fields)
-
-
-def db(tag, **fields):
-    return member("db", tag, volume="data", **fields)
-
-
-def action(name):
-    return {"UpdateConfig": {"FailureAction": name, "Parallelism": 1}}
-
-
-class Site(StackHarness):
-    """`front` answers according to the tags of the running images:
-
-    STATUS or STATUSxSECONDS: that status, for ever or at first. `writes`: half of the visitors get an error.
-    `crash`: the task exits.
-    """
-
-    def __init__(self, *services, rate=0, broken=0.0, nodes=()):
-        super().__init__(*nodes)
-        self.rate = rate
-        self.broken = broken
-        self.is_observable = True
-        self._random = random.Random(1)
-        self._seconds = []
-        """The requests of each second."""
-        self._specs = {}
-        self.release(front(), app(1), db(1), *services)
-
-    def submit(self, command):
-        self.put(*admit(self.now, self.state, command, {})[0])
-        self.plan()
-
-    def _status(self):
-        for name in ("app", "db"):
-            if not self.tags(name):
-                return 502
-        for task in (one for one in self.state.tasks if one.status.state is TaskState.RUNNING or one.job):
-            status, _, seconds = task.view.container.image.partition(":")[2].partition("x")
-            if len(status) == 3 and (not seconds or self.now < task.state_since + int(seconds) * SECOND):
-                return int(status)
-        return 200
-
-    def tags(self, name):
-        tasks = self.running(self.state.service_named(name).id)
-        return {task.view.container.image.partition(":")[2] for task in tasks}
-
-    def _samples(self, queries):
-        if not self.is_observable:
-            return {name: Sample() for name in queries}
-        total, recent, latest = (sum(self._seconds[start:], Outcomes()) for start in (0, -300, -20))
-        traffic = TaskTraffic(total, recent=recent, latest=latest)
-        return {
-            name: Sample(dict.fromkeys(query.routes, self._status()), {("m1", query.counted[0]): traffic})
-            for name, query in queries.items()
-        }
-
-    def _visit(self):
-        share = 0.5 if "writes" in self.tags("app") else self.broken
-        if self._status() != 200 and self.latest.number > 1:
-            share = 1
-        self._seconds.append(
-            Outcomes(self.rate, sum(self._random.random() < share for _ in range(self.rate)))
-        )
-
-    def tick(self, seconds=1):
-        for _ in range(seconds):
-            if request := survey.next_survey(self.state):
-                self.submit(replace(request, volumes={one.id: () for one in self.state.nodes}))
-            self.run_agents()
-            for task in (one for one in self.state.tasks if one.status.state is TaskState.RUNNING):
-                if task.view.container.image.endswith("crash"):
-                    self.report(task, TaskState.FAILED, "task: non-zero exit (1)")
-                elif task.job and self.now >= task.state_since + 20 * SECOND:
-                    self.report(task, TaskState.COMPLETE)
-            self._visit()
-            if self.latest.awaits_verdict:
-                samples = self._samples(self.judge.queries(self.now, self.state, self.latest))
-                if command := self.judge.look(self.now, self.state, self.latest, samples):
-                    self.submit(command)
-            self.submit(c.AdvanceRelease(id=self.latest.id))
-            self.advance(1)
-
-    def start(self, *services, atomic=False):
-        self._specs |= {service_view(text).name: (text, auth) for text, auth in services}
-        planned = steps.from_plan(self.steps(stack.Stack("s", services=tuple(self._specs.values()))))
-        changed = {step.service_name for step in planned}
-        release = Release(id=f"r{self.state.version}", stack="s", atomic=atomic, steps=steps.encode(planned))
-        samples = self._samples(baseline.queries(self.state, release, changed))
-        self.submit(
-            c.StartRelease(release=baseline.with_check(self.now, self.state, release, changed, samples))
-        )
-        self.judge = ReleaseJudge()
-
-    def finish(self):
-        key = self.latest.id
-        for _ in range(700):
-            self.tick()
-            if self.latest.state != "running" and not history.judged(self.state):
-                self.tick(7)
-                return self.state.releases[key]
-        raise AssertionError("the release does not end")
-
-    def release(self, *services, atomic=False):
-        self.start(*services, atomic=atomic)
-        return self.finish()
-
-    def update_of(self, name):
-        return self.state.service_named(name).update
-
-    @property
-    def latest(self):
-        return history.latest(self.state, "s")
-
-
-def duration(release):
-    return (release.ended_at - release.created_at) // SECOND
+from tests.features.stacks.harness import node
+from tests.features.stacks.site_harness import ROUTE, Site, action, app, db, duration, front, member
 
 
 @pytest.mark.parametrize("atomic", [False, True])
@@ -197,6 +49,14 @@ def test_a_broken_url_on_a_busy_site_fails_no_good_release(broken):
 )
 def test_a_slow_start_gets_time_although_requests_fail(changed):
     assert Site(rate=10).release(changed).state == "succeeded"
+
+
+def test_a_long_allowance_is_not_used_up_once_the_site_is_as_before():
+    site = Site(rate=100, broken=0.02)
+    site.tick(30)
+    release = site.release(app("500x20", {readiness.LABEL: "10m"}))
+    assert release.state == "succeeded"
+    assert duration(release) < 60
 
 
 def test_errors_during_a_database_start_stay_suspected_until_they_count():

@@ -11,7 +11,7 @@ from swarmpy.features.stacks.plan import deploy
 from swarmpy.features.stacks.plan.releases import rollback
 from swarmpy.model import commands as c
 from swarmpy.model.errors import OutOfSequence
-from swarmpy.model.labels import ROUTES_LABEL
+from swarmpy.model.labels import ROUTES_LABEL, dependencies
 from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.specs import SECOND
 from swarmpy.model.streams.traffic import Outcomes, TaskTraffic
@@ -204,6 +204,49 @@ def test_errors_count_only_once_the_database_has_restarted(version, outcome):
     h.broken = True
     h.run(21)
     assert h.states[1] == "running"
+    h.broken = False
+    h.finish()
+    assert h.states[1] == outcome
+
+
+def test_a_worker_that_finishes_its_work_excuses_no_errors():
+    class BusyWorker(Site):
+        def _next_state(self, task):
+            is_stopping = task.status.state is TaskState.RUNNING and task.desired > TaskState.RUNNING
+            return None if is_stopping and task.service_name == "worker" else super()._next_state(task)
+
+    def worker(version):
+        return service("worker", container={"Image": f"app:{version}", "StopGracePeriod": 300 * SECOND})
+
+    h = BusyWorker(web(1), worker(1))
+    h.begin(web("500"), worker(2))
+    assert h.finish() < 30
+    assert h.states[1] == "failed"
+
+
+@pytest.mark.parametrize("replicas", [1, 3])
+@pytest.mark.parametrize(
+    ("version", "seconds", "outcome"), [(2, 200, "succeeded"), ("500", 200, "failed"), (2, 320, "failed")]
+)
+def test_an_update_is_judged_after_a_fault_of_its_databases_node(replicas, version, seconds, outcome):
+    def site(version):
+        labels = {ROUTES_LABEL: "shop.test,port=80,tls=off", dependencies.ORDER_LABEL: "db"}
+        image = {"Image": f"app:{version}"}
+        here = ["node.hostname==m1"]
+        return (
+            service("web", replicas, labels=labels, container=image, constraints=here),
+            service("db", constraints=["node.hostname==w1"]),
+        )
+
+    h = Site(*site(1))
+    h.begin(*site(version))
+    h.run(1)
+    h.set_node("w1", about={"problem": "disk / hangs"})
+    h.broken = True
+    h.run(100)
+    assert h.web.traffic_check.reason.startswith("node w1 reports a problem (disk / hangs), which may be why")
+    h.run(seconds - 100)
+    h.set_node("w1", about={"problem": ""})
     h.broken = False
     h.finish()
     assert h.states[1] == outcome

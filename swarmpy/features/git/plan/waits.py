@@ -31,6 +31,8 @@ def for_release(now: int, state: ClusterState, stack: str) -> str:
             f"release {last.number} still runs the job {jobs[0]}, and {limit}. If 'swarmpy service logs "
             f"{jobs[0]}' shows that it hangs, 'swarmpy service rm {jobs[0]}' lets this commit go ahead now"
         )
+    if progress.awaited_workers(now, state, last):
+        return ""
     can_roll_back = last.atomic and history.last_successful(state, stack, last.number) is not None
     if not can_roll_back and not last.restores:
         return ""

@@ -306,8 +306,8 @@ class ServiceProgress:
         return CommandError(f"{text}\n  {failure_hint(status)}")
 
     def _awaits_verdict(self, client: Client, service: dict[str, Any]) -> bool:
-        """Return whether the update's requests may still fail it."""
-        if (service.get("UpdateStatus") or {}).get("State") != "updating":
+        """Return whether the update's requests, or its stack's routes, may still fail it."""
+        if (service.get("UpdateStatus") or {}).get("State") not in ("updating", "completed"):
             return False
         status = read_status(client, service["ID"])
         if text := describe_judging(status):
@@ -347,6 +347,7 @@ class ServiceProgress:
         elif state == "rollback_started":
             if not self._rolling_back and message:
                 self._writer.update_line("rollback", message)
+                self._converged_at = None
             self._rolling_back = True
         elif state == "rollback_completed":
             if not self.converged:

@@ -52,9 +52,9 @@ def describe_pause(name: str) -> str:
 
 
 def describe_judging(status: dict[str, Any]) -> str:
-    """Return why an update waits for more requests, or ""."""
+    """Return why an update has neither passed nor failed yet, or ""."""
     reason = (status.get("update") or {}).get("judging")
-    return f"waiting for more requests to rule out chance: {reason}" if reason else ""
+    return f"waiting for a verdict: {reason}" if reason else ""
 
 
 class CanaryWatch:

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 
 from msgspec.structs import replace
 
-from swarmpy.features.stacks.plan.releases import retention, run_once
+from swarmpy.features.stacks.plan.releases import progress, retention, run_once
 from swarmpy.features.stacks.plan.releases.steps import MAX_BYTES
 from swarmpy.model.ids import derive_id
 from swarmpy.model.kinds import NETWORK
@@ -59,7 +59,10 @@ class Ledger:
             last = self.put(replace(last, finished=finished))
         if last.state == "running" or (last.state == "failed" and last.specs):
             verdict = release_outcome.judge(self.now, self.state, last)
-            if verdict.state == "running" and last.state == "running":
+            if last.state == "running" and (workers := progress.awaited_workers(self.now, self.state, last)):
+                reason = f"at the next change, {', '.join(workers)} still waited for an old task to stop"
+                self.end(last, release_outcome.Verdict("succeeded", reason))
+            elif verdict.state == "running" and last.state == "running":
                 reason = "the stack changed again before it had converged"
                 self.put(replace(last, state="superseded", reason=reason, ended_at=self.now))
             elif verdict.state == "succeeded" or last.state == "running":

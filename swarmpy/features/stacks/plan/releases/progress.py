@@ -7,7 +7,8 @@ from collections.abc import Iterable, Iterator
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Release, Service, Task
 from swarmpy.plan.diagnostics.explain import task_report
-from swarmpy.plan.diagnostics.release_outcome import Verdict
+from swarmpy.plan.diagnostics.release_outcome import Verdict, judge_services
+from swarmpy.plan.lookup import needs
 from swarmpy.plan.orchestrator import failures
 from swarmpy.plan.orchestrator.slots import service_slots
 from swarmpy.plan.volumes import checkpoints
@@ -41,6 +42,24 @@ def running_jobs(state: ClusterState, release: Release) -> list[str]:
         and service.runs is None
         and any(task.status.state == TaskState.RUNNING for task in state.tasks_of(service.id))
     ]
+
+
+def awaited_workers(now: int, state: ClusterState, release: Release) -> list[str]:
+    """Return the services that a release waits for, if it waits only for old workers to finish their work.
+
+    They excuse errors for an ordinary stop's time. After twice that, the routes would have shown a fault.
+    """
+    verdicts = judge_services(now, state, release)
+    services = list(filter(None, map(state.service_named, verdicts)))
+    entries = [one for one in services if one.view.routes or one.ports]
+    waiting = [one for one in services if verdicts[one.name].state != "succeeded"]
+    latest = now - 2 * needs.ORDINARY_STOP
+    for service in waiting:
+        overdue = (task for task in state.tasks_of(service.id) if task.created_at <= latest)
+        is_worker = any(needs.awaits_worker(state, task, entries) for task in overdue)
+        if not is_worker or service in entries or verdicts[service.name].state == "failed":
+            return []
+    return [] if release.steps or release.route_failure else [one.name for one in waiting]
 
 
 def failed_tasks(state: ClusterState, services: Iterable[str]) -> Iterator[Task]:

@@ -5,12 +5,14 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from swarmpy.features.stacks.plan.releases.ledger import Ledger
+from swarmpy.features.stacks.plan.route_check import baseline
 from swarmpy.model import commands as c
 from swarmpy.model.audit import Caller
-from swarmpy.model.objects import Release, Service
+from swarmpy.model.objects import Release, RouteCheck, Service
 from swarmpy.model.specs import SECOND
 from swarmpy.plan import levels
 from swarmpy.plan.diagnostics import release_outcome
+from swarmpy.plan.orchestrator.update_failures import ROLLBACK_STARTED
 from swarmpy.plan.releases import history, specs
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.cluster_state import ClusterState
@@ -49,7 +51,8 @@ def record(now: int, state: ClusterState, changes: list[Change], caller: Caller 
         if not any(history.stack_of(item) == stack for item in ledger.state.services.rows.values()):
             ledger.apply(history.drop(ledger.state, stack, history.releases_of(ledger.state, stack), set()))
         elif release is not None:
-            _store(ledger, release, changed[stack])
+            is_update = any(_is_update(state, ledger.state, name) for name in changed[stack])
+            _store(ledger, _judged(ledger, release, changed[stack]) if is_update else release, changed[stack])
     return ledger.changes
 
 
@@ -89,6 +92,26 @@ def _open(ledger: Ledger, stack: str, names: set[str], caller: Caller | None) ->
     if not levels.is_in_use(ledger.state, levels.EARLIER_FAILURES):  # an ordinary update raises no level
         return release
     return ledger.with_earlier_failures(release)
+
+
+def _is_update(before: ClusterState, after: ClusterState, name: str) -> bool:
+    """Return whether the service's tasks are to be replaced, other than by a rollback."""
+    old = before.service_named(name)
+    new = after.service_named(name)
+    if old is None or new is None or new.view.is_job or (new.update and new.update.state == ROLLBACK_STARTED):
+        return False
+    return old.requested.spec_version != new.requested.spec_version
+
+
+def _judged(ledger: Ledger, release: Release, names: set[str]) -> Release:
+    """Return the release with a check of its stack's routes, whose baselines the leader takes next."""
+    check = release.route_check
+    if check is None and baseline.queries(ledger.state, release, names.union(release.changed)):
+        ledger.apply(levels.require(ledger.state, [levels.ROUTE_CHECKS]))
+        check = RouteCheck(baselines=())
+    elif check is not None and check.state == "passed":
+        check = replace(check, state="judging")
+    return replace(release, route_check=check)
 
 
 def _store(ledger: Ledger, release: Release, names: set[str]) -> None:

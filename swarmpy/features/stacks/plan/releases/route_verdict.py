@@ -12,6 +12,7 @@ from swarmpy.features.stacks.plan.releases.ledger import Ledger
 from swarmpy.features.stacks.plan.route_check.sample import serving_tasks
 from swarmpy.model.commands import JudgeRelease
 from swarmpy.model.objects import Release, Service
+from swarmpy.plan import levels
 from swarmpy.plan.lookup.needs import declared_behind
 from swarmpy.plan.orchestrator.update import COMPLETED
 from swarmpy.plan.orchestrator.update_failures import (
@@ -35,6 +36,9 @@ def record(ledger: Ledger, command: JudgeRelease) -> None:
     suspects = _suspects(ledger.state, release, command.service) if command.state == "failed" else []
     tasks = tuple(task.id for service in suspects for task in serving_tasks(ledger.state, service)[:1])
     check = replace(release.route_check, state=command.state, reason=command.reason, tasks=tasks)
+    check = replace(check, baselines=check.baselines or command.baselines)
+    if command.answered_after is not None and levels.is_in_use(ledger.state, levels.ANSWER_TIMES):
+        check = replace(check, answered_after=command.answered_after)
     ledger.put(replace(release, route_check=check))
     for service in suspects:
         ledger.apply(_fail(ledger.now, ledger.state, release, service, f"because {command.reason}"))
@@ -43,17 +47,13 @@ def record(ledger: Ledger, command: JudgeRelease) -> None:
 def _suspects(state: ClusterState, release: Release, name: str) -> list[Service]:
     """Return the updated services whose failure action applies when the routed service `name` fails.
 
-    Those that it does not require are spared if there is a likelier cause, unless they set an action.
+    If it or a service behind it has changed, the others are left alone, unless they set a failure action.
     """
     routed = state.service_named(name)
     parts = {one.name for one in (routed, *declared_behind(state, routed))} if routed else set()
-    updated = [
-        one
-        for one in filter(None, map(state.service_named, release.changed))
-        if one.update
-        and one.update.state in (UPDATING, COMPLETED)
-        and one.update.started_at >= release.created_at
-    ]
+    changed = filter(None, map(state.service_named, release.changed))
+    started = (one for one in changed if one.update and one.update.started_at >= release.created_at)
+    updated = [one for one in started if one.update and one.update.state in (UPDATING, COMPLETED)]
     if parts.isdisjoint(release.changed):
         return updated
     return [one for one in updated if one.name in parts or one.view.sets_failure_action]
@@ -80,7 +80,7 @@ def _undo_command(state: ClusterState, release: Release, service: Service) -> st
 def kept_services(state: ClusterState, target: Release) -> list[str]:
     """Return the services that an automatic rollback to `target` must leave as they are.
 
-    Each has had its image since a release that only the routes have failed.
+    Each is a database that got a new image in a release that the routes have failed, and still has it.
     """
     old = history.specs_of(state, target)
     kept = set()

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from msgspec.structs import replace
-
 from swarmpy.features.stacks.plan.route_check.sample import (
     Query,
     Sample,
@@ -14,7 +12,7 @@ from swarmpy.features.stacks.plan.route_check.sample import (
     serving_tasks,
 )
 from swarmpy.model.kinds import SERVICE
-from swarmpy.model.objects import PassedProbe, Release, RouteBaseline, RouteCheck, Service
+from swarmpy.model.objects import PassedProbe, Release, RouteBaseline, Service
 from swarmpy.model.route_probes import passes
 from swarmpy.model.specs import SECOND
 from swarmpy.model.streams.traffic import CHECKPOINT_INTERVAL, CHECKPOINTS, Outcomes, TaskTraffic
@@ -46,26 +44,25 @@ def queries(state: ClusterState, release: Release, changed: set[str]) -> dict[st
     }
 
 
-def with_check(
+def from_samples(
     now: int, state: ClusterState, release: Release, changed: set[str], samples: Mapping[str, Sample]
-) -> Release:
-    """Return a release that is about to start with its check, given the answers to `queries`."""
+) -> tuple[RouteBaseline, ...]:
+    """Return the baselines for a release of the services `changed`, given the answers to `queries`."""
     routed = filter(None, map(state.service_named, samples))
     found = {service.name: _baseline(now, state, service, samples[service.name]) for service in routed}
-    for earlier in _unmet(state, release, changed):
-        found[earlier.service] = earlier
-    if not found:
-        return release
-    return replace(release, route_check=RouteCheck(baselines=tuple(found.values())))
+    found |= {one.service: one for one in _inherited_baselines(state, release, changed)}
+    return tuple(found.values())
 
 
-def _unmet(state: ClusterState, release: Release, changed: set[str]) -> tuple[RouteBaseline, ...]:
-    """Return the baselines of the last release, if that did not meet them and this one is another attempt.
+def _inherited_baselines(
+    state: ClusterState, release: Release, changed: set[str]
+) -> tuple[RouteBaseline, ...]:
+    """Return the last release's baselines, if that neither passed nor was undone and this one tries again.
 
     Otherwise deploying a broken version twice would make it a success, and the target of later rollbacks.
-    Failures that have outlasted a rollback have another cause.
     """
-    last = history.latest(state, release.stack)
+    earlier = (one for one in reversed(history.releases_of(state, release.stack)) if one.id != release.id)
+    last = next(earlier, None)
     if release.restores or last is None or last.route_check is None or last.route_check.state == "passed":
         return ()
     is_unrelated = changed and last.changed and changed.isdisjoint(last.changed)
@@ -108,21 +105,17 @@ def _baseline(now: int, state: ClusterState, service: Service, sample: Sample) -
     serving = {task.id: task for task in serving_tasks(state, service)}
     current = sum((one for (_, key), one in sample.traffic.items() if key in serving), TaskTraffic())
     recent = sum((one.recent for one in sample.traffic.values()), Outcomes())
-    failures = _usual_failures(now, state, service, recent, current.latest)
-    # The requests may be older than an outage. A probe that has never passed shows none, though.
+    rate = _usual_failures(now, state, service, recent, current.latest)
+    # A probe that has stopped passing shows an outage, which the counted requests may not show yet.
     failing = {route for route, status in sample.statuses.items() if not passes(status)}
     passed_once = {route for task in serving.values() for route, best in task.status.answers if passes(best)}
-    if failing & passed_once or (failing and not failures.total):
-        failures = trend.ALREADY_DOWN
+    if failing & passed_once or (failing and not rate.total):
+        rate = trend.ALREADY_DOWN
     probes = tuple(
         PassedProbe(route=route.address, health=route.health, status=sample.statuses[route.address])
         for route in probed_routes(service)
         if passes(sample.statuses.get(route.address, 0))
     )
     return RouteBaseline(
-        service=service.name,
-        probes=probes,
-        requests=failures.total,
-        failures=failures.hits,
-        waiting=current.waiting,
+        service=service.name, probes=probes, requests=rate.total, failures=rate.hits, waiting=current.waiting
     )

@@ -1,15 +1,16 @@
 """Compares a stack's routes with their baselines while a release is rolled out.
 
-The limits are those for a routed service's own update. The timers are not stored: a new leader starts them
-again, so its verdict is late at worst.
+The timers are not stored: a new leader starts them again, so its verdict is late at worst.
 """
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterator, Mapping
 from typing import NamedTuple
 
-from swarmpy.features.stacks.plan.route_check.rollout import Rollout
+from swarmpy.features.stacks.plan.route_check import baseline
+from swarmpy.features.stacks.plan.route_check.rollout import MAX_ANSWER_WAIT, Rollout
 from swarmpy.features.stacks.plan.route_check.sample import Query, Sample, probed_routes, query_for
 from swarmpy.model.commands import JudgeRelease
 from swarmpy.model.labels.routes import Route
@@ -18,6 +19,7 @@ from swarmpy.model.route_probes import PASS, SUCCEED, passes
 from swarmpy.model.specs import SECOND
 from swarmpy.model.streams.traffic import Outcomes, TaskTraffic
 from swarmpy.plan.agent.tasks import answers, readiness
+from swarmpy.plan.lookup.needs import FaultExcuse
 from swarmpy.plan.orchestrator.update_failures import is_updating
 from swarmpy.plan.traffic import trend
 from swarmpy.plan.traffic.proportions import Proportion
@@ -27,8 +29,7 @@ from swarmpy.state.cluster_state import ClusterState
 MONITOR = 5 * SECOND
 """How long the routes are watched once they answer. An update with a longer monitor period extends it."""
 ERROR_WAIT = int(answers.ERROR_WAIT * SECOND)
-START_WAIT = int(readiness.ROUTE_WAIT * SECOND)
-AFTER_FAILURE = 2 * START_WAIT
+AFTER_FAILURE = 2 * MAX_ANSWER_WAIT
 """How long a release that has failed for another reason is still judged, for its other services' sake."""
 
 
@@ -37,51 +38,65 @@ class ReleaseJudge:
 
     def __init__(self) -> None:
         self._watches: dict[str, _Watch] = {}
+        self._faults = defaultdict[str, FaultExcuse](FaultExcuse)
+        self._reported_excuse = ""
+        self._answered_after = 0
 
     def queries(self, now: int, state: ClusterState, release: Release) -> dict[str, Query]:
         """Return what to ask the nodes now, by routed service."""
+        if release.awaits_baselines:
+            return baseline.queries(state, release, set(release.changed))
         rollout = Rollout(now, state, release)
         is_idle = rollout.is_suspended and not rollout.is_updating
         return {
-            routed.name: watch.query(state, routed)
-            for routed, watch in self._current(rollout)
-            if not rollout.is_in_transition(routed) and not (is_idle and watch.is_clear)
+            routed.name: query_for(state, routed, watch.demands)
+            for routed, watch in self._current(now, state, release, rollout)
+            if watch.began_at < now and not (is_idle and watch.is_clear)
         }
 
     def look(
         self, now: int, state: ClusterState, release: Release, samples: Mapping[str, Sample]
     ) -> JudgeRelease | None:
         """Take in the samples, and return what to submit."""
+        if release.awaits_baselines:
+            found = baseline.from_samples(now, state, release, set(release.changed), samples)
+            return JudgeRelease(id=release.id, state="judging" if found else "cancelled", baselines=found)
         if release.ended_at and now >= release.ended_at + AFTER_FAILURE:
             return JudgeRelease(id=release.id, state="cancelled")
         rollout = Rollout(now, state, release)
         is_over = not (release.steps or rollout.is_updating or rollout.is_suspended)
-        suspicion = ""
-        for routed, watch in self._current(rollout):
-            if watch.has_asked and routed.name in samples:
-                watch.add(now, routed, samples[routed.name], rollout.warm_up(routed))
-            if watch.failure and not is_updating(routed):  # otherwise the judge of that update goes first
+        suspicion = reported_excuse = ""
+        for routed, watch in self._current(now, state, release, rollout):
+            excuse = self._faults[routed.name].check(now, state, routed) if watch.suspicion else ""
+            if watch.began_at < now and routed.name in samples:
+                watch.add(now, routed, samples[routed.name], rollout, excused=bool(excuse))
+            if watch.failure:
                 return JudgeRelease(id=release.id, state="failed", reason=watch.failure, service=routed.name)
+            self._answered_after = max(self._answered_after, watch.unavailable_for(now))
             is_over = is_over and watch.is_clear
-            suspicion = suspicion or watch.suspicion
+            if watch.suspicion and not suspicion:
+                suspicion = excuse + watch.suspicion
+                reported_excuse = excuse
         if is_over:
-            return JudgeRelease(id=release.id, state="passed")
-        if release.route_check and bool(suspicion) != bool(release.route_check.reason):
-            return JudgeRelease(id=release.id, state="judging", reason=suspicion)
-        return None
+            return JudgeRelease(id=release.id, state="passed", answered_after=self._answered_after)
+        was_suspected = bool(release.route_check and release.route_check.reason)
+        if (bool(suspicion), reported_excuse) == (was_suspected, self._reported_excuse):
+            return None
+        self._reported_excuse = reported_excuse
+        return JudgeRelease(id=release.id, state="judging", reason=suspicion)
 
-    def _current(self, rollout: Rollout) -> Iterator[tuple[Service, _Watch]]:
-        """Yield each routed service with its watch, which starts again with each start of a task."""
-        check = rollout.release.route_check
-        assert check is not None
-        for before in check.baselines:
-            routed = rollout.state.service_named(before.service)
+    def _current(
+        self, now: int, state: ClusterState, release: Release, rollout: Rollout
+    ) -> Iterator[tuple[Service, _Watch]]:
+        """Yield each routed service with its watch, which begins again with each start of a task."""
+        assert release.route_check is not None
+        for before in release.route_check.baselines:
+            routed = state.service_named(before.service)
             if routed is None or not rollout.is_judged_by(routed):
                 continue
-            subject = (routed.spec_version, frozenset(task.id for task in rollout.new_tasks(routed)))
             watch = self._watches.get(routed.name)
-            if watch is None or watch.subject != subject or rollout.is_in_transition(routed):
-                watch = self._watches[routed.name] = _Watch(rollout.now, before, subject)
+            if watch is None or watch.began_at < rollout.started_at(routed) or watch.spec != routed.spec:
+                watch = self._watches[routed.name] = _Watch(now, routed, before)
             yield routed, watch
 
 
@@ -96,100 +111,79 @@ class _Streak(NamedTuple):
 class _Watch:
     """A routed service's probes and requests, for as long as the same tasks run."""
 
-    def __init__(self, now: int, before: RouteBaseline, subject: tuple[int, frozenset[str]]) -> None:
-        self.subject = subject
-        self.has_asked = False
+    def __init__(self, now: int, routed: Service, before: RouteBaseline) -> None:
+        self.began_at = self._excused_at = now
+        self.spec = routed.spec
+        statuses = {(one.route, one.health): one.status for one in before.probes}
+        self.demands = {
+            route: SUCCEED if route.health and passes(status, SUCCEED) else PASS
+            for route in probed_routes(routed)
+            if (status := statuses.get((route.address, route.health)))
+        }
+        """What each route must answer. One whose probe is new, or failed before, is left out."""
         self.is_clear = False
         """Whether it has seen enough, and has no objection."""
         self.suspicion = self.failure = ""
-        self._before = before
-        self._began_at = self._counted_since = self._probed_since = now
-        self._streaks: dict[str, _Streak] = {}
-        self._passed: set[str] = set()
-        """These two are by route address."""
+        self._streaks: dict[Route, _Streak] = {}
+        self._baseline = trend.Baseline(Proportion(before.failures, before.requests), before.waiting)
         self._totals: dict[tuple[str, str], Outcomes] = {}
+        self._counted_since = now
         self._trend = trend.Trend()
-        self._excused_rise = ""
-        """A rise that was taken for a slow start. It stays a suspicion while the count begins again."""
 
-    def query(self, state: ClusterState, routed: Service) -> Query:
-        """Return the next query. During the service's own update, its agents do the probing."""
-        self.has_asked = True
-        return query_for(state, routed, () if is_updating(routed) else self._demands(routed))
+    def unavailable_for(self, now: int) -> int:
+        """Return for how long the probes of some route have all failed."""
+        return max((now - streak.since for streak in self._streaks.values()), default=0)
 
-    def _demands(self, routed: Service) -> dict[Route, str]:
-        """Return what each route must answer. One whose probe is new or failed before is left out."""
-        before = {(one.route, one.health): one.status for one in self._before.probes}
-        return {
-            route: SUCCEED if route.health and passes(status, SUCCEED) else PASS
-            for route in probed_routes(routed)
-            if (status := before.get((route.address, route.health)))
-        }
-
-    def add(self, now: int, routed: Service, sample: Sample, warm_up: int) -> None:
-        """Judge again after a sample."""
+    def add(self, now: int, routed: Service, sample: Sample, rollout: Rollout, *, excused: bool) -> None:
+        """Judge again after a sample. While errors are `excused`, they are only suspected."""
         self.suspicion = self.failure = ""
-        if is_updating(routed):
-            self._probed_since = now
-        demands = self._demands(routed)
-        for route, demand in demands.items():
+        warm_up = rollout.warm_up(routed)
+        answer_wait = max(rollout.answer_wait(routed), warm_up)
+        # The judge of its own update goes first, and its old tasks may not suit the new backends.
+        error_wait = answer_wait if is_updating(routed) else max(ERROR_WAIT, warm_up)
+        if excused:
+            self._streaks.clear()
+        for route in self.demands:
             if route.address in sample.statuses:
-                self._add_answer(now, route, demand, sample.statuses[route.address], warm_up)
-        self._add_requests(now, routed, sample, warm_up)
-        has_answers = bool(sample.traffic) and all(route.address in sample.statuses for route in demands)
-        if self._streaks:
-            ends_at = self._probed_since + max(START_WAIT, warm_up) + MAX_EXTENSION
-        elif not has_answers:
-            ends_at = self._probed_since + MAX_EXTENSION
-        else:
-            ends_at = self._counted_since + MONITOR + (MAX_EXTENSION if self.suspicion else 0)
-        self.is_clear = now >= ends_at
+                self._add_answer(now, route, sample.statuses[route.address], answer_wait, error_wait)
+        has_failed_probe = bool(self.suspicion)
+        # An outage may be a slow start, so the limits of the probes decide about it alone.
+        is_down = self.unavailable_for(now) >= trend.GRACE
+        is_warming_up = now < self.began_at + warm_up
+        excused = excused or is_down or (is_warming_up and bool(self._trend.worse))
+        self._add_requests(now, sample, excused=excused)
+        if self._trend.suspicion and not has_failed_probe:
+            self.suspicion = f"{self._trend.suspicion}, at service {routed.name}"
+        if self._trend.worse and not is_warming_up and not is_updating(routed):
+            self.failure = f"{self._trend.worse}, at service {routed.name}"
+        if excused and self.suspicion:
+            self._excused_at = now
+        is_complete = sample.traffic and all(route.address in sample.statuses for route in self.demands)
+        monitor = MONITOR + (MAX_EXTENSION if self.suspicion or not is_complete else 0)
+        self.is_clear = not has_failed_probe and now >= max(self._counted_since, self._excused_at) + monitor
 
-    def _add_answer(self, now: int, route: Route, demand: str, status: int, warm_up: int) -> None:
-        if passes(status, demand):
-            self._passed.add(route.address)
-            self._streaks.pop(route.address, None)
+    def _add_answer(self, now: int, route: Route, status: int, answer_wait: int, error_wait: int) -> None:
+        if passes(status, self.demands[route]):
+            self._streaks.pop(route, None)
             return
-        streak = self._streaks.get(route.address) or _Streak(now, status, now)
+        streak = self._streaks.get(route) or _Streak(now, status, now)
         if streak.status != status:
             streak = _Streak(streak.since, status, now)
-        self._streaks[route.address] = streak
+        self._streaks[route] = streak
         outcome = f"status {status}" if status else "no answer"
         self.suspicion = f"GET {route.host}{answers.probe_path(route)} got {outcome}"
-        limits = [(streak.since, max(START_WAIT, warm_up))]
-        if status and status not in answers.NOT_READY:
-            limits.append((streak.status_since, max(ERROR_WAIT, warm_up)))
-        for since, limit in limits:
-            if now >= since + limit:
-                self.failure = f"{self.suspicion} for {limit // SECOND} s, unlike before the release"
+        is_error = status and status not in answers.NOT_READY and now >= streak.status_since + error_wait
+        if is_error or now >= streak.since + answer_wait:
+            waited = error_wait if is_error else answer_wait
+            advice = "" if is_error else f" (for a slower start, raise the label {readiness.LABEL})"
+            self.failure = f"{self.suspicion} for {waited // SECOND} s, unlike before the release{advice}"
 
-    def _add_requests(self, now: int, routed: Service, sample: Sample, warm_up: int) -> None:
-        if not self._totals:
+    def _add_requests(self, now: int, sample: Sample, *, excused: bool) -> None:
+        if not self._totals and sample.traffic:
             self._counted_since = now
         added = TaskTraffic()
         for key, one in sample.traffic.items():
             added += TaskTraffic(one.total.since(self._totals.get(key, one.total)), one.waiting)
             self._totals[key] = one.total
-        before = trend.Baseline(
-            Proportion(self._before.failures, self._before.requests), self._before.waiting
-        )
         settled = added.total if now > self._counted_since + trend.GRACE else Outcomes()
-        self._trend.add(now, before, added, settled, excused=False)
-        where = f" at service {routed.name}"
-        if now >= self._counted_since + trend.QUIET:
-            self._excused_rise = ""
-        if rise := self._trend.suspicion or self._excused_rise:
-            self.suspicion = self.suspicion or f"{rise},{where}"
-        if self._is_down(now) or (self._trend.worse and now < self._began_at + warm_up):
-            self._excused_rise = self._trend.worse
-            self._trend = trend.Trend()
-            self._totals.clear()
-            self._counted_since = now
-        elif self._trend.worse:
-            self.failure = f"{self._trend.worse},{where}"
-
-    def _is_down(self, now: int) -> bool:
-        """Return whether the probes show an outage. It may be a slow start, so their limits decide alone."""
-        return any(
-            key not in self._passed or now >= one.since + trend.GRACE for key, one in self._streaks.items()
-        )
+        self._trend.add(now, self._baseline, added, settled, excused=excused)
