@@ -24,7 +24,7 @@ from swarmpy.lab.layout import Lab
 from tests.e2e.cluster import wait_until
 from tests.e2e.leftovers import assert_nothing_left
 from tests.e2e.traffic import traffic, wait_for_response
-from tests.faults import disks, paths, replicas, upgrades  # noqa: F401 - importing registers their cases
+from tests.faults import disks, paths, replicas, spikes, upgrades  # noqa: F401 - importing registers their cases
 from tests.faults.cases import CASES, Case
 from tests.faults.features import Feature, workload
 from tests.faults.harness import (

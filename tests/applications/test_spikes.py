@@ -1,0 +1,41 @@
+"""Each kind of site survives a spike by the printed command. `pytest -s` shows its figures beside nginx's."""
+
+from __future__ import annotations
+
+import itertools
+
+import pytest
+
+from tests.applications import base_images, spike
+from tests.e2e.cluster import Cluster
+
+pytestmark = [pytest.mark.lab, pytest.mark.full, pytest.mark.applications, pytest.mark.timeout(1200)]
+NGINX_PORT = 8088
+
+
+def start_behind_nginx(cluster: Cluster) -> spike.Site:
+    """Start the same gunicorn without a route, behind an nginx with a published port."""
+    cluster.swarmpy("network", "create", "-d", "overlay", "behind")
+    base, command = spike.SERVERS["sync"]
+    flags = ("--network", "behind", "--replicas", str(spike.REPLICAS))
+    cluster.create("gunicorn", *flags, image=spike.image_of(base), command=command)
+    cluster.wait_running("gunicorn", spike.REPLICAS, seconds=120)
+    script = 'printf %s "$0" >/n; exec nginx -c /n -g "daemon off;"'
+    command = ("sh", "-c", script, spike.nginx_conf("proxy_pass http://gunicorn;"))
+    flags = ("--network", "behind", "-p", f"{NGINX_PORT}:80")
+    cluster.create("nginx", *flags, image=spike.image_of(base_images.PHP), command=command)
+    cluster.wait_running("nginx", 1, seconds=120)
+    return spike.Site("nginx", False, 1, NGINX_PORT)
+
+
+@pytest.mark.parametrize("entries", [1, 3])
+def test_the_printed_command_cures_a_spike(three_nodes: Cluster, entries: int) -> None:
+    sites = [spike.Site(*kind, entries) for kind in itertools.product(spike.SERVERS, (False, True))]
+    spike.start(three_nodes, sites)
+    nginx = start_behind_nginx(three_nodes)
+    try:
+        assert spike.play(three_nodes, sites, [nginx]) == []
+    finally:
+        print(three_nodes.swarmpy("status", check=False).stdout)
+        for site in (*sites, nginx):
+            print(site.name, {name: round(value, 1) for name, value in site.figures.items()}, site.command)
