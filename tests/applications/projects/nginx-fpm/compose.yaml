@@ -2,7 +2,7 @@ services:
   front:
     build: nginx
     depends_on: [app]
-    x-routes: ["shop.test,port=80,tls=internal"]
+    x-routes: ["shop.test,port=80,tls=internal,max-requests=64"]
     volumes: ["socket:/run/php", "static:/srv/static:ro", "uploads:/srv/uploads:ro"]
   app:
     build: .

@@ -2,7 +2,7 @@ services:
   front:
     build: nginx
     depends_on: [app]
-    x-routes: ["shop.test,port=80,tls=internal"]
+    x-routes: ["shop.test,port=80,tls=internal,max-requests=64"]
     volumes: ["static:/srv/static", "uploads:/srv/uploads"]
   app:
     build: .
