@@ -1484,6 +1484,7 @@ _ROUTE_TEXTS = st.builds(
         st.sampled_from(
             [",port=81", ",tls=off", ",tls=secret:s", ",strip-path=true", ",redirect=c.test", ",sticky=true",
              ",health=/up/?a=b", ",hold-timeout=0", ",compress=true", ",hsts=36h", ",rate-limit=5/m", ";*/x",
+             ",max-requests=4", ",max-requests=none", ",deny=::2", ",deny=none",
              ",allow=::1", ",idle-timeout=9s", ",protocol=h2c", ",basic-auth=u:$5$s$" + "a" * 43, ";d.test"]
         ),
         max_size=5, unique=True,
@@ -1528,7 +1529,7 @@ def route_labels(text: str) -> None:
 @target(
     st.tuples(
         _ROUTE_TEXTS,
-        st.sampled_from(["host", "path", "redirect", "allow", "basic_auth"]),
+        st.sampled_from(["host", "path", "redirect", "allow", "deny", "basic_auth"]),
         _joined("a", "\n", " ", "'", "#"),
     )
 )
@@ -1537,16 +1538,18 @@ def proxy_configurations(case: tuple[str, str, str]) -> None:
 
     def shape(route: routes.Route) -> str:
         config = ProxyConfig(routes.Settings(), (Backend("web:1", "web", route, (), CanaryServers(1, 5)),))
-        files = proxy_files.render(config, "/d", {}, "", ipv6=True).files
+        files = proxy_files.render(config, "/d", {"*": "/d/default.pem"}, "", ipv6=True).files
         rendered = (text for text in files.values() if text != proxy_files.versions.SCRIPT)
         return re.sub(r"[^\s'\"#\\]", "", "".join(rendered))
 
     text, field, raw = case
     for route in routes.routes_of({routes.LABEL: text}):
         assert "#" not in shape(route)
-        wrap = {"allow": lambda one: (one,), "basic_auth": lambda one: (f"u:{one}",)}.get(
-            field, "/x{}".format
-        )
+        wrap = {
+            "allow": lambda one: (one,),
+            "deny": lambda one: (one,),
+            "basic_auth": lambda one: (f"u:{one}",),
+        }.get(field, "/x{}".format)
         with suppress(ProxyError):
             assert shape(route._replace(**{field: wrap(raw)})) == shape(route._replace(**{field: wrap("a")}))
 

@@ -230,7 +230,7 @@ def _limit_uploads(name: str, uploads: int, not_held: str) -> Iterator[str]:
 
 
 def _queue(route: Route) -> Iterator[str]:
-    yield f" # max-requests {route.max_requests:d}"  # so that a change reloads the servers
+    yield f" fullconn {route.max_requests:d}"  # without effect, but a change must reload the servers
     yield f" timeout queue {QUEUE_TIMEOUT}s"
     busy = page(503, "Service unavailable", "Please try again in a moment.", directive="http-error")
     yield f"{busy} hdr Retry-After {RETRY_AFTER} hdr Cache-Control no-store"

@@ -135,22 +135,26 @@ def render(
         *_handover_backend(directory),
         f"backend {NO_ROUTE}",
         page(404, "Not found", "No service has a route for this address."),
-        *(
-            line
-            for one in config.backends
-            for line in route_backends.render(one, config.settings, directory, uploads)
-        ),
     ]
+    for backend in config.backends:
+        lines += route_backends.render(backend, config.settings, directory, uploads)
     structure = [*files.values(), *(line for line in lines if not line.startswith(" server "))]
     generation = hashlib.sha256("\n".join(structure).encode()).hexdigest()[:16]
     named = sorted((host, path) for host, path in certificates.items() if host != ANY_HOST)
     files[CERTIFICATES_FILE] += "".join(f"{word(path)} {word(host)}\n" for host, path in named)
-    files[SHARES_FILE] = "".join(f"{word(name)} {share:d}\n" for name, share in shares(config).items())
-    files[versions.MAP_FILE] = "".join(f"{name} {one}\n" for name, one in versions.entries(config).items())
-    files[HOLDS_FILE] = "".join(f"{name} {end}\n" for name, end in holds(config, epoch).items())
-    files[STICKY_FILE] = "".join(f"{name} {one}\n" for name, one in sticky_servers(config).items())
+    files.update(_runtime_maps(config, epoch))
     files[MAIN_FILE] = "\n".join(["global", f" description {generation}", *lines, ""])
     return Rendered(files, generation)
+
+
+def _runtime_maps(config: ProxyConfig, epoch: float) -> dict[str, str]:
+    """Render the maps that change without a reload."""
+    return {
+        SHARES_FILE: "".join(f"{word(name)} {share:d}\n" for name, share in shares(config).items()),
+        versions.MAP_FILE: "".join(f"{name} {one}\n" for name, one in versions.entries(config).items()),
+        HOLDS_FILE: "".join(f"{name} {end}\n" for name, end in holds(config, epoch).items()),
+        STICKY_FILE: "".join(f"{name} {one}\n" for name, one in sticky_servers(config).items()),
+    }
 
 
 def max_uploads(memory: int, settings: Settings) -> int:
