@@ -68,7 +68,10 @@ def random_site(rng: random.Random, nodes: Sequence[str]) -> list[Component]:
         add_tier("api", calls, optional, rng.choice((1, 2)))
         calls, optional = ("api",), ()
     add_tier("web", calls, optional, rng.choice((1, 2, len(nodes), len(nodes))))
+    web = len(site) - 1
     monitoring_node = rng.choice(nodes)
     for name in ("metrics", "graphs")[: rng.choice((0, 1, 2, 2))]:
         add(name, Program(), node=monitoring_node)
+    if site[web].replicas == 1 and rng.random() < 0.3:  # it keeps uploads
+        site[web] = site[web]._replace(node=rng.choice(nodes))
     return site
