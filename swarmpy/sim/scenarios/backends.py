@@ -102,12 +102,11 @@ class BackendScenario(LeaderFaultScenario):
     async def main(self) -> None:
         """Form the cluster, deploy the stack and release each kind of version, with or without visitors."""
         sim = self.sim
-        background = [asyncio.create_task(self._observe())]
         sim.heal()
         await self._wait_for(self._missing_nodes)
         await self._attempt(partial(self._deploy, image=f"{GOOD}:0"))
         await self._wait_for(self._unsettled)
-        background.append(asyncio.create_task(self._run_front()))
+        background = [asyncio.create_task(self._run_front())]
         if self._rng.random() < 0.5:
             background.append(asyncio.create_task(self._visit()))
         for name in self._rng.sample((GOOD, SLOW, ERRORS), self.ROUNDS):
@@ -119,5 +118,3 @@ class BackendScenario(LeaderFaultScenario):
             await self._wait_for(self._unsettled)
         for task in background:
             task.cancel()
-        for error in (*sim.net.handler_errors, *sim.loop.unhandled_errors):
-            sim.report_violation("no-crash", error)

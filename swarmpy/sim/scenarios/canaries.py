@@ -117,7 +117,6 @@ class CanaryScenario(LeaderFaultScenario):
     async def main(self) -> None:
         """Form the cluster, create the service and run the rounds."""
         sim = self.sim
-        observer = asyncio.create_task(self._observe())
         sim.heal()
         await self._wait_for(self._missing_nodes)
         await self._attempt(partial(self._deploy, image=f"{GOOD}:0"))
@@ -130,7 +129,4 @@ class CanaryScenario(LeaderFaultScenario):
             sim.heal()
             await self._wait_for(self._unsettled)
             self._check_round(image)
-        observer.cancel()
         load.cancel()
-        for error in (*sim.net.handler_errors, *sim.loop.unhandled_errors):
-            sim.report_violation("no-crash", error)

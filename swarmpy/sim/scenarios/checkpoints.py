@@ -160,7 +160,6 @@ class CheckpointScenario(LeaderFaultScenario):
     async def main(self) -> None:
         """Form the cluster, create the service and run the rounds."""
         sim = self.sim
-        observer = asyncio.create_task(self._observe())
         sim.heal()
         await self._wait_for(self._missing_nodes)
         await self._attempt(partial(self._deploy, image=f"{GOOD}:0"))
@@ -168,9 +167,6 @@ class CheckpointScenario(LeaderFaultScenario):
         for version in range(1, self.ROUNDS + 1):
             await asyncio.sleep(6)
             await self._round(version)
-        observer.cancel()
-        for error in (*sim.net.handler_errors, *sim.loop.unhandled_errors):
-            sim.report_violation("no-crash", error)
 
 
 def _tag(container: Container) -> int:

@@ -114,7 +114,6 @@ class DeploymentScenario(LeaderFaultScenario):
     async def main(self) -> None:
         """Form the cluster, create the service and run the rounds."""
         sim = self.sim
-        observer = asyncio.create_task(self._observe())
         sim.heal()
         await self._wait_for(self._missing_nodes)
         await self._attempt(partial(self._deploy, image="app:0"))
@@ -129,6 +128,3 @@ class DeploymentScenario(LeaderFaultScenario):
             for node in self._state.nodes:
                 if node.view.availability == "drain":
                     await self._attempt(partial(self._set_availability, key=node.id, value="active"))
-        observer.cancel()
-        for error in (*sim.net.handler_errors, *sim.loop.unhandled_errors):
-            sim.report_violation("no-crash", error)

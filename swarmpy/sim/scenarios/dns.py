@@ -104,7 +104,6 @@ class DnsScenario(LeaderFaultScenario):
 
     async def main(self) -> None:
         """Form the cluster, add the names and run the rounds."""
-        observer = asyncio.create_task(self._observe())
         self.sim.heal()
         await self._wait_for(self._missing_nodes)
         await self._attempt(self._set_up)
@@ -113,6 +112,3 @@ class DnsScenario(LeaderFaultScenario):
             await asyncio.gather(self._work(), self._inject_fault())
             self.sim.heal()
             await self._wait_for(self._unsettled)
-        observer.cancel()
-        for error in (*self.sim.net.handler_errors, *self.sim.loop.unhandled_errors):
-            self.sim.report_violation("no-crash", error)

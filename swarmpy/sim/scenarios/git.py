@@ -95,7 +95,6 @@ class GitScenario(LeaderFaultScenario):
     async def main(self) -> None:
         """Form the cluster, follow the repository and run the rounds."""
         sim = self.sim
-        observer = asyncio.create_task(self._observe())
         sim.heal()
         await self._wait_for(self._missing_nodes)
         self._push("main")
@@ -105,6 +104,3 @@ class GitScenario(LeaderFaultScenario):
             await asyncio.gather(self._work(), self._inject_fault())
             sim.heal()
             await self._wait_for(self._unsettled)
-        observer.cancel()
-        for error in (*sim.net.handler_errors, *sim.loop.unhandled_errors):
-            sim.report_violation("no-crash", error)

@@ -120,12 +120,19 @@ class OperatedScenario(ABC):
                 )
             await asyncio.sleep(1)
 
+    async def _observed_main(self) -> None:
+        observer = asyncio.create_task(self._observe())
+        await self.main()
+        observer.cancel()
+        for error in (*self.sim.net.handler_errors, *self.sim.loop.unhandled_errors):
+            self.sim.report_violation("no-crash", error)
+
     def run(self) -> Outcome:
         """Run the scenario and return its outcome."""
         sim = self.sim
         try:
             with deterministic_pki(str(sim.seed)):
-                sim.loop.run(self.main())
+                sim.loop.run(self._observed_main())
         except Violation as violation:
             sim.violation = sim.violation or violation
         return Outcome(

@@ -155,13 +155,9 @@ class PathScenario(LeaderFaultScenario):
     async def main(self) -> None:
         """Form the cluster, create the services and run the rounds."""
         sim = self.sim
-        observer = asyncio.create_task(self._observe())
         sim.heal()
         await self._wait_for(self._missing_nodes)
         await self._attempt(self._deploy)
         await self._wait_for(self._unsettled)
         for fault in self._rng.sample(BROKEN + HARMLESS, self.ROUNDS):
             await self._run_round(fault)
-        observer.cancel()
-        for error in (*sim.net.handler_errors, *sim.loop.unhandled_errors):
-            sim.report_violation("no-crash", error)

@@ -112,7 +112,6 @@ class ReleaseScenario(LeaderFaultScenario):
     async def main(self) -> None:
         """Form the cluster, deploy the stack and run the rounds."""
         sim = self.sim
-        observer = asyncio.create_task(self._observe())
         sim.heal()
         await self._wait_for(self._missing_nodes)
         await self._attempt(partial(self._deploy, version=0, broken=False))
@@ -124,6 +123,3 @@ class ReleaseScenario(LeaderFaultScenario):
             sim.heal()
             await self._wait_for(self._unsettled)
             self._check_round()
-        observer.cancel()
-        for error in (*sim.net.handler_errors, *sim.loop.unhandled_errors):
-            sim.report_violation("no-crash", error)

@@ -202,7 +202,6 @@ class RepairScenario(LeaderFaultScenario):
     async def main(self) -> None:
         """Deploy the stack, and visit it while the faults run."""
         sim = self.sim
-        observer = asyncio.create_task(self._observe())
         sim.heal()
         await self._wait_for(self._missing_nodes)
         await self._attempt(self._deploy, timeout=60)
@@ -219,6 +218,3 @@ class RepairScenario(LeaderFaultScenario):
                     break
                 group.create_task(self._visit(number))
                 await asyncio.sleep(VISIT_INTERVAL)
-        observer.cancel()
-        for error in (*sim.net.handler_errors, *sim.loop.unhandled_errors):
-            sim.report_violation("no-crash", error)

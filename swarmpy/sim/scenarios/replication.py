@@ -211,16 +211,13 @@ class ReplicationScenario(OperatedScenario):
     async def main(self) -> None:
         """Form the cluster and run the rounds."""
         sim = self.sim
-        background = [asyncio.create_task(self._observe()), asyncio.create_task(self.drbd.run())]
+        drbd = asyncio.create_task(self.drbd.run())
         sim.heal()
         await self._wait_for(self._missing_nodes)
         self._backup = self._state  # one that knows no volume
         await self.settle()
         await self.run_rounds()
-        for task in background:
-            task.cancel()
-        for error in (*sim.net.handler_errors, *sim.loop.unhandled_errors):
-            sim.report_violation("no-crash", error)
+        drbd.cancel()
 
 
 def _in_use(machine: SimMachine, name: str) -> bool:

@@ -119,7 +119,6 @@ class SlowNodeScenario(LeaderFaultScenario):
     async def main(self) -> None:
         """Form the cluster, create the services and run the rounds."""
         sim = self.sim
-        observer = asyncio.create_task(self._observe())
         sim.heal()
         await self._wait_for(self._missing_nodes)
         await self._attempt(self._deploy)
@@ -137,6 +136,3 @@ class SlowNodeScenario(LeaderFaultScenario):
             undo()
             await asyncio.sleep(AFTERMATH)
             await self._wait_for(self._unsettled)
-        observer.cancel()
-        for error in (*sim.net.handler_errors, *sim.loop.unhandled_errors):
-            sim.report_violation("no-crash", error)

@@ -107,7 +107,6 @@ class VolumeScenario(OperatedScenario):
     async def main(self) -> None:
         """Form the cluster and run the rounds."""
         sim = self.sim
-        observer = asyncio.create_task(self._observe())
         sim.heal()
         await self._wait_for(self._missing_nodes)
         self._backup = self._state  # one that knows no volume
@@ -119,9 +118,6 @@ class VolumeScenario(OperatedScenario):
             if self._rng.random() < RESTORE_RATE:
                 await self._lose_managers()
             await self._settle()
-        observer.cancel()
-        for error in (*sim.net.handler_errors, *sim.loop.unhandled_errors):
-            sim.report_violation("no-crash", error)
 
 
 async def _remove_lost_nodes(control: ControlPlane, state: ClusterState) -> None:

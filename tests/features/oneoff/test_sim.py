@@ -59,7 +59,6 @@ class Scenario(LeaderFaultScenario):
         self.checker.write_rows(self._state)
 
     async def main(self):
-        observer = asyncio.create_task(self._observe())
         for machine in self.sim.machines.values():
             machine.start()
         await self._wait_for(self._missing_nodes)
@@ -68,7 +67,6 @@ class Scenario(LeaderFaultScenario):
         for fault in self.rounds:
             await asyncio.gather(self._attempt(partial(self._client, fault), 60), self._inject(fault))
             await self._wait_for(self._unsettled)
-        observer.cancel()
 
     async def _client(self, key, control, _state):
         """Take the CLI's steps, and keep asking for a start. After an error it vanishes."""
