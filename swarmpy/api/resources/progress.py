@@ -21,6 +21,7 @@ from swarmpy.plan.dependencies.conditions import awaits_promotion
 from swarmpy.plan.diagnostics import node_waits
 from swarmpy.plan.diagnostics.outages import outage_of
 from swarmpy.plan.diagnostics.unhealthy import hung_start
+from swarmpy.plan.lookup.stacks import judged_with
 from swarmpy.plan.network import host_conflicts
 from swarmpy.plan.orchestrator.failures import find_failing, log_task, open_failures, update_failures
 from swarmpy.plan.orchestrator.modes.registry import mode_of
@@ -33,7 +34,6 @@ from swarmpy.plan.orchestrator.progress import (
 from swarmpy.plan.orchestrator.slots import service_slots
 from swarmpy.plan.orchestrator.update import COMPLETED
 from swarmpy.plan.orchestrator.update_failures import UPDATING
-from swarmpy.plan.releases import history
 from swarmpy.plan.volume_lifecycle.image_volumes import deployment_warnings
 from swarmpy.plan.volumes import checkpoints, conversions
 from swarmpy.state.cluster_state import ClusterState
@@ -89,7 +89,7 @@ def _update_status(state: ClusterState, service: Service) -> render.Json | None:
     status: render.Json = {"state": service.update.state, "message": service.update.message}
     if service.update.by_user:
         status["by_user"] = True
-    release = history.judged_with(state, service) if service.update.state in (UPDATING, COMPLETED) else None
+    release = judged_with(state, service) if service.update.state in (UPDATING, COMPLETED) else None
     if service.awaits_verdict and service.traffic_check:
         status["judging"] = service.traffic_check.reason
     elif release and release.route_check and release.source == "api":  # a deployment waits for its release

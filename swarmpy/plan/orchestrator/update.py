@@ -14,6 +14,7 @@ from swarmpy.model import status_text
 from swarmpy.model.lifecycle import TERMINAL, TaskState
 from swarmpy.model.objects import Service, UpdateStatus
 from swarmpy.model.specs import SECOND, UpdateConfig
+from swarmpy.plan.lookup.stacks import judged_with
 from swarmpy.plan.orchestrator import drainer, sick_nodes, update_failures
 from swarmpy.plan.orchestrator.restart_policy import occupants
 from swarmpy.plan.orchestrator.slot_index import SlotIndex
@@ -22,7 +23,6 @@ from swarmpy.plan.orchestrator.standby import standby_until
 from swarmpy.plan.orchestrator.update_failures import ROLLBACK_STARTED, UPDATING
 from swarmpy.plan.orchestrator.update_index import PLACEMENT_TIMEOUT, UpdateIndex, UpdateProgress
 from swarmpy.plan.orchestrator.update_pull import PullTasks
-from swarmpy.plan.releases import history
 from swarmpy.plan.scheduler.volumes import needs_stop_first
 from swarmpy.plan.types import EMPTY_PLAN, Plan, earliest
 from swarmpy.plan.volumes import checkpoints
@@ -79,7 +79,7 @@ def reconcile_update(
     busy += len(drainer.busy_moves(now, state, service, slot_index) - index.in_flight)
     capacity = len(progress.dirty) if config.parallelism == 0 else max(0, config.parallelism - busy)
     batch, index.has_postponed = _next_slots(state, service, slot_index, progress.dirty, capacity)
-    release = history.judged_with(state, service) if batch else None
+    release = judged_with(state, service) if batch else None
     if release and release.awaits_baselines and now < release.applied_at + BASELINE_WAIT:
         batch, index.has_postponed = [], True
         wake_times.append(release.applied_at + BASELINE_WAIT)

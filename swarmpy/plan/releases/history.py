@@ -39,12 +39,6 @@ def judged(state: ClusterState) -> list[str]:
     return sorted(state.indexes["release", "judged"].get("", {}))
 
 
-def judged_with(state: ClusterState, service: Service) -> Release | None:
-    """Return the release that changed the service, for as long as its stack's routes are being judged."""
-    releases = state.indexes["release", "judged"].get("", {}).values()
-    return next((release for release in releases if service.name in release.changed), None)
-
-
 def numbered(state: ClusterState, stack: str, number: int) -> Release:
     """Return a release by its number. Raises NotFound."""
     for release in releases_of(state, stack):
