@@ -125,6 +125,17 @@ def needed(state: ClusterState, service: Service) -> list[Service]:
     return [one for one in servers if one.name.lower() in names or probably_uses(service, one)]
 
 
+def has_unhealthy_neighbour(state: ClusterState, service: Service) -> bool:
+    """Return whether a service on one of its networks fails its health check, and does not need this one."""
+    networks = {one.target for one in service.view.task_template.networks}
+    dependents = closure(service, lambda one: state.services_requiring(one.name))
+    excluded = {service.id, *(one.id for one in dependents)}
+    return any(
+        task.service_id not in excluded and any(one.target in networks for one in task.view.networks)
+        for task in state.unhealthy_tasks()
+    )
+
+
 # ------------------------------------------------------------ explanations of errors
 
 

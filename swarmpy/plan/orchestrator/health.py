@@ -210,8 +210,11 @@ class Replicas:
         if untried:
             task = min(untried, key=lambda one: (one.health_changed_at, one.id))
             since = max(task.health_changed_at, needs.recovered_at(self._state, self._service))
-            reason = f"it has failed its health check for {RESTART_WAIT // SECOND} s"
-            yield Repair(task, since + RESTART_WAIT, _counted(task, "stop"), reason)
+            wait = RESTART_WAIT
+            if needs.has_unhealthy_neighbour(self._state, self._service):  # its check may ask that one
+                wait = self._last_task_wait()
+            reason = f"it has failed its health check for {wait // SECOND} s"
+            yield Repair(task, since + wait, _counted(task, "stop"), reason)
 
     def _replace(self, failing: list[Task]) -> Iterator[Repair]:
         """Replace the tasks that failed before a healthy one started, or else one of them as a trial.

@@ -388,6 +388,19 @@ def test_a_writer_keeps_its_traffic_and_is_restarted_once():
     assert (site.is_cured(db, 1), len(site.ended)) == (True, 2)
 
 
+@pytest.mark.parametrize(("broken", "restarts"), [({"web", "cache"}, 0), ({"web"}, 1)])
+def test_the_writer_of_a_working_site_outlasts_an_unhealthy_neighbour(broken, restarts):
+    site = Site()
+    site.create_ingress()
+    networks = [{"Target": site.create_network("back")}]
+    site.deploy(checked("cache", Networks=networks, RestartPolicy={"Condition": "none"}))
+    text = json.loads(checked("web", mounts=[VOLUME], Networks=networks))
+    site.deploy(json.dumps(text | {"Labels": {"io.swarmpy.routes": "a.example,port=80"}}))
+    site.broken = broken
+    site.run(220)
+    assert len(site.ended) == restarts
+
+
 def test_writers_of_their_own_volumes_are_restarted_one_at_a_time():
     site = Site()
     db = site.deploy(checked("db", 3, mounts=[VOLUME | {"Source": "data{{.Task.Slot}}"}]))
