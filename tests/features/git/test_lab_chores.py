@@ -52,10 +52,12 @@ def test_a_project_with_an_ignored_secret_a_time_zone_ssh_and_a_worker(
     first = site.project.push("First", {"Dockerfile": DOCKERFILE, "compose.yaml": PROJECT})
     site.run("grant", "add", "shop", "bind-ro=/etc/timezone")
     follow = ("stack", "follow", "--interval", "5s", "--route", f"web={ROUTE}", "shop", site.url)
-    site.project.authorized_keys.write_text(re.findall(r"ssh-ed25519 .*", site.run(*follow, status=1))[0])
+    site.project.authorized_keys.write_text(
+        re.findall(r"(?m)^ssh-ed25519 .*", site.run(*follow, status=1))[0]
+    )
     site.run(*follow, status=1)
     [advice] = re.findall(r"`swarmpy (stack env set .*?)`", site.ended("shop", first, "failed"))
-    assert "Not deployed" in site.run("status", status=1)
+    assert "Not deployed" in site.cluster.swarmpy("status", check=False).stdout
     (tmp_path / "password").write_text("hunter22\n")
     site.run(*shlex.split(advice.replace("FILE", str(tmp_path / "password"))))
     assert "/etc/timezone is not mounted" in site.run("stack", "follow", "shop")
@@ -87,12 +89,12 @@ def test_a_project_with_an_ignored_secret_a_time_zone_ssh_and_a_worker(
         with ThreadPoolExecutor() as pool:
             visits = pool.submit(visit)
             try:
-                add = ("service", "update", "other", "--route-add")
-                assert "after=shop_web" in site.run(*add, f"{ROUTE},port=80", status=1)
-                site.run(*add, f"{ROUTE},port=80,after=shop_web")
+                add = ("service", "update", "--route-add")
+                assert "after=shop_web" in site.run(*add, f"{ROUTE},port=80", "other", status=1)
+                site.run(*add, f"{ROUTE},port=80,after=shop_web", "other")
                 site.run("stack", "follow", "--route-rm", "shop.test", "shop")
                 assert "other" in site.run("route", "ls")
-                site.run(*add, f"{ROUTE},port=80")
+                site.run(*add, f"{ROUTE},port=80", "other")
                 site.run("stack", "follow", "--route", f"web={ROUTE},after=other", "shop")
                 site.run("service", "update", "--route-rm", "shop.test", "other")
                 assert "shop_web" in site.run("route", "ls")
