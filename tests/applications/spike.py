@@ -162,7 +162,7 @@ def visited(cluster: Cluster, sites: Sequence[Site]) -> Iterator[None]:
 
 
 def printed_commands(cluster: Cluster) -> list[str]:
-    shown = " ".join(cluster.swarmpy("status", check=False).stdout.split())
+    shown = cluster.swarmpy("status", "--format", "json", check=False).stdout  # the text has only a few fixes
     return re.findall(r"swarmpy (service update --route-add \S+,max-requests=\d+ [\w-]+)", shown)
 
 
