@@ -319,10 +319,11 @@ def test_max_requests_and_deny_outlast_commits_and_rollbacks_until_they_are_take
     cluster.roll_back()
     assert cluster.state.service_named("s_web").view.task_template.container.image == "app:2"
     assert limits(cluster) == (4, ("192.0.2.7/32",))
-    assert not cluster.edit("web", labels={ROUTES_LABEL: f"{ROUTE},max-requests=2"})
+    warning = cluster.edit("web", labels={ROUTES_LABEL: f"{ROUTE},max-requests=2"})
+    assert warning == "route shop.test is less protected: deny is dropped"
     cluster.push(*limited(4))
     assert limits(cluster) == (2, ())
-    assert not cluster.edit("web", labels={ROUTES_LABEL: ROUTE})
+    assert "max-requests is dropped" in cluster.edit("web", labels={ROUTES_LABEL: ROUTE})
     cluster.push(*limited(5))
     assert (limits(cluster), overrides.active(cluster.state, "s")) == ((0, ()), ())
 
