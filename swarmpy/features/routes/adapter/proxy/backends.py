@@ -122,7 +122,9 @@ def render(backend: Backend, settings: Settings, directory: str, uploads: int) -
         if route.max_requests:
             yield from _queue(route)
         if route.hold_timeout:
-            yield from with_lua(_hold(route, " if " + " or ".join(f"{resumed} {one}" for one in waits)))
+            # With a limit all take turns: they arrive together, and would see the same free slot.
+            again = resumed if route.max_requests else f"{resumed} {_VACANT} or {resumed} {held}"
+            yield from with_lua(_hold(route, f" if {again}"))
         yield f" http-request allow if {resumed}"
         yield from _restrictions(backend, settings, has_table=pool == name)
         yield from _limit_uploads(name, uploads, f" !{_VACANT} !{held}" if route.hold_timeout else "")

@@ -126,14 +126,14 @@ local function is_full(txn, server)
 end
 
 -- Returns whether the request may go on, and claims its slot. HAProxy counts the slot only after the action has
--- returned, so the claim stands for other threads until this one is back, or for POLL_MS.
+-- returned, so the claim stands for other threads until this one is back, or for `lease_ms`.
 local claims = {}
 
-local function claim_slot(txn, backend, server)
+local function claim_slot(txn, backend, server, lease_ms)
   local thread, now, claimed = txn.f:thread(), now_ms(txn), 0
   claims[thread] = nil
   for _, claim in pairs(claims) do
-    if claim.backend == backend and now < claim.at + POLL_MS then
+    if claim.backend == backend and now < claim.ends then
       claimed = claimed + 1
     end
   end
@@ -141,7 +141,7 @@ local function claim_slot(txn, backend, server)
   if is_full(txn, server) or (free > 0 and free <= claimed) then
     return false
   end
-  claims[thread] = { backend = backend, at = now }
+  claims[thread] = { backend = backend, ends = now + lease_ms }
   return true
 end
 
@@ -204,7 +204,7 @@ core.register_action("hold", { "http-req" }, function(txn, seconds)
   local counted_in, slept_at
   while true do
     local in_gap = is_in_gap()
-    if not in_gap and claim_slot(txn, backend, server) then
+    if not in_gap and claim_slot(txn, backend, server, was_held and 10 * POLL_MS or POLL_MS) then
       break
     end
     if in_gap then
