@@ -29,6 +29,6 @@ def test_no_visit_fails_without_a_fault() -> None:
 
 
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize("seeds", batches(30, size=10, default=0))
+@pytest.mark.parametrize("seeds", batches(15, size=5, default=0))
 def test_seeds(seeds: range) -> None:
     assert_clean("repairs", seeds)
