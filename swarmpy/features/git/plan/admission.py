@@ -16,7 +16,7 @@ from swarmpy.model.audit import Caller
 from swarmpy.model.errors import AlreadyExists, FailedPrecondition, NotFound, Unavailable
 from swarmpy.model.ids import derive_id
 from swarmpy.model.kinds import SERVICE, USER
-from swarmpy.model.labels.older_routes import option_names
+from swarmpy.model.labels.older_routes import LIMITS, option_names
 from swarmpy.model.objects import Build, BuildState, Follow, Release, User
 from swarmpy.plan import levels
 from swarmpy.plan.access.ownership import Owner
@@ -107,7 +107,10 @@ def _features_of_follow(command: c.FollowStack) -> list[FeatureGate]:
         features.append(levels.PREVIEW_GRANTS)
     if command.settings and command.settings.routes:
         features.append(levels.STORED_ROUTES)
-        if "after" in option_names(";".join(command.settings.routes.values())):
+        options = option_names(";".join(command.settings.routes.values()))
+        if options.intersection(LIMITS):
+            features.append(levels.ROUTE_LIMITS)
+        if "after" in options:
             features.append(levels.ROUTE_MOVES)
     return features
 
