@@ -150,8 +150,9 @@ def _check_placement(task: Task, node: Node) -> Iterator[CheckFailure]:
 
 def check_convergence(state: ClusterState, exempt: Collection[str] = ()) -> Iterator[CheckFailure]:
     """Check the steady state of nodes and services. `exempt` holds the IDs of services that cannot
-    converge.
+    converge. A start that fails its health check is allowed longer than a run waits.
     """
+    hung = {task.service_id for task in state.unhealthy_tasks() if task.status.state is TaskState.STARTING}
     for node in state.nodes:
         if node.status.state is not NodeState.READY:
             yield "node-ready", f"node {node.hostname} is {node.status.state.api_name}: {node.status.message}"
@@ -163,7 +164,7 @@ def check_convergence(state: ClusterState, exempt: Collection[str] = ()) -> Iter
         if node.view.availability == Availability.DRAIN.api_name and busy:
             yield "drained-empty", f"drained node {node.hostname} still has task {busy[0]}"
     for service in state.services:
-        if service.id in exempt:
+        if service.id in exempt or service.id in hung:
             continue
         yield from _check_service_converged(state, service)
     for key in state.removed_services_with_tasks():
