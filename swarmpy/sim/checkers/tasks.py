@@ -284,6 +284,7 @@ def _has_capacity(state: ClusterState, node: Node, requested: Reservations) -> b
 def check_containers(state: ClusterState, running: Iterable[tuple[str, str]]) -> Iterator[CheckFailure]:
     """Check that the `running` (task ID, machine) pairs match the running tasks one to one."""
     wanted = {task.id: task for task in state.tasks if task.status.state is TaskState.RUNNING}
+    wanted |= {task.id: task for task in state.unhealthy_tasks()}
     seen: Counter[str] = Counter()
     for task_id, machine in running:
         seen[task_id] += 1
