@@ -141,7 +141,8 @@ async def test_no_path_leads_to_a_file_of_the_manager(load, project, tmp_path, w
         if key == "include"
         else f"{WEB}    secrets: [s]\nsecrets: {{s: {{file: {path}}}}}\n"
     )
-    assert "No such file" in (await load({"compose.yaml": use})).error
+    missing = "is not committed" if (key, way) == ("secret", "directory link") else "No such file"
+    assert missing in (await load({"compose.yaml": use})).error
 
 
 @pytest.mark.parametrize(

@@ -93,7 +93,6 @@ COMMANDS = (
             "Store an env file that is not committed": (
                 "swarmpy stack env set --path api/.env --env-file api.env shop"
             ),
-            "Store a secret's file": "swarmpy stack env set --path db/password.txt --value-file pw.txt shop",
         },
     ),
     Command(
