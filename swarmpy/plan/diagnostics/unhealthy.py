@@ -22,16 +22,20 @@ def summary(state: ClusterState, service: Service) -> str:
     running = [task for task in replicas.unhealthy if task.status.state is TaskState.RUNNING]
     cause = replicas.failing_dependency
     if not running:
-        advice = f"service {cause.name} is failing too" if cause else START_PERIOD_ADVICE
+        advice = f"'swarmpy service ps --no-trunc {service.name}' shows why; {START_PERIOD_ADVICE}"
+        if cause is not None:
+            advice = f"service {cause.name} is failing too"
         return f"{_subject(replicas.unhealthy)} not passed the health check since starting; {advice}"
-    is_writer = health.is_only_writer(state, service, running[0])
+    keeps_traffic = replicas.are_most_failing or health.is_only_writer(state, service, running[0])
     text = f"{_subject(running)} begun to fail the health check"
-    if replicas.are_most_failing or is_writer:
+    if keeps_traffic:
         text += ", and traffic continues"
     if cause is not None:
         return f"{text}; service {cause.name} is failing too, so a restart would not help"
-    if is_writer and any(task.health and task.health.restarts and not task.health.action for task in running):
-        return f"{text}; one restart has not helped, and 'swarmpy service restart {service.name}' tries again"
+    is_backing_off = any(task.health and task.health.restarts for task in running) and not replicas.is_trying
+    if keeps_traffic and is_backing_off:
+        command = f"swarmpy service restart {service.name}"
+        return f"{text}; a recent restart has not helped for long, and '{command}' tries again now"
     return text
 
 

@@ -177,7 +177,7 @@ class Replicas:
         if not self.are_most_failing:
             yield from map(self._stop_outlier, replicas)
             replicas = []
-        if self.failing_dependency or is_updating(self._service) or self._is_trying():
+        if self.failing_dependency or is_updating(self._service) or self.is_trying:
             return
         yield from self._restart_writer(list(filter(self._would_be_restarted, writers)))
         yield from self._replace(list(filter(self._would_be_restarted, replicas)))
@@ -256,8 +256,9 @@ class Replicas:
             stopped = replace(_record(task), action="stop")
             yield Repair(task, newest.created_at + self._last_task_wait(), stopped, reason)
 
-    def _is_trying(self) -> bool:
-        """Return whether a repair has begun and its new task is not healthy yet."""
+    @property
+    def is_trying(self) -> bool:
+        """Whether a repair has begun and its new task is not healthy yet."""
         return any(
             task.health is not None and (task.health.action or task.status.state is not TaskState.RUNNING)
             for task in self._live

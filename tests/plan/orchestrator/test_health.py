@@ -155,6 +155,7 @@ def test_a_database_finishes_its_recovery(mount, affinity):
     site.crash(db)
     site.run(40, lambda: not site.serving(db))
     assert (site.status(db).label, "start_period" in site.status(db).detail) == ("Unhealthy", True)
+    assert "'swarmpy service ps --no-trunc db' shows why" in site.status(db).detail
     site.run(25)
     assert (len(site.serving(db)), site.ended) == (1, [])
 
@@ -343,6 +344,7 @@ def test_trials_back_off_if_new_tasks_fail_again():
         site.deadlock(site.running(web))
         site.run(5)
     assert 3 <= len(site.ended) <= 4
+    assert "'swarmpy service restart web' tries again now" in site.status(web).detail
 
 
 @pytest.mark.parametrize("mounts", [(), (VOLUME,)])
