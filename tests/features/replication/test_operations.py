@@ -7,9 +7,13 @@ from unittest.mock import patch
 import pytest
 
 from swarmpy.api.volumes import catalog, replicated
+from swarmpy.features.images.feature import Images
+from swarmpy.features.images.manager.standby import keep_standby_images
 from swarmpy.features.replication.agent.reconciler import Reconciler
 from swarmpy.features.replication.plan import metrics, problems
 from swarmpy.features.snapshots.plan import selection
+from swarmpy.manager.leader_loop import LeaderLoop
+from swarmpy.manager.parts import ManagerPart
 from swarmpy.model import commands as c
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.labels import reboot
@@ -165,11 +169,17 @@ async def test_a_forgotten_volume_does_not_start_empty_beside_a_copy_that_was_le
     assert secondary not in cluster.stage.machines
 
 
-@story()
-async def test_the_secondary_has_the_image_before_it_is_needed(cluster):
-    await cluster.until(
-        lambda: cluster.task().view.container.image in cluster.stage.machines[1].dockerd.images
-    )
+def test_the_secondary_has_the_image_before_it_is_needed(monkeypatch):
+    """The simulator's managers have no store of pushed images, and so lack the part that runs this loop."""
+    loop = LeaderLoop("standby-images", keep_standby_images)
+    monkeypatch.setattr(Images, "manager_part", lambda *_: ManagerPart(loop))
+
+    async def wait_for_image(cluster):
+        await cluster.until(
+            lambda: cluster.task().view.container.image in cluster.stage.machines[1].dockerd.images
+        )
+
+    play(wait_for_image)
 
 
 @story(service="notes")
