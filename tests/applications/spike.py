@@ -25,7 +25,7 @@ REPLICAS, WORKERS, PAGE_SECONDS = 2, 2, 0.5
 CAPACITY = REPLICAS * WORKERS / PAGE_SECONDS
 QUIET, SPIKE = 0.4 * CAPACITY, 2.5 * CAPACITY
 """Requests per second."""
-PATIENCE = 8.0
+CLIENT_TIMEOUT = 8.0
 """Seconds after which a visitor leaves."""
 WINDOW, RECOVERY = 20.0, 10.0
 
@@ -104,7 +104,7 @@ class Site:
     async def visit(self, address: str) -> None:
         began, status = time.monotonic(), 0
         with suppress(OSError, IndexError):
-            async with asyncio.timeout(PATIENCE):
+            async with asyncio.timeout(CLIENT_TIMEOUT):
                 reader, writer = await asyncio.open_connection(address, self.port)
                 with closing(writer):
                     writer.write(f"GET / HTTP/1.1\r\nHost: {self.name}.test\r\n\r\n".encode())
@@ -209,6 +209,6 @@ def _advance(cluster: Cluster, sites: Sequence[Site], began: float) -> bool:
         if site.command and "limited" not in site.figures:
             cluster.swarmpy(*shlex.split(site.command), "--detach")
             site.figures["limited"] = time.monotonic() - began
-        if site.command and site.served(time.monotonic() - PATIENCE) >= 0.8 * CAPACITY:
+        if site.command and site.served(time.monotonic() - CLIENT_TIMEOUT) >= 0.8 * CAPACITY:
             site.figures.setdefault("cured", time.monotonic() - began)
     return all("cured" in site.figures for site in sites)

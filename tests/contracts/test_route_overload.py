@@ -7,14 +7,14 @@ import pytest
 from swarmpy.features.routes.agent import health
 from swarmpy.model.routes import Certificates
 from swarmpy.model.streams.route_health import Query
-from swarmpy.model.streams.traffic import PATIENCE_MS, Outcomes
+from swarmpy.model.streams.traffic import GIVE_UP_MS, Outcomes
 from tests.contracts.proxy_site import config, self_signed
 from tests.contracts.route_sites import A, root, site
 
 __all__ = ["site"]
 
 TIMEOUT = 60
-LONG = str(2 * PATIENCE_MS / 1000)
+LONG = str(2 * GIVE_UP_MS / 1000)
 
 
 async def until_logged(site, count):
@@ -33,7 +33,7 @@ async def test_a_visitor_who_gives_up_while_held_is_an_error_only_in_the_history
         await site.curl("https://a.test", protocol, "-m", seconds)
     entries = await until_logged(site, 2)
     assert all(one.is_abandoned for one in entries)
-    gave_up = sum(one.duration_ms > PATIENCE_MS for one in entries)
+    gave_up = sum(one.duration_ms > GIVE_UP_MS for one in entries)
     await site.apply({"a.test;b.test,tls=off": "t1"}, certificates)  # the count outlasts a reload
     totals = (await site.proxy.counters())["web"]
     assert (totals.as_experienced().errors, totals.stable.errors) == (gave_up, 0)

@@ -19,7 +19,7 @@ LATENCY_BOUNDS_MS = (
 )  # fmt: skip
 """Inclusive upper bounds of the latency buckets. One more bucket holds the slower responses."""
 BUCKETS = len(LATENCY_BOUNDS_MS) + 1
-PATIENCE_MS = 1000
+GIVE_UP_MS = 1000
 """A client that leaves after waiting longer has given up. One that leaves sooner has only cancelled."""
 
 

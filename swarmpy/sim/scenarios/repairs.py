@@ -39,7 +39,7 @@ FAULTS = SERVICE_FAULTS + MACHINE_FAULTS
 FREQUENT_FAULTS = ("crash", "outage", "outage", "overlay-blocked", "overlay-blocked")
 """Drawn more often, because a repair can misread them in the most ways."""
 VISITS, VISIT_INTERVAL = 600, 0.5
-PATIENCE = 10.0
+CLIENT_TIMEOUT = 10.0
 """Seconds after which a visitor gives up."""
 TOLERANCE = 0.05
 """The share of all visits that repairs may cost."""
@@ -190,7 +190,7 @@ class RepairScenario(LeaderFaultScenario):
         proxies = [one.kernel.proxy for one in machines]
         healthy = [one for one in proxies if one.config and not one.config.cut_off]
         with suppress(ConnectionError, TimeoutError):
-            async with asyncio.timeout(PATIENCE):
+            async with asyncio.timeout(CLIENT_TIMEOUT):
                 if entries := healthy or proxies:
                     answer = await entries[number % len(entries)].request(sites.HOST)
                     if answer.status == OK:

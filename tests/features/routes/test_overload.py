@@ -56,7 +56,7 @@ class Shop(PlanHarness):
         self.proxies = {node.id: RefusingProxy() for node in self.state.nodes}
         self.monitors = {key: HealthMonitor(lambda: None) for key in self.proxies}
         self.jobs, self.reports, self.seen = [], {}, []
-        self.entries, self.patience, self.page_time, self.clients = 1, (8, 8), 0.5, 200
+        self.entries, self.timeout, self.page_time, self.clients = 1, (8, 8), 0.5, 200
         self.refusals = 0
         self.set_workers(2)
 
@@ -96,17 +96,17 @@ class Shop(PlanHarness):
     def problems(self):
         return list(health_problems(Facts(self.now, self.now, self.state, None, frozenset(), {})))
 
-    async def request(self, seconds, patience, client):
+    async def request(self, seconds, timeout, client):
         proxy = self.chance.choice(list(self.proxies.values())[: self.entries])
         with suppress(TimeoutError):
-            async with asyncio.timeout(patience):
+            async with asyncio.timeout(timeout):
                 await proxy.request("shop.test", seconds=seconds, client=f"192.0.2.{client}")
 
     async def visit(self):
         done = max(heapq.heappop(self.free_at), self.clock()) + self.page_time * self.chance.uniform(0.8, 1.2)
         heapq.heappush(self.free_at, done)
         await self.request(
-            done - self.clock(), self.chance.uniform(*self.patience), self.chance.randrange(self.clients)
+            done - self.clock(), self.chance.uniform(*self.timeout), self.chance.randrange(self.clients)
         )
 
     async def arrive(self, rate, visitor):
@@ -152,7 +152,7 @@ async def shop(request):
 
 @pytest.mark.parametrize("entries", [1, 3])
 @pytest.mark.parametrize(
-    ("workers", "page_time", "before", "spike", "patience", "clients"),
+    ("workers", "page_time", "before", "spike", "timeout", "clients"),
     [
         (2, 0.5, 0.5, 2.5, (8, 8), 200),
         (2, 0.5, 0, 2.5, (8, 8), 1),
@@ -164,9 +164,9 @@ async def shop(request):
     ],
 )
 async def test_a_spike_is_reported_within_a_minute_with_a_limit_that_fits(
-    shop, entries, workers, page_time, before, spike, patience, clients
+    shop, entries, workers, page_time, before, spike, timeout, clients
 ):
-    shop.entries, shop.page_time, shop.patience, shop.clients = entries, page_time, patience, clients
+    shop.entries, shop.page_time, shop.timeout, shop.clients = entries, page_time, timeout, clients
     shop.set_workers(workers)
     capacity = TASKS * workers / page_time
     await shop.run(60, before * capacity)
@@ -178,7 +178,7 @@ async def test_a_spike_is_reported_within_a_minute_with_a_limit_that_fits(
     assert served < capacity / 2
     in_progress = shop.limit * entries
     assert in_progress >= workers, "no worker is idle"
-    assert QUEUE_TIME + in_progress / workers * page_time < patience[0], "nobody gives up"
+    assert QUEUE_TIME + in_progress / workers * page_time < timeout[0], "nobody gives up"
 
 
 async def test_the_problem_lasts_as_long_as_the_backlog_and_knows_when_its_advice_was_taken(shop):
@@ -239,14 +239,14 @@ async def test_a_site_that_has_slowed_down_gets_a_limit_but_no_advice_to_scale(s
     assert "replicas" not in shop.problems[0].fix
 
 
-@pytest.mark.parametrize(("entries", "patience"), [(3, 0.2), (3, 3), (1, 30)])
+@pytest.mark.parametrize(("entries", "timeout"), [(3, 0.2), (3, 3), (1, 30)])
 @pytest.mark.parametrize(("rate", "page_time", "clients"), [(3, 0.5, 1), (0.5, 0.5, 200), (1, 2, 200)])
 async def test_one_client_that_abandons_its_requests_raises_no_problem(
-    shop, entries, patience, rate, page_time, clients
+    shop, entries, timeout, rate, page_time, clients
 ):
     shop.entries, shop.page_time, shop.clients = entries, page_time, clients
     await shop.run(30, rate)
-    shop.spawn(shop.arrive(5, lambda: shop.request(60, patience, 0)))
+    shop.spawn(shop.arrive(5, lambda: shop.request(60, timeout, 0)))
     await shop.run(150, rate)
     assert shop.seen == []
 

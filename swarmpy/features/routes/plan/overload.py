@@ -1,7 +1,7 @@
 """When a route counts as overloaded: its visitors give up, and it serves far less than it just did.
 
 An application works through its backlog in order, including the requests whose visitors have left. So it
-serves at its capacity until the wait exceeds their patience, and then serves almost nobody. The rate just
+serves at its capacity until the wait exceeds their timeout, and then serves almost nobody. The rate just
 before that collapse tells too many visitors from a site that has slowed down, and gives `max-requests`.
 
 Each node describes its part as a `Load`, and the leader judges their sum. Times are in seconds.
@@ -21,7 +21,7 @@ from swarmpy.model.objects import RouteFailure
 from swarmpy.model.specs import SECOND
 from swarmpy.model.streams.access_log import AccessEntry
 from swarmpy.model.streams.route_health import PERIOD, PERIODS, TURNED_AWAY, Load, RouteReport
-from swarmpy.model.streams.traffic import PATIENCE_MS, Counts, Outcomes, PoolTraffic, TaskTraffic
+from swarmpy.model.streams.traffic import GIVE_UP_MS, Counts, Outcomes, PoolTraffic, TaskTraffic
 
 KEPT = PERIOD * PERIODS
 WINDOW, LONG_WINDOW = 20, 60
@@ -123,7 +123,7 @@ def _share(sample: _Sample, start: float, end: float) -> float:
 
 
 def _gave_up(entry: AccessEntry) -> bool:
-    return entry.is_abandoned and entry.duration_ms > PATIENCE_MS
+    return entry.is_abandoned and entry.duration_ms > GIVE_UP_MS
 
 
 def _others(entries: Sequence[AccessEntry]) -> Outcomes:
@@ -134,7 +134,7 @@ def _others(entries: Sequence[AccessEntry]) -> Outcomes:
     for entry in entries:
         if entry.status >= 500:
             total += Outcomes(1, errors=1)
-        elif entry.client == worst and entry.duration_ms > PATIENCE_MS:
+        elif entry.client == worst and entry.duration_ms > GIVE_UP_MS:
             continue
         elif _gave_up(entry):
             total += Outcomes(1, unanswered=1)

@@ -18,7 +18,7 @@ from collections.abc import Iterator
 from swarmpy.features.routes.adapter.proxy.syntax import TLS, page, with_lua, word
 from swarmpy.model.labels.routes import OFF, Route, Settings
 from swarmpy.model.routes import Backend, Server
-from swarmpy.model.streams.traffic import PATIENCE_MS
+from swarmpy.model.streams.traffic import GIVE_UP_MS
 
 RESUME = "resume"
 """The name of the backup server, and of the frontend and socket that it leads to."""
@@ -241,7 +241,7 @@ def _queue(route: Route) -> Iterator[str]:
 def _hold(route: Route, condition: str = "") -> Iterator[str]:
     yield f" http-request lua.hold {route.hold_timeout:d}{condition}"
     left = "{ var(txn.reason) -m found }"
-    waited = f"{{ date(0,ms),sub(txn.start) gt {PATIENCE_MS} }}"
+    waited = f"{{ date(0,ms),sub(txn.start) gt {GIVE_UP_MS} }}"
     key = f"str({GAVE_UP}/),concat(,txn.route)"
     yield f" http-request track-sc0 {key} table {LATENCY_TABLE} if {left} {waited}"
     yield f" http-request deny deny_status 400 if {left}"
