@@ -26,7 +26,7 @@ STYLE = {
     "axes.spines.top": False, "axes.spines.right": False, "xtick.major.size": 0, "ytick.major.size": 0,
 }  # fmt: skip
 LABEL_STYLE: dict[str, Any] = {"textcoords": "offset points", "fontsize": 8}
-"""Style of the value label next to a point."""
+"""Style of the value label next to a bar."""
 
 
 def require() -> None:
@@ -35,10 +35,10 @@ def require() -> None:
         raise SystemExit("charts require matplotlib, which is not installed: run tools/setup.sh bench")
 
 
-def draw(title: str, figures: Figures, panels: Sequence[str], *, lines: bool = False) -> str:
+def draw(title: str, figures: Figures, panels: Sequence[str]) -> str:
     """Render the figures named "ROW: PANEL" as SVG, with the panels side by side.
 
-    Bars show the median, minimum and maximum. With `lines`, each row name starts with its x value.
+    Bars show the median, minimum and maximum.
     """
     import matplotlib
     from matplotlib.figure import Figure
@@ -51,13 +51,13 @@ def draw(title: str, figures: Figures, panels: Sequence[str], *, lines: bool = F
     colours = dict(zip(others, itertools.cycle(EXTRA_COLOURS), strict=False)) | {
         who: one for who, one in COLOURS.items() if who in everyone
     }
-    height = 3.0 if lines else 0.9 + len(rows) * (0.12 + 0.17 * len(colours))
+    height = 0.9 + len(rows) * (0.12 + 0.17 * len(colours))
     with matplotlib.rc_context(STYLE):
         figure = Figure(figsize=(9.0, height), layout="constrained")
         figure.suptitle(title, x=0.01, ha="left", fontsize=11, fontweight="bold")
-        axes = figure.subplots(1, len(panels), squeeze=False, sharey=not lines)[0]
+        axes = figure.subplots(1, len(panels), squeeze=False, sharey=True)[0]
         for ax, panel, found in zip(axes, panels, chosen, strict=True):
-            (_lines if lines else _bars)(ax, rows, found, colours)
+            _bars(ax, rows, found, colours)
             ax.set_title(panel, fontsize=9, loc="left")
         if len(colours) > 1:
             handles, labels = axes[0].get_legend_handles_labels()
@@ -85,25 +85,6 @@ def _bars(
     ax.set_xlim(0, 1.18 * ax.get_xlim()[1])
     ax.set_xticks([])
     ax.spines["bottom"].set_visible(False)
-
-
-def _lines(
-    ax: Any, rows: list[str], found: dict[str, dict[str, list[float]]], colours: dict[str, str]
-) -> None:
-    for who, colour in colours.items():
-        points = [(float(row.split()[0].replace(",", "")), statistics.median(found[row][who]))
-                  for row in rows if who in found.get(row, {})]  # fmt: skip
-        ax.plot(*zip(*points, strict=True), color=colour, label=who, marker="o", markersize=4)
-        for point in points:
-            ax.annotate(number(point[1]), point, (0, 6), ha="center", **LABEL_STYLE)
-    ax.set_xscale("log")
-    ax.set_xticks([float(row.split()[0].replace(",", "")) for row in rows], [row.split()[0] for row in rows])
-    ax.minorticks_off()
-    ax.yaxis.set_major_formatter("{x:,g}")
-    ax.margins(x=0.08)
-    ax.set_xlabel(rows[0].partition(" ")[2])
-    ax.set_ylim(0, 1.15 * ax.get_ylim()[1])
-    ax.grid(axis="y", color=FAINT, linewidth=0.6)
 
 
 def _add_dark_mode(svg: str) -> str:

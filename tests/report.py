@@ -2,6 +2,7 @@
 
 A section lies between two markers that name its command; the surrounding text is not generated. It starts
 with the date and machine, followed by tables and charts. An interrupted command writes nothing.
+A benchmark without a section has no `--write` option, and only prints.
 """
 
 from __future__ import annotations
@@ -26,6 +27,8 @@ REFERENCE = Path(__file__).resolve().parents[1] / "docs/reference"
 PERFORMANCE, RELIABILITY = REFERENCE / "performance.md", REFERENCE / "reliability.md"
 BEGIN, END = "<!-- written by `python -m {} --write`: begin -->", "<!-- end -->"
 CHART = re.compile(r"\]\((charts/.*?)\)")
+RELEASE_HEADING = re.compile(r" swarmpy \d+\.\d+\.\d+ ")
+"""The heading of the column that `--release` adds to a table."""
 LOAD_SAMPLE_INTERVAL = 5.0
 """Seconds between samples of the load average."""
 
@@ -40,9 +43,25 @@ def write(page: Path, command: str, text: str) -> None:
     missing.
     """
     before, old, after = _split_page(page, command)
-    page.write_text(f"{before}\n{text.strip()}\n{after}")
+    page.write_text(f"{before}\n{_without_releases(text.strip())}\n{after}")
     for gone in set(CHART.findall(old)) - set(CHART.findall(text)):
         (page.parent / gone).unlink(missing_ok=True)
+
+
+def has_section(page: Path, command: str) -> bool:
+    """Return whether `page` has a section for the command."""
+    return BEGIN.format(command) in page.read_text()
+
+
+def _without_releases(text: str) -> str:
+    """Remove the table columns of earlier releases, because the docs describe only this version."""
+    paragraphs = []
+    for paragraph in text.split("\n\n"):
+        rows = [line.split("|") for line in paragraph.split("\n")]
+        releases = {column for column, heading in enumerate(rows[0]) if RELEASE_HEADING.fullmatch(heading)}
+        lines = ["|".join(cell for column, cell in enumerate(row) if column not in releases) for row in rows]
+        paragraphs.append("\n".join(lines))
+    return "\n\n".join(paragraphs)
 
 
 def _split_page(page: Path, command: str) -> tuple[str, str, str]:
@@ -64,11 +83,13 @@ class Report:
     that cleanup runs. The program then exits.
     """
 
-    def __init__(self, command: str, *, write: bool, page: Path = PERFORMANCE, section: str = "") -> None:
+    def __init__(
+        self, command: str, *, write: bool = False, page: Path = PERFORMANCE, section: str = ""
+    ) -> None:
         """`section` has the options that follow the command in the marker, if it writes several."""
         self._marker = f"{command} {section}".strip()
         self._command, self._write, self._page = command, write, page
-        self._split_page: list[str] = []
+        self._parts: list[str] = []
         self._charts: dict[Path, str] = {}
         self._loads = [os.getloadavg()[0]]
         self._over = threading.Event()
@@ -89,7 +110,7 @@ class Report:
             raise SystemExit(130)  # the conventional exit status for SIGINT
         if kind is not None:
             return
-        text = "\n\n".join([self._machine(), *self._split_page])
+        text = "\n\n".join([self._machine(), *self._parts])
         print(f"\n{text}", flush=True)
         if self._write:
             for path, drawn in self._charts.items():
@@ -100,14 +121,14 @@ class Report:
     def add(self, *lines: str) -> None:
         """Add a paragraph or table, unless `lines` is empty."""
         if lines:
-            self._split_page.append("\n".join(lines))
+            self._parts.append("\n".join(lines))
 
-    def chart(self, name: str, title: str, figures: Figures, *panels: str, lines: bool = False) -> None:
+    def chart(self, name: str, title: str, figures: Figures, *panels: str) -> None:
         """Add a chart of the figures named "ROW: PANEL", if there are any; see `charts.draw`."""
         if self._write and any(what.endswith(f": {panel}") for what in figures for panel in panels):
-            drawn = charts.draw(title, figures, panels, lines=lines)
+            drawn = charts.draw(title, figures, panels)
             self._charts[self._page.parent / "charts" / f"{name}.svg"] = drawn
-            self._split_page.append(f"![{title}](charts/{name}.svg)")
+            self._parts.append(f"![{title}](charts/{name}.svg)")
 
     def _watch(self) -> None:
         while not self._over.wait(LOAD_SAMPLE_INTERVAL):

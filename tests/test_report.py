@@ -28,6 +28,15 @@ def test_only_the_section_is_replaced(tmp_path: Path) -> None:
         report.write(page, "a", "new")
 
 
+def test_columns_of_earlier_releases_are_not_written(tmp_path: Path) -> None:
+    page = tmp_path / "page.md"
+    page.write_text(MARKED)
+    figures = {"it (s)": {"they": [2.0], "swarmpy": [1.0], "other": [3.0]}}
+    with_release = {"it (s)": {"swarmpy 0.4.0": [4.0], **figures["it (s)"]}}
+    report.write(page, "a.b", "\n".join(["Measured.", "", *table(with_release, "they")]))
+    assert page.read_text() == MARKED.replace("old", "\n".join(["Measured.", "", *table(figures, "they")]))
+
+
 def test_interrupted_report_writes_nothing_and_cleans_up(tmp_path: Path) -> None:
     page = tmp_path / "page.md"
     page.write_text(MARKED)
@@ -55,16 +64,16 @@ finally:
     assert page.read_text() == MARKED
 
 
-def test_every_benchmark_has_its_section_and_charts() -> None:
+def test_every_benchmark_has_either_a_section_or_a_row_and_every_chart_is_shown() -> None:
     text = report.PERFORMANCE.read_text()
     writing = {
         path.stem
         for path in (report.REFERENCE.parents[1] / "tests/bench").glob("[a-z]*.py")
         if "add_write_option(parser)" in path.read_text()
     }
-    assert writing == {bench.name for bench in BENCHES}
+    assert writing == {bench.name for bench in BENCHES if bench.writes}
     for bench in BENCHES:
-        assert report.BEGIN.format(f"tests.bench.{bench.name}") in text
+        assert bench.writes != (f"| `{bench.name}` |" in text), bench.name
     assert report.BEGIN.format("tests.faults") in report.RELIABILITY.read_text()
     shown = set(report.CHART.findall(text + report.RELIABILITY.read_text()))
     assert shown == {f"charts/{path.name}" for path in (report.REFERENCE / "charts").glob("*")}

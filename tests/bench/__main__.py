@@ -1,4 +1,4 @@
-"""Benchmark runner: measures the figures in docs/reference/performance.md and updates that page.
+"""Runs the benchmarks, and updates those that have a section in docs/reference/performance.md.
 
     tools/setup.sh bench                             install the prerequisites, once
     python -m tests.bench --list                     list the benchmarks and their durations
@@ -21,13 +21,14 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 
 from swarmpy.lab import interrupts
+from tests import report
 
 ONCE = ("--rounds", "1")
 
 
 @dataclass(frozen=True, slots=True)
 class Bench:
-    """A benchmark module in this package that supports --write."""
+    """A benchmark module in this package."""
 
     name: str
     minutes: float
@@ -36,6 +37,16 @@ class Bench:
     words: tuple[str, ...] = ()
     trial: tuple[str, ...] = ONCE
     """Arguments for a minimal run."""
+
+    @property
+    def module(self) -> str:
+        """The name for `python -m`."""
+        return f"tests.bench.{self.name}"
+
+    @property
+    def writes(self) -> bool:
+        """Whether the page has a section for its results. Otherwise it only prints them."""
+        return report.has_section(report.PERFORMANCE, self.module)
 
 
 BENCHES = (
@@ -81,9 +92,11 @@ def run(bench: Bench, *, trial: bool) -> str:
     """Run `bench` and return an error message, or "" on success. On KeyboardInterrupt, wait for its cleanup
     and re-raise.
     """
-    words = bench.trial if trial else (*bench.words, "--write")
+    words = bench.trial if trial else bench.words
+    if bench.writes and not trial:
+        words = (*words, "--write")
     process = subprocess.Popen(
-        [sys.executable, "-m", f"tests.bench.{bench.name}", *words], start_new_session=True
+        [sys.executable, "-m", bench.module, *words], start_new_session=True
     )  # separate session, so that it receives an interrupt only once, from this process
     try:
         status = process.wait(60 * 3 * bench.minutes)

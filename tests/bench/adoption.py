@@ -1,6 +1,6 @@
 """Time for a restarted agent to adopt existing containers. Needs root.
 
-    python -m tests.bench.adoption [--endpoints 1000] [--services 100] [--rounds 3] [--write]
+    python -m tests.bench.adoption [--endpoints 1000] [--services 100] [--rounds 3]
 
 One network has the given number of services and local endpoints, each endpoint in its own namespace. The
 network reconciler programs them from scratch, using the real overlay, load balancer and DNS servers in
@@ -39,7 +39,7 @@ from tests.agent.network.test_firewall import NullPorts
 from tests.agent.stubs import StubState, make_reconciler
 from tests.bench.results import OURS, Samples, table
 from tests.contracts.netlab import Lab, ip
-from tests.report import Report, add_write_option
+from tests.report import Report
 
 T = TypeVar("T")
 NODE, LOCAL, NETWORK, MTU = "n1", "10.99.0.1", "net1", 1450
@@ -204,10 +204,9 @@ def main() -> None:
     parser.add_argument("--endpoints", type=int, default=1000)
     parser.add_argument("--services", type=int, default=100)
     parser.add_argument("--rounds", type=int, default=3)
-    add_write_option(parser)
     options = parser.parse_args()
     notes = Samples()
-    with Report("tests.bench.adoption", write=options.write) as report:
+    with Report("tests.bench.adoption") as report:
         run_in_lab(lambda lab, directory: bench(lab, directory, options, notes))
         report.add(*table(notes.figures))
 

@@ -1,6 +1,6 @@
 """Load balancer cost: initial programming, incremental updates and connection setup. Needs root.
 
-    python -m tests.bench.balancer [--services 1000] [--backends 10] [--rounds 5] [--connections 3000] [--write]
+    python -m tests.bench.balancer [--services 1000] [--backends 10] [--rounds 5] [--connections 3000]
 
 Programming compares in-process libnftables with one nft subprocess per transaction.
 
@@ -28,7 +28,7 @@ from swarmpy.adapters.nftables import NftBalancer, libnftables
 from swarmpy.ports import SandboxTable, VirtualService
 from tests.bench.results import OURS, Samples, table
 from tests.contracts.netlab import Lab
-from tests.report import Report, add_write_option
+from tests.report import Report
 
 VIP, BACKENDS = "10.50.0.2", ("10.50.0.11", "10.50.0.12")
 PORT = 80
@@ -191,10 +191,9 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--connections", type=int, default=3000)
     parser.add_argument("--core", type=int, default=None, help="CPU core to run on (default: the last)")
-    add_write_option(parser)
     options = parser.parse_args()
     notes, lab = Samples(), Lab()
-    with Report("tests.bench.balancer", write=options.write) as report:
+    with Report("tests.bench.balancer") as report:
         try:
             lab.bridge("br0")
             homes = [lab.space(f"b{number}") for number in range(len(BACKENDS))]
@@ -205,8 +204,6 @@ def main() -> None:
             opened = measure_connection_setup(clients(lab, options), homes, options)
         finally:
             lab.close()
-        title = f"Time to program {options.services:,} services of {options.backends} tasks in a container"
-        report.chart("programming", title, notes.figures, TIME_LABEL)
         report.add(*table(notes.figures))
         report.add(*opened)
 

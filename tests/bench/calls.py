@@ -1,6 +1,6 @@
 """API call latency and CPU cost on a real cluster.
 
-    python -m tests.bench.calls [--rounds N] [--calls N] [--only CASE] [--profile] [--docker] [--write]      needs root
+    python -m tests.bench.calls [--rounds N] [--calls N] [--only CASE] [--profile] [--docker]      needs root
 
 Creates a lab of 3 managers and 2 workers. Reports p50 and p99 latency in milliseconds, and the CPU time per
 call of the leader, followers and workers from kernel accounting. There are two baselines: a request that the
@@ -43,7 +43,7 @@ from tests.bench.contenders import (
 from tests.bench.profiled import DUMPED, PROFILE
 from tests.bench.results import Figures, Samples, spread, table
 from tests.bench_lab import temporary_lab
-from tests.report import Report, add_write_option
+from tests.report import Report
 
 P50, P99 = "p50 (ms)", "p99 (ms)"
 CPU_LABELS = "CPU, leader (ms)", "CPU, followers (ms)"
@@ -314,16 +314,14 @@ def main() -> None:
     parser.add_argument("--profile", action="store_true")
     parser.add_argument("--docker", action="store_true")
     parser.add_argument("--name", default=f"calls-{os.getpid()}", help="Lab name (%(default)s)")
-    add_write_option(parser)
     options = parser.parse_args()
     notes = Samples()
-    with Report("tests.bench.calls", write=options.write) as report:
+    with Report("tests.bench.calls") as report:
         report.add(f"On {engines.use_newest()}.")
         failed = measure(notes, options)
         if failed:
             print(*by_call(notes.figures), *(f"FAILED: {item}" for item in failed), sep="\n", flush=True)
-            sys.exit(1)  # skips the report, so the page is left unchanged
-        report.chart("calls", "API latency", notes.figures, P50, P99)
+            sys.exit(1)
         report.add(*by_call(notes.figures))
 
 

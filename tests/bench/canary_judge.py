@@ -1,6 +1,6 @@
 """How often the canary judge aborts a healthy version, and how soon it aborts a bad one, on simulated traffic.
 
-python -m tests.bench.canary_judge [--steps 400] [--write]
+python -m tests.bench.canary_judge [--steps 400]
 
 The peer is a fixed threshold, the usual rule of rollout controllers. It sees the same requests.
 """
@@ -12,7 +12,7 @@ import random
 import statistics
 
 from swarmpy.plan.canary.judge import FAIL, MIN_REQUESTS, WAIT, judge
-from tests.report import Report, add_write_option
+from tests.report import Report
 from tests.traffic import Version, windows
 
 USUAL = Version(errors=0.001)
@@ -78,9 +78,8 @@ def main() -> None:
         prog="python -m tests.bench.canary_judge", description=__doc__.splitlines()[0]
     )
     parser.add_argument("--steps", type=int, default=400, help="simulated steps for each row")
-    add_write_option(parser)
     options, rng = parser.parse_args(), random.Random(0)
-    with Report("tests.bench.canary_judge", write=options.write) as report:
+    with Report("tests.bench.canary_judge") as report:
         report.add(f"Each row is {options.steps:,} steps.")
         report.add(*healthy_rows(rng, options.steps))
         report.add(*bad_rows(rng, options.steps))

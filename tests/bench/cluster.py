@@ -1,6 +1,6 @@
 """Startup, recovery and failover times of a real cluster, and their effect on clients.
 
-    python -m tests.bench.cluster [--rounds N] [--only PART] [--write]      needs root
+    python -m tests.bench.cluster [--rounds N] [--only PART]      needs root
 
 Uses a temporary lab of 3 managers and 2 workers.
 """
@@ -21,7 +21,7 @@ from tests.bench import node_loss
 from tests.bench.results import OURS, Samples, table
 from tests.bench_lab import temporary_lab
 from tests.e2e.cluster import WEB_1, Cluster, wait_until
-from tests.report import Report, add_write_option
+from tests.report import Report
 
 
 def time_command(cluster: Cluster, *words: str) -> float:
@@ -126,10 +126,9 @@ def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m tests.bench.cluster")
     parser.add_argument("--rounds", type=int, default=3, help="Repetitions of each part (%(default)s)")
     parser.add_argument("--only", choices=[*PARTS], action="append", help="Measure only this part")
-    add_write_option(parser)
     options = parser.parse_args()
     notes = Samples()
-    with Report("tests.bench.cluster", write=options.write) as report:
+    with Report("tests.bench.cluster") as report:
         with fresh_cluster(notes) as cluster:
             for name in options.only or PARTS:
                 for _ in range(options.rounds):

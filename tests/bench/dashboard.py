@@ -1,6 +1,6 @@
 """Load time and update latency of the dashboard on a large cluster, and its cost to the daemon.
 
-    python -m tests.bench.dashboard [--services 1000] [--rounds 5] [--write]
+    python -m tests.bench.dashboard [--services 1000] [--rounds 5]
 
 The API server, `swarmpy dashboard` and Chromium are real. The cluster state is in memory, without Raft or agents.
 """
@@ -29,7 +29,7 @@ from tests.api.engine import FakeEngine
 from tests.api.fakes import FakeControl, FakeLocal, make_node
 from tests.api.server import api_server
 from tests.bench.results import OURS, Samples, table
-from tests.report import Report, add_write_option
+from tests.report import Report
 from tests.web.browser import browser_page, dashboard_process
 
 NODES, REPLICAS, IDLE_SECONDS = 50, 10, 4
@@ -146,9 +146,8 @@ def main() -> None:
     )
     parser.add_argument("--services", type=int, default=1000)
     parser.add_argument("--rounds", type=int, default=5)
-    add_write_option(parser)
     options, notes = parser.parse_args(), Samples()
-    with Report("tests.bench.dashboard", write=options.write) as report:
+    with Report("tests.bench.dashboard") as report:
         asyncio.run(measure(options.services, options.rounds, notes))
         report.add(
             f"{options.services:,} services and {options.services * REPLICAS:,} tasks on {NODES} nodes."

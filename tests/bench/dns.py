@@ -1,6 +1,6 @@
 """Single-core throughput of swarmpy's DNS server, compared with other servers.
 
-    python -m tests.bench.dns [--seconds 3] [--names 50] [--clients 20] [--write]
+    python -m tests.bench.dns [--seconds 3] [--names 50] [--clients 20]
 
 Each server runs in its own process: swarmpy with its cache, swarmpy without it (every query is decoded,
 resolved and encoded), a minimal dnspython server, and, if installed, dnsmasq (Debian: dnsmasq-base) with the
@@ -33,7 +33,7 @@ import dns.rrset
 from swarmpy.adapters.dns import DnsLimits, NetworkDnsServers
 from swarmpy.model.network.dataplane import DnsAnswer, DnsQuery
 from tests.bench.results import Samples, table
-from tests.report import Report, add_write_option
+from tests.report import Report
 
 ADDRESS, PORT = "127.53.53.53", 5399
 UNBOUNDED = DnsLimits(rate=1e9, burst=1e9)
@@ -171,7 +171,6 @@ def main() -> None:
     parser.add_argument("--names", type=int, default=50)
     parser.add_argument("--clients", type=int, default=20)
     parser.add_argument("--rounds", type=int, default=3)
-    add_write_option(parser)
     options = parser.parse_args()
     servers: dict[str, Callable[[int], None]] = {
         "swarmpy, cached": serve_cached,
@@ -179,7 +178,7 @@ def main() -> None:
         "minimal dnspython server": serve_dnspython,
     }
     notes = Samples()
-    with Report("tests.bench.dns", write=options.write) as report, tempfile.TemporaryDirectory() as directory:
+    with Report("tests.bench.dns") as report, tempfile.TemporaryDirectory() as directory:
         if shutil.which("dnsmasq"):
             servers["dnsmasq (C)"] = functools.partial(dnsmasq, directory)
         for _ in range(options.rounds):

@@ -1,6 +1,6 @@
 """Time for the report of `swarmpy doctor --cluster`, and the longest pause that it causes.
 
-python -m tests.bench.doctor [--nodes 50] [--tasks 2000] [--rounds 5] [--write]
+python -m tests.bench.doctor [--nodes 50] [--tasks 2000] [--rounds 5]
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from tests.bench.results import spread
 from tests.features.rules import RULES
 from tests.plan.harness import GIB, PlanHarness, make_node, spec
 from tests.plan.volumes.harness import mount, stateful
-from tests.report import Report, add_write_option
+from tests.report import Report
 
 REPLICAS = 10
 
@@ -94,9 +94,8 @@ def main() -> None:
     parser.add_argument("--nodes", type=int, default=50)
     parser.add_argument("--tasks", type=int, default=2000)
     parser.add_argument("--rounds", type=int, default=5)
-    add_write_option(parser)
     options = parser.parse_args()
-    with Report("tests.bench.doctor", write=options.write) as report:
+    with Report("tests.bench.doctor") as report:
         lines = [
             f"| {options.nodes} nodes | Running tasks | Findings | CPU time (s) | Longest step (ms) |",
             "|---" * 5 + "|",

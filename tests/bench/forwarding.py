@@ -1,6 +1,6 @@
 """Forwarding entry programming time: raw netlink, pyroute2 and `bridge -batch`.
 
-    python -m tests.bench.forwarding [--peers 1000] [--rounds 3] [--without-objects] [--write]        (as root)
+    python -m tests.bench.forwarding [--peers 1000] [--rounds 3] [--without-objects]        (as root)
 
 Each peer is one FDB entry and one neighbor entry on a VXLAN device in a temporary namespace. Results are wall
 time in milliseconds; the batch time includes generating the commands and starting both programs. Also reports
@@ -27,7 +27,7 @@ from swarmpy.adapters.overlay import KernelOverlay
 from swarmpy.model.network.tables import derive_mac
 from swarmpy.ports import Link, Neighbor, VethPort
 from tests.bench.results import OURS, Samples, table
-from tests.report import Report, add_write_option
+from tests.report import Report
 
 NET = "bench" + "x" * 20
 LINK = Link(NET, 4096, 1450, "10.231.0.1", 4789, ("10.20.0.1/16",))
@@ -127,7 +127,6 @@ def main() -> None:
     parser.add_argument("--peers", type=int, default=1000)
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--without-objects", action="store_true")
-    add_write_option(parser)
     options = parser.parse_args()
     peers = [Neighbor(derive_mac("peer", str(number)), f"10.231.{number >> 8}.{number & 255}",
                        (f"10.20.{number >> 8}.{number & 255}",))
@@ -136,7 +135,7 @@ def main() -> None:
     if not options.without_objects:
         ways["pyroute2"] = objects
     notes = Samples()
-    with Report("tests.bench.forwarding", write=options.write) as report, temporary_overlay() as overlay:
+    with Report("tests.bench.forwarding") as report, temporary_overlay() as overlay:
         asyncio.run(overlay.ensure(LINK))
         for _ in range(options.rounds):
             for name, way in ways.items():

@@ -1,6 +1,6 @@
 """Idle CPU usage of a node's networks, by component. Needs root.
 
-    python -m tests.bench.idle_network [--endpoints 13] [--peers 4] [--seconds 20] [--write]
+    python -m tests.bench.idle_network [--endpoints 13] [--peers 4] [--seconds 20]
 
 The node's containers are attached to one overlay network and to the ingress network, with one published port.
 The network reconciler and the peer probes run in private namespaces on the real kernel, without the Engine.
@@ -44,7 +44,7 @@ from tests.bench.adoption import (
 )
 from tests.bench.results import OURS, Samples, table
 from tests.contracts.netlab import Lab, ip
-from tests.report import Report, add_write_option
+from tests.report import Report
 
 KEY = b"k" * 32
 INGRESS = "ingress"
@@ -176,10 +176,9 @@ def main() -> None:
     parser.add_argument("--endpoints", type=int, default=13)
     parser.add_argument("--peers", type=int, default=4)
     parser.add_argument("--seconds", type=float, default=20.0)
-    add_write_option(parser)
     options = parser.parse_args()
     notes = Samples()
-    with Report("tests.bench.idle_network", write=options.write) as report:
+    with Report("tests.bench.idle_network") as report:
         figures = run_in_lab(lambda lab, directory: bench(lab, directory, options))
         for name, (value,) in figures.items():
             notes.add(name, OURS, value)

@@ -1,6 +1,6 @@
 """Time to get an image running on four nodes with `swarmpy image push`, compared with a registry.
 
-python -m tests.bench.images [--megabytes 200] [--rounds 3] [--write]        (as root)
+python -m tests.bench.images [--megabytes 200] [--rounds 3]        (as root)
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from tests.bench.results import OURS, Samples, table
 from tests.bench.volumes import peak_memory
 from tests.bench_lab import temporary_lab
 from tests.e2e.cluster import Cluster
-from tests.report import Report, add_write_option
+from tests.report import Report
 
 REGISTRY = "registry"
 NAMES = {REGISTRY: "registry:5000/bench:latest", OURS: "bench:latest"}
@@ -73,9 +73,8 @@ def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m tests.bench.images", description=__doc__.splitlines()[0])
     parser.add_argument("--megabytes", type=int, default=200)
     parser.add_argument("--rounds", type=int, default=3)
-    add_write_option(parser)
     options, samples = parser.parse_args(), Samples()
-    with Report("tests.bench.images", write=options.write) as report:
+    with Report("tests.bench.images") as report:
         with temporary_lab(f"images-{os.getpid()}", managers=3, workers=2) as lab:
             cluster = Cluster(lab)
             cluster.swarmpy("swarm", "update", "--dispatcher-heartbeat", "60s")  # five Engines share the CPUs

@@ -1,6 +1,6 @@
 """Time to commit and dispatch a service of 100,000 replicas on 5,000 nodes.
 
-    python -m tests.bench.large_cluster [--nodes 5000] [--replicas 100000] [--rounds 1] [--report] [--write]
+    python -m tests.bench.large_cluster [--nodes 5000] [--replicas 100000] [--rounds 1] [--report]
 
 Three manager processes (large_manager.py) run on loopback with mutual TLS. Each Raft entry is synced to disk
 on a majority before it commits, so `--folder` must not be a tmpfs. Agents are session stubs in the leader's
@@ -22,7 +22,7 @@ from tests.bench.raft_members import NAMES, RaftCluster
 from tests.bench.raft_state import write_state
 from tests.bench.results import OURS, Samples, table
 from tests.bench.scheduler import START, make_state
-from tests.report import Report, add_write_option
+from tests.report import Report
 
 DRAINED = '{"Role":"manager","Availability":"drain"}'
 
@@ -56,10 +56,9 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=1)
     parser.add_argument("--report", action="store_true")
     parser.add_argument("--folder", default="/var/tmp", help="Directory on the disk to measure (%(default)s)")
-    add_write_option(parser)
     options = parser.parse_args()
     notes = Samples()
-    with Report("tests.bench.large_cluster", write=options.write) as report:
+    with Report("tests.bench.large_cluster") as report:
         for _ in range(options.rounds):
             directory = Path(tempfile.mkdtemp(prefix="swarmpy-large-", dir=options.folder))
             try:

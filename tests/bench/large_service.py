@@ -1,6 +1,6 @@
 """Cost of a leader iteration by service size: planner, Raft entry and store in one process.
 
-    python -m tests.bench.large_service [--nodes 5000] [--sizes 1000 10000 100000] [--write]
+    python -m tests.bench.large_service [--nodes 5000] [--sizes 1000 10000 100000]
 
 For each size, one service is created and converges (all tasks running), then a series of events is applied.
 As on the leader, an iteration plans, encodes the changes that fit one entry, then decodes and applies the
@@ -27,7 +27,7 @@ from swarmpy.state.changes import Batch, Change, Delete, Put
 from swarmpy.state.cluster_state import apply
 from tests.bench.results import number
 from tests.bench.scheduler import START, make_state, service
-from tests.report import Report, add_write_option
+from tests.report import Report
 
 
 class Leader:
@@ -174,9 +174,8 @@ def main() -> None:
     )
     parser.add_argument("--nodes", type=int, default=5000)
     parser.add_argument("--sizes", type=int, nargs="+", default=[1000, 10_000, 100_000])
-    add_write_option(parser)
     options = parser.parse_args()
-    with Report("tests.bench.large_service", write=options.write) as report:
+    with Report("tests.bench.large_service") as report:
         columns = [measure(options.nodes, size) for size in options.sizes]
         lines = [
             "| Longest iteration in ms (iterations) | "

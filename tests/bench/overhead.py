@@ -1,6 +1,6 @@
 """Overhead in everyday use: CLI startup, log throughput and an idle worker's memory.
 
-    python -m tests.bench.overhead [--rounds N] [--lines N] [--managers N] [--alone] [--write]      needs root
+    python -m tests.bench.overhead [--rounds N] [--lines N] [--managers N] [--alone]      needs root
 
 A Docker Swarm in a separate lab gets the same commands, interleaved so that background load affects both. Logs
 are also read directly from the Engine that runs the task.
@@ -36,7 +36,7 @@ from tests.bench.contenders import (
 )
 from tests.bench.results import Samples, table
 from tests.bench_lab import temporary_lab
-from tests.report import Report, add_write_option
+from tests.report import Report
 
 ENGINE = "Engine (`docker logs`)"
 SERVICE = "talker"
@@ -136,11 +136,10 @@ def main() -> None:
     parser.add_argument("--lines", type=int, default=100_000, help="Lines in the task's log (%(default)s)")
     parser.add_argument("--managers", type=int, default=3, help="Managers beside one worker (%(default)s)")
     parser.add_argument("--alone", action="store_true", help="Leave Docker Swarm out")
-    add_write_option(parser)
     options = parser.parse_args()
     notes, log_notes = Samples(), Samples()
     compileall.compile_dir(Path(swarmpy.__file__).parent, quiet=1)  # as pip does at installation
-    with Report("tests.bench.overhead", write=options.write) as report, ExitStack() as stack:
+    with Report("tests.bench.overhead") as report, ExitStack() as stack:
         report.add(f"On {engines.use_newest()}.")
         contenders: list[Contender] = []
         for kind in (Swarmpy,) if options.alone else (Swarmpy, DockerSwarm):

@@ -1,6 +1,6 @@
 """Raft commit throughput and latency, compared with etcd on the same host.
 
-    python -m tests.bench.raft [--rounds 3] [--seconds 5] [--folder /var/tmp] [--write]
+    python -m tests.bench.raft [--rounds 3] [--seconds 5] [--folder /var/tmp]
 
 Needs Debian's etcd-server. Each cluster has three members on loopback, with default settings and mutual TLS.
 Both use the same disk (`--folder` must not be a tmpfs) and sync each write on a majority before responding.
@@ -24,7 +24,7 @@ from tests.bench import etcd
 from tests.bench.puts import Load, drive
 from tests.bench.raft_members import RaftCluster
 from tests.bench.results import Samples, table
-from tests.report import Report, add_write_option
+from tests.report import Report
 
 RATE, P50, P99 = "writes/s", "p50 (ms)", "p99 (ms)"
 CELLS = [(size, outstanding) for size in (256, 4096) for outstanding in (1, 64, 512)]
@@ -68,24 +68,15 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--seconds", type=float, default=5.0, help="Duration of each load run (%(default)s)")
     parser.add_argument("--folder", default="/var/tmp", help="Directory on the disk to measure (%(default)s)")
-    add_write_option(parser)
     options = parser.parse_args()
     etcd.require()
     notes = Samples()
-    with Report("tests.bench.raft", write=options.write) as report:
+    with Report("tests.bench.raft") as report:
         directory = Path(tempfile.mkdtemp(prefix="swarmpy-raft-", dir=options.folder))
         try:
             measure(notes, directory, options.rounds, options.seconds)
         finally:
             shutil.rmtree(directory)
-        report.chart(
-            "log",
-            "Raft write throughput and latency with three members",
-            notes.figures,
-            RATE,
-            P50,
-            P99,
-        )
         report.add(*table(notes.figures, etcd.Etcd.name))
 
 

@@ -1,6 +1,6 @@
 """Raft snapshot, restart and catch-up times with a large cluster state.
 
-    python -m tests.bench.raft_state [--tasks 100000] [--nodes 5000] [--rounds 1] [--folder /var/tmp] [--write]
+    python -m tests.bench.raft_state [--tasks 100000] [--nodes 5000] [--rounds 1] [--folder /var/tmp]
 
 Three Raft members (raft_members.py) use the manager's store, filled with tasks by the planner. The cases are:
 taking and storing a snapshot, restarting from the log or from a snapshot, and catching up from the leader's
@@ -26,7 +26,7 @@ from swarmpy.state.cluster_state import ClusterState, apply
 from tests.bench.raft_members import NAMES, RaftCluster
 from tests.bench.results import OURS, Samples, table
 from tests.bench.scheduler import START, make_state
-from tests.report import Report, add_write_option
+from tests.report import Report
 
 GROUP = 1000
 Row = tuple[str, float]
@@ -113,10 +113,9 @@ def main() -> None:
     parser.add_argument("--nodes", type=int, default=5000)
     parser.add_argument("--rounds", type=int, default=1)
     parser.add_argument("--folder", default="/var/tmp", help="Directory on the disk to measure (%(default)s)")
-    add_write_option(parser)
     options = parser.parse_args()
     notes = Samples()
-    with Report("tests.bench.raft_state", write=options.write) as report:
+    with Report("tests.bench.raft_state") as report:
         for _ in range(options.rounds):
             directory = Path(tempfile.mkdtemp(prefix="swarmpy-state-", dir=options.folder))
             try:

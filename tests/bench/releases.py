@@ -1,6 +1,6 @@
 """Memory and snapshot size of a full release history.
 
-python -m tests.bench.releases [--stacks 100] [--write]
+python -m tests.bench.releases [--stacks 100]
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from swarmpy.state.table import Table
 from tests.features.rules import ADMIT_STEP
 from tests.plan.harness import START, make_cluster
 from tests.plan.leader import admit
-from tests.report import Report, add_write_option
+from tests.report import Report
 
 SERVICES = 10
 
@@ -76,9 +76,8 @@ def main() -> None:
         prog="python -m tests.bench.releases", description=__doc__.splitlines()[0]
     )
     parser.add_argument("--stacks", type=int, default=100)
-    add_write_option(parser)
     options = parser.parse_args()
-    with Report("tests.bench.releases", write=options.write) as report:
+    with Report("tests.bench.releases") as report:
         state = build(options.stacks)
         without = sizes(dataclasses.replace(state, releases=Table(), release_specs=Table()))
         memory, snapshot = ((full - base) / 2**20 for full, base in zip(sizes(state), without, strict=True))

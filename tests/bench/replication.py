@@ -182,7 +182,8 @@ def main() -> None:
         set_up_by_hand(first, second, ON_FILE, 1)
         set_up_by_hand(first, second, ON_DISK, 2)
         speed = measure_speed(first, options.seconds, options.rounds)
-        report.add(*table(speed.figures, ON_FILE), "", *table(memory.figures))
+        print(*table(memory.figures), sep="\n")
+        report.add(*table(speed.figures, ON_FILE))
 
 
 if __name__ == "__main__":

@@ -1,6 +1,6 @@
 """Scheduler throughput, compared with SwarmKit on its own benchmark workload.
 
-    python -m tests.bench.scheduler [--nodes 50 500 5000] [--each 20] [--group 1000] [--rounds 3] [--plain] [--write]
+    python -m tests.bench.scheduler [--nodes 50 500 5000] [--each 20] [--group 1000] [--rounds 3] [--plain]
 
 Each cluster size gets `--each` tasks per node, in services of `--group` tasks. The tasks need a plugin that
 every third node has, unless `--plain` is given. The same tasks are then placed as a backlog created while all
@@ -36,7 +36,7 @@ from swarmpy.state.changes import Batch, Put
 from swarmpy.state.cluster_state import ClusterState, apply
 from swarmpy.state.table import changed_ids
 from tests.bench.results import OURS, Samples, pivot, table
-from tests.report import Report, add_write_option
+from tests.report import Report
 
 SWARMKIT = "SwarmKit"
 PROGRAM = Path(__file__).resolve().parents[2] / "build/swarmkit"
@@ -217,10 +217,9 @@ def main() -> None:
     parser.add_argument("--group", type=int, default=1000)
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--plain", action="store_true")
-    add_write_option(parser)
     options = parser.parse_args()
     notes = Samples()
-    with Report("tests.bench.scheduler", write=options.write) as report:
+    with Report("tests.bench.scheduler") as report:
         if not PROGRAM.exists():
             report.add(
                 "SwarmKit is not built, so only swarmpy was measured. Run `tools/setup.sh bench` to build it."
@@ -241,15 +240,6 @@ def main() -> None:
                     pending=True,
                 )
         rates = {what: by for what, by in notes.figures.items() if what.endswith((RATE, WORK))}
-        large = {what: by for what, by in notes.figures.items() if "each: " in what}
-        report.chart(
-            "scheduler",
-            "Scheduler performance by cluster size",
-            large,
-            RATE,
-            ONE,
-            lines=True,
-        )
         report.add(*table(rates, beside=SWARMKIT if PROGRAM.exists() else ""))
         report.add(*table(pivot({what: by for what, by in notes.figures.items() if what not in rates})))
 

@@ -1,6 +1,6 @@
 """Throughput and latency through a VIP and the routing mesh, compared with direct traffic. Needs root.
 
-    python -m tests.bench.throughput [--rounds 30] [--seconds 0.3] [--requests 1000] [--services 1000] [--write]
+    python -m tests.bench.throughput [--rounds 30] [--seconds 0.3] [--requests 1000] [--services 1000]
 
 Two nodes and an external client run in namespaces, with the real overlay between the nodes and a backend on
 the second. The client and backend containers have rules for `--services` services. Each round measures these
@@ -55,7 +55,7 @@ from tests.contracts.test_mesh_overlay import (
     Node,
     set_up,
 )
-from tests.report import Report, add_write_option
+from tests.report import Report
 
 VIP = "10.60.0.2"
 CLIENTS = {"client": ("10.60.0.21", "02:00:00:00:01:21"), "plain": ("10.60.0.22", "02:00:00:00:01:22")}
@@ -270,13 +270,12 @@ def main() -> None:
     parser.add_argument("--services", type=int, default=1000)
     parser.add_argument("--core", type=int, default=None, help="CPU core to run on (default: the last)")
     parser.add_argument("--serve", type=int, default=0, help=argparse.SUPPRESS)
-    add_write_option(parser)
     options = parser.parse_args()
     if options.serve:
         serve(options.serve)
     lab = Lab()
     with (
-        Report("tests.bench.throughput", write=options.write) as report,
+        Report("tests.bench.throughput") as report,
         tempfile.TemporaryDirectory() as directory,
     ):
         pin(options.core)
@@ -288,8 +287,6 @@ def main() -> None:
         finally:
             asyncio.run(teardown(lab))
             lab.close()
-        title = "Throughput and latency through a VIP and the routing mesh, compared with direct traffic"
-        report.chart("throughput", title, figures, *MEASURES)
         report.add(*table(ways, figures))
 
 

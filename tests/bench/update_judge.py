@@ -1,6 +1,6 @@
 """How often a healthy update fails or notifies, and how soon a bad one fails, on simulated traffic.
 
-python -m tests.bench.update_judge [--updates 400] [--write]
+python -m tests.bench.update_judge [--updates 400]
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from swarmpy.model.specs import SECOND
 from swarmpy.model.streams.traffic import Outcomes, TaskTraffic
 from swarmpy.plan.traffic import trend
 from swarmpy.plan.traffic.updates import AFTERWARDS, MAX_EXTENSION
-from tests.report import Report, add_write_option
+from tests.report import Report
 
 MONITOR = 5
 
@@ -119,9 +119,8 @@ def main() -> None:
         prog="python -m tests.bench.update_judge", description=__doc__.splitlines()[0]
     )
     parser.add_argument("--updates", type=int, default=400, help="simulated updates for each row")
-    add_write_option(parser)
     options, rng = parser.parse_args(), random.Random(0)
-    with Report("tests.bench.update_judge", write=options.write) as report:
+    with Report("tests.bench.update_judge") as report:
         report.add(
             f"Each row is {options.updates:,} updates. The rate is 20 requests/s unless it says otherwise."
         )

@@ -1,6 +1,6 @@
 """Latency of the API over TLS beside the socket, and of Raft while logins fail.
 
-    python -m tests.bench.users [--rounds 5] [--calls 200] [--write]      needs root
+    python -m tests.bench.users [--rounds 5] [--calls 200]      needs root
 
 Creates a lab of 3 managers. The client runs on the manager that it asks, so that no network is measured.
 """
@@ -23,7 +23,7 @@ from swarmpy.model.labels import NAMESPACE_LABEL
 from tests.bench.results import Samples, spread
 from tests.bench_lab import temporary_lab
 from tests.e2e.cluster import Cluster
-from tests.report import Report, add_write_option
+from tests.report import Report
 
 SOCKET, TLS, LOOPBACK = "socket", "TLS", "tcp://127.0.0.1"
 LOGIN_THREADS, LOGIN_SECONDS = 16, 8.0
@@ -123,13 +123,12 @@ def main() -> None:
     parser.add_argument("--calls", type=int, default=200)
     parser.add_argument("--inspect", action="store_true", help=argparse.SUPPRESS)
     parser.add_argument("--fail-logins", help=argparse.SUPPRESS)
-    add_write_option(parser)
     options = parser.parse_args()
     if options.inspect or options.fail_logins:
         print(json.dumps(inspect(options.calls) if options.inspect else fail_logins(options.fail_logins)))
         return
     with (
-        Report("tests.bench.users", write=options.write) as report,
+        Report("tests.bench.users") as report,
         temporary_lab(f"users-{os.getpid()}", managers=3, workers=0) as lab,
     ):
         measure(Cluster(lab), options.rounds, options.calls, report)

@@ -1,6 +1,6 @@
 """`swarmpy volume move`: its rate beside `tar | nc`, its downtime beside a full copy, and peak memory.
 
-python -m tests.bench.volumes [--megabytes 1000] [--rounds 3] [--write]        (as root)
+python -m tests.bench.volumes [--megabytes 1000] [--rounds 3]        (as root)
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from swarmpy.lab import nodes
 from tests.bench.results import OURS, Samples, table
 from tests.bench_lab import temporary_lab
 from tests.e2e.cluster import Cluster, wait_until
-from tests.report import Report, add_write_option
+from tests.report import Report
 
 FILES, PORT = 100, "9000"
 SOURCE, COPY = "/var/lib/docker/volumes/bench/_data", "/var/lib/docker/bench-copy"
@@ -106,9 +106,8 @@ def main() -> None:
     )
     parser.add_argument("--megabytes", type=int, default=1000)
     parser.add_argument("--rounds", type=int, default=3)
-    add_write_option(parser)
     options, samples = parser.parse_args(), Samples()
-    with Report("tests.bench.volumes", write=options.write) as report:
+    with Report("tests.bench.volumes") as report:
         with temporary_lab(f"volumes-{os.getpid()}", managers=1, workers=2) as lab:
             cluster = Cluster(lab)
             fill(cluster, options.megabytes)

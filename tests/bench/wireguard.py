@@ -1,6 +1,6 @@
 """Throughput and latency through a VIP on the WireGuard underlay, compared with a bare WireGuard tunnel.
 
-python -m tests.bench.wireguard [--rounds 10] [--seconds 2] [--requests 1000] [--write]        (as root)
+python -m tests.bench.wireguard [--rounds 10] [--seconds 2] [--requests 1000]        (as root)
 
 Both tunnels join the same two lab nodes, with the same implementation and MTU. The bare one carries TCP from
 host to host. The other carries it from a container through a VIP and VXLAN to a container.
@@ -26,7 +26,7 @@ from tests.bench.results import OURS, Samples, table
 from tests.bench.throughput import MEASURES, PORT, REQUESTS, connect
 from tests.bench_lab import temporary_lab
 from tests.e2e.cluster import Cluster, wait_until
-from tests.report import Report, add_write_option
+from tests.report import Report
 
 BARE, BARE_PORT = "bare tunnel", 51999
 BARE_ADDRESSES = {"m1": "192.0.2.1", "w1": "192.0.2.2"}
@@ -120,9 +120,8 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=10)
     parser.add_argument("--seconds", type=float, default=2)
     parser.add_argument("--requests", type=int, default=1000)
-    add_write_option(parser)
     options, samples = parser.parse_args(), Samples()
-    with Report("tests.bench.wireguard", write=options.write) as report:
+    with Report("tests.bench.wireguard") as report:
         with temporary_lab(f"wireguard-{os.getpid()}", managers=1, workers=1, underlay="wireguard") as lab:
             measure(Cluster(lab), options, samples)
             in_user_space = (

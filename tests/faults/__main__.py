@@ -9,7 +9,7 @@
     python -m tests.faults --no-data                          without the database and the snapshots
     python -m tests.faults --results FILE --remaining         once each, the cases that FILE lacks
     python -m tests.faults --list                             list the cases
-    python -m tests.faults --results FILE --write             append outcomes to FILE, and write the table of
+    python -m tests.faults --results FILE --write             append outcomes to FILE, and write a summary of
                                                               all of them to docs/reference/reliability.md
 
 Requires root and a Docker Engine. Exits with 0 only if every case passed, and with 2 if a case could not run.
@@ -81,14 +81,8 @@ def main() -> int:
     with Report("tests.faults", write=asked.write, page=RELIABILITY) as found:
         outcomes = _run(asked, rng, chosen) if chosen else []
         kept = earlier + outcomes
-        title = "Recovery time after a leader or a machine is killed"
-        found.chart(
-            "recoveries",
-            title,
-            report.recoveries(kept),
-            *(f"{report.label(what)} (s)" for what in report.RECOVERED),
-        )
-        found.add(report.table(kept))
+        print(report.details(kept))
+        found.add(report.summary(kept))
     for line in problem_lines(outcomes):
         print(f"FAILED: {line}")
     return 1 if problem_lines(outcomes) else 0

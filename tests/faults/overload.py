@@ -189,13 +189,14 @@ def run(cluster: Cluster, minutes: float, hogs: int, first: int, report: Report)
         problems += recorder.problems()
     finally:
         recorder.end()
-    report.add(
+    print(
         "| | p50 | p99 | max |",
         "|---|---|---|---|",
         spread("1-minute load average", samples),
         spread("write latency (s)", (ended - started for started, ended in recorder.acks)),
         spread(f"service create to {TASKS} tasks running (s)", (ran for ran, _ in figures)),
         spread("service rm to all containers stopped (s)", (gone for _, gone in figures)),
+        sep="\n",
     )
     report.add(
         f"Elections: {len(new)}. Writes acknowledged: {recorder.acked():,}; reads: {recorder.reads():,}; services "

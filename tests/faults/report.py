@@ -1,4 +1,4 @@
-"""Statistics and the Markdown table for a fault campaign."""
+"""Statistics and Markdown tables for a fault campaign."""
 
 from __future__ import annotations
 
@@ -6,24 +6,20 @@ import math
 import statistics
 from collections import Counter
 from collections.abc import Iterable, Sequence
+from itertools import groupby
 from pathlib import Path
 
 import msgspec
 
-from tests.bench.results import OURS, Figures
 from tests.faults.campaign import Outcome
 
 FAILOVER, ELSEWHERE, DAEMONS = "next write", "replicas elsewhere", "daemons killed"
+RECOVERY = "whole again"
+CHECK_HEADINGS = "Containers restarted | Database restarts | Site requests | Failed | Problems"
 FAILOVERS = ("daemon-leader", "daemon-leader-and-workers", "node-leader")
 LOSSES = ("node-leader", "node-follower", "node-worker")
-HISTOGRAM_BUCKETS = (0.25, 0.5, 0.75, 1.0, 1.5, 2.0, 3.0, 5.0, 10.0, math.inf)
-"""Upper bounds of the failover histogram buckets, in seconds."""
-MAX_BAR_WIDTH = 40
-"""Width of the longest bar, in characters."""
 CONTRADICTIONS = ("was acknowledged", "was read", "which nobody wrote", "and is not there", "and is there")
 """Matches the problems reported by the consistency checkers in registers.py."""
-RECOVERED = {FAILOVER: FAILOVERS, ELSEWHERE: LOSSES}
-"""The figures to chart, and the cases they come from."""
 LABELS = {
     ELSEWHERE: "tasks rescheduled",
     "mended to recovery": "disk repaired to recovery",
@@ -43,7 +39,7 @@ FEATURE_LINES = {
 
 
 def label(key: str) -> str:
-    """Return the display name of a timing in tables and charts."""
+    """Return the display name of a timing."""
     return LABELS.get(key, key)
 
 
@@ -74,40 +70,67 @@ def spread(values: Sequence[float]) -> str:
     return f"{statistics.median(values):.2f} / {max(values):.2f}"
 
 
-def table(outcomes: Sequence[Outcome]) -> str:
-    """Return the whole report section as Markdown."""
-    by_case: dict[str, list[Outcome]] = {}
-    for outcome in sorted(outcomes, key=lambda item: (item.family, item.case)):
-        by_case.setdefault(outcome.case, []).append(outcome)
+def summary(outcomes: Sequence[Outcome]) -> str:
+    """Return the section for the docs: a row for each kind of fault, and the totals."""
+    lines = [f"| Fault | Runs | Longest recovery (s) | {CHECK_HEADINGS} |", "|---" * 8 + "|"]
+    for family, group in groupby(_in_order(outcomes), key=lambda item: item.family):
+        runs = list(group)
+        recoveries = [item.figures[RECOVERY] for item in runs if RECOVERY in item.figures]
+        longest = f"{max(recoveries):.2f}" if recoveries else "–"
+        lines.append(_row(family, f"{len(runs)}", longest, *_checks(runs)))
+    return "\n".join([_runs(outcomes), "", *lines, "", *_totals(outcomes)])
+
+
+def details(outcomes: Sequence[Outcome]) -> str:
+    """Return what is only printed: a row for each case, the faults injected and all timings."""
+    cases = [list(group) for _, group in groupby(_in_order(outcomes), key=lambda item: item.case)]
     lines = [
-        "| Fault | Case | Runs | Writes acknowledged | Reads | Next write (s) | Recovery (s) | Containers restarted "
-        "| Database restarts | Site requests | Failed | Problems |",
-        "|---|---|---|---|---|---|---|---|---|---|---|---|",
+        f"| Fault | Case | Runs | Writes acknowledged | Reads | Next write (s) | Recovery (s) | {CHECK_HEADINGS} |",
+        "|---" * 12 + "|",
     ]
-    for name, all_of_it in by_case.items():
+    for runs in cases:
         cells = [
-            all_of_it[0].family,
-            f"`{name}`",
-            f"{len(all_of_it)}",
-            f"{sum(item.acked for item in all_of_it):,}",
-            f"{sum(item.reads for item in all_of_it):,}",
-            _figures(all_of_it, FAILOVER),
-            _figures(all_of_it, "whole again"),
-            _sum_known(item.restarts for item in all_of_it),
-            _sum_known(item.database_restarts for item in all_of_it),
-            _sum_known(item.checked.get("https") for item in all_of_it),
-            _sum_known(item.checked.get("https failed") for item in all_of_it),
-            f"{sum(bool(item.problems) for item in all_of_it)}",
+            runs[0].family,
+            f"`{runs[0].case}`",
+            f"{len(runs)}",
+            f"{sum(item.acked for item in runs):,}",
+            f"{sum(item.reads for item in runs):,}",
+            _figures(runs, FAILOVER),
+            _figures(runs, RECOVERY),
         ]
-        lines.append("| " + " | ".join(cells) + " |")
-    parts = [_runs(outcomes), "", *lines, "", *_totals(outcomes), ""]
-    return "\n".join([*parts, *_histogram(outcomes), *_others(by_case.values())])
+        lines.append(_row(*cells, *_checks(runs)))
+    counts = sum((Counter(item.counts) for item in outcomes), Counter[str]())
+    injected = ", ".join(f"{what} {number}" for what, number in sorted(counts.items()))
+    totals = [
+        f"- Faults injected: {injected}.",
+        *_combined(outcomes, FAILOVER, FAILOVERS, "Failover, {} kills of the leader's daemon or machine"),
+        *_combined(outcomes, ELSEWHERE, LOSSES, "Tasks rescheduled, {} machine kills"),
+    ]
+    return "\n".join([*lines, "", *totals, "", *_others(cases)])
+
+
+def _in_order(outcomes: Sequence[Outcome]) -> list[Outcome]:
+    return sorted(outcomes, key=lambda item: (item.family, item.case))
+
+
+def _row(*cells: str) -> str:
+    return f"| {' | '.join(cells)} |"
+
+
+def _checks(runs: Sequence[Outcome]) -> list[str]:
+    """Format the cells under `CHECK_HEADINGS`."""
+    return [
+        _sum_known(item.restarts for item in runs),
+        _sum_known(item.database_restarts for item in runs),
+        _sum_known(item.checked.get("https") for item in runs),
+        _sum_known(item.checked.get("https failed") for item in runs),
+        f"{sum(bool(item.problems) for item in runs)}",
+    ]
 
 
 def _runs(outcomes: Sequence[Outcome]) -> str:
-    """Describe the dates, commits and host load of the outcomes, which may come from many runs."""
+    """Describe the dates and host load of the outcomes, which may come from many runs."""
     days, loads = sorted({outcome.date for outcome in outcomes}), sorted(outcome.load for outcome in outcomes)
-    commits = ", ".join(dict.fromkeys(outcome.commit for outcome in outcomes))
     slow = [outcome.patience for outcome in outcomes if outcome.patience != 1]
     longer = ""
     if slow:
@@ -115,7 +138,7 @@ def _runs(outcomes: Sequence[Outcome]) -> str:
     when = f"on {days[0]}" if len(days) == 1 else f"from {days[0]} to {days[-1]}"
     return (
         f"The {len(outcomes)} cases below ran {when}, at load averages of {loads[0]:.1f} to "
-        f"{loads[-1]:.1f}, with commit {commits}.{longer}"
+        f"{loads[-1]:.1f}.{longer}"
     )
 
 
@@ -127,36 +150,20 @@ def _sum_known(values: Iterable[int | None]) -> str:
     return (f"{sum(known):,}" if known else "–") + (f" ({missing} not checked)" if missing else "")
 
 
-def recoveries(outcomes: Sequence[Outcome]) -> Figures:
-    """Return the recovery times after kills, for a chart."""
-    found: Figures = {}
-    for outcome in outcomes:
-        for what, cases in RECOVERED.items():
-            if outcome.case in cases and what in outcome.figures:
-                row = f"{outcome.case}: {label(what)} (s)"
-                found.setdefault(row, {}).setdefault(OURS, []).append(outcome.figures[what])
-    return found
-
-
 def _figures(outcomes: Iterable[Outcome], what: str) -> str:
     values = [outcome.figures[what] for outcome in outcomes if what in outcome.figures]
     return spread(values) if values else "–"
 
 
 def _totals(outcomes: Sequence[Outcome]) -> list[str]:
-    counts: dict[str, int] = {}
-    for outcome in outcomes:
-        for what, number in outcome.counts.items():
-            counts[what] = counts.get(what, 0) + number
     keeping = [item for item in outcomes if item.keeps]
     kept = [item for item in keeping if item.restarts is not None]
     killed = sum(item.counts.get(DAEMONS, 0) for item in kept)
-    done = ", ".join(f"{what} {number}" for what, number in sorted(counts.items()))
     said = [text for item in outcomes for text in item.problems]
     contradictions = sum(any(words in text for words in CONTRADICTIONS) for text in said)
     return [
         f"- Total: {len(outcomes)} cases in {sum(item.seconds for item in outcomes) / 60:.0f} minutes, "
-        f"{sum(bool(item.problems) for item in outcomes)} with a problem. Faults injected: {done}.",
+        f"{sum(bool(item.problems) for item in outcomes)} with a problem.",
         f"- {sum(item.acked for item in outcomes):,} acknowledged writes and "
         f"{sum(item.reads for item in outcomes):,} reads: {contradictions} were lost, stale or never written.",
         f"- {sum(item.restarts or 0 for item in kept)} containers affected by {killed} daemon kills and by "
@@ -164,8 +171,6 @@ def _totals(outcomes: Sequence[Outcome]) -> list[str]:
         f"these, {sum(item.failed or 0 for item in keeping):,} of {sum(item.requests or 0 for item in keeping):,} "
         f"requests to the published port failed. Cases that were aborted: {len(keeping) - len(kept)}.",
         *_features(outcomes),
-        *_combined(outcomes, FAILOVER, FAILOVERS, "Failover, {} kills of the leader's daemon or machine"),
-        *_combined(outcomes, ELSEWHERE, LOSSES, "Tasks rescheduled, {} machine kills"),
     ]
 
 
@@ -175,23 +180,6 @@ def _features(outcomes: Sequence[Outcome]) -> list[str]:
         wireguard=sum(item.underlay == "wireguard" for item in outcomes)
     ))  # fmt: skip
     return [f"- {line.format_map(total)}" for key, line in FEATURE_LINES.items() if total[key]]
-
-
-def _histogram(outcomes: Sequence[Outcome]) -> list[str]:
-    """Format the distribution of failover times."""
-    values = _values(outcomes, FAILOVER, FAILOVERS)
-    if not values:
-        return []
-    counts = dict.fromkeys(HISTOGRAM_BUCKETS, 0)
-    for value in values:
-        counts[next(step for step in HISTOGRAM_BUCKETS if value <= step)] += 1
-    last = max(step for step, count in counts.items() if count)
-    lines = ["| Failover time up to | Leader kills | |", "|---|---|---|"]
-    for step, count in counts.items():
-        bar = "█" * math.ceil(MAX_BAR_WIDTH * count / max(counts.values()))
-        if step <= last:
-            lines.append(f"| {'no limit' if step == math.inf else f'{step:g} s'} | {count} | {bar} |")
-    return [*lines, ""]
 
 
 def _values(outcomes: Sequence[Outcome], what: str, cases: Sequence[str]) -> list[float]:
@@ -216,6 +204,6 @@ def _others(groups: Iterable[Sequence[Outcome]]) -> list[str]:
     lines = [
         f"- `{group[0].case}`, {label(what)}: {_figures(group, what)} s"
         for group in groups
-        for what in sorted({name for item in group for name in item.figures} - {FAILOVER, "whole again"})
+        for what in sorted({name for item in group for name in item.figures} - {FAILOVER, RECOVERY})
     ]
     return ["Other timings (median / maximum):", "", *lines] if lines else []

@@ -8,6 +8,7 @@ import pytest
 
 from tests.faults import report
 from tests.faults.campaign import Outcome
+from tests.report import RELIABILITY
 
 
 def outcome(case: str, seconds: float, **more) -> Outcome:
@@ -18,8 +19,10 @@ def outcome(case: str, seconds: float, **more) -> Outcome:
 def test_two_samples_have_a_median_and_no_percentile() -> None:
     assert report.spread([1.0, 2.0]) == "1.50 / 2.00"
     kills = [outcome("daemon-leader", float(seconds)) for seconds in range(1, 101)]
-    assert "99 kills of the leader's daemon or machine: p50 50.00 s, max 99.00 s." in report.table(kills[:99])
-    assert ": p50 50.50 s, p99 99.00 s, max 100.00 s." in report.table(kills)
+    assert "99 kills of the leader's daemon or machine: p50 50.00 s, max 99.00 s." in report.details(
+        kills[:99]
+    )
+    assert ": p50 50.50 s, p99 99.00 s, max 100.00 s." in report.details(kills)
 
 
 def test_the_table_counts_kills_restarts_and_problems() -> None:
@@ -39,20 +42,21 @@ def test_the_table_counts_kills_restarts_and_problems() -> None:
     good.checked, bad.checked = {"https": 7, "https failed": 0}, {"https": 5, "https failed": 3}
     good.database_restarts, bad.database_restarts = 0, 1
     bad.problems.append("2 containers were restarted, removed or made")
-    text = report.table([good, bad])
+    text = report.details([good, bad]) + report.summary([good, bad])
     assert "| f | `daemon-leader` | 2 | 1,000 | 0 | 1.00 / 1.50 | – | 2 | 1 | 12 | 3 | 1 |" in text
     assert "1 of 10 requests to the published port failed" in text
     bad.keeps = False
-    assert "| 2 | 1 | 5 | 3 | 1 |" in report.table([bad])
-    assert "2 cases in 2 minutes, 1 with a problem. Faults injected: daemons killed 2." in text
+    assert "| 2 | 1 | 5 | 3 | 1 |" in report.summary([bad])
+    assert "2 cases in 2 minutes, 1 with a problem." in text
+    assert "Faults injected: daemons killed 2." in text
     assert "2 containers affected by 2 daemon kills" in text
 
 
 def test_unchecked_values_are_not_shown_as_zero() -> None:
     broken = outcome("engine", 1.0, keeps=True, problems=["OSError: it broke off"])
     well = outcome("engine", 1.0, keeps=True, restarts=0, requests=50, failed=0)
-    assert "| – (1 not checked) " * 4 + "| 1 |" in report.table([broken])
-    text = report.table([broken, well])
+    assert "| – (1 not checked) " * 4 + "| 1 |" in report.summary([broken])
+    text = report.summary([broken, well])
     assert "| 0 (1 not checked) | – (2 not checked) |" in text
     assert "Cases that were aborted: 1." in text
 
@@ -62,21 +66,20 @@ def test_table_describes_its_runs() -> None:
         outcome("engine", 1.0),
         outcome("engine", 1.0, date="2026-12-24", commit="def", load=30.0, patience=1.4),
     ]
-    assert report.table(runs).splitlines()[0] == (
-        "The 2 cases below ran from 2026-12-22 to 2026-12-24, at load averages of 1.5 to 30.0, with commit abc, "
-        "def. In 1 of them the machine was slow, and deadlines were up to 1.4 times as long."
+    assert report.summary(runs).splitlines()[0] == (
+        "The 2 cases below ran from 2026-12-22 to 2026-12-24, at load averages of 1.5 to 30.0. "
+        "In 1 of them the machine was slow, and deadlines were up to 1.4 times as long."
     )
 
 
-def test_failover_histogram() -> None:
-    kills = [outcome("daemon-leader", seconds) for seconds in (0.25, 0.3, 0.4, 0.5, 0.8)]
-    lines = report.table(kills).splitlines()
-    assert [line.replace("█", "") for line in lines if "█" in line or "| 0 |" in line][-4:] == [
-        "| 0.25 s | 1 |  |",
-        "| 0.5 s | 3 |  |",
-        "| 0.75 s | 0 |  |",
-        "| 1 s | 1 |  |",
-    ]
+def test_the_summary_has_one_row_for_each_kind_of_fault() -> None:
+    counted = {"restarts": 1, "database_restarts": 0, "checked": {"https": 7, "https failed": 2}}
+    runs = [outcome(case, 0.5, **counted) for case in ("daemon-leader", "engine", "node-leader")]
+    runs[0].figures[report.RECOVERY], runs[2].figures[report.RECOVERY] = 3.0, 1.0
+    runs[1].family = "g"
+    rows = [line for line in report.summary(runs).splitlines() if line.startswith("|")]
+    assert rows[2:] == ["| f | 2 | 3.00 | 2 | 0 | 14 | 4 | 0 |", "| g | 1 | – | 1 | 0 | 7 | 2 | 0 |"]
+    assert "\n".join(rows[:2]) in RELIABILITY.read_text()
 
 
 def test_lost_writes_are_counted() -> None:
@@ -85,17 +88,19 @@ def test_lost_writes_are_counted() -> None:
         "register-1: reader 2 read 3 after 4 was acknowledged",
         "at m1, book-7 was made, and is not there",
     ]
-    assert "- 9 acknowledged writes and 8 reads: 2 were lost, stale or never written." in report.table([lost])
+    assert "- 9 acknowledged writes and 8 reads: 2 were lost, stale or never written." in report.summary(
+        [lost]
+    )
 
 
 def test_only_features_that_ran_are_shown() -> None:
     runs = [outcome("engine", 1.0, checked={"https": 600, "snapshots": 1}) for _ in range(2)]
-    text = report.table(runs)
+    text = report.summary(runs)
     assert (
         "- HTTPS requests through a route: 1,200.\n- Snapshots during the cases: 2, of which 0 were" in text
     )
     assert "WireGuard" not in text
-    assert "WireGuard underlay: 1." in report.table([*runs, outcome("engine", 1.0, underlay="wireguard")])
+    assert "WireGuard underlay: 1." in report.summary([*runs, outcome("engine", 1.0, underlay="wireguard")])
 
 
 def test_outcomes_are_saved(tmp_path: Path) -> None:

@@ -231,13 +231,14 @@ def main(argv: list[str]) -> int:
     with Report("tests.node.corruption", write=args.write, page=RELIABILITY) as report:
         counted, wrong = campaign(args.count, args.seed)
         kinds = sorted({what for _, what in counted})
-        report.add(
+        print(
             f"| Corrupted file | {' | '.join(kinds)} |",
             f"|---{'|---' * len(kinds)}|",
             *(
                 f"| {path} | {' | '.join(f'{counted[path, what]:,}' for what in kinds)} |"
                 for path in sorted({path for path, _ in counted})
             ),
+            sep="\n",
         )
         report.add(f"Trials: {args.count:,}. Undetected corruptions: {len(wrong) or 'none'}.")
     for line in wrong[:20]:
