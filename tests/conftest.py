@@ -5,6 +5,8 @@ from __future__ import annotations
 import os
 import signal
 
+import pytest
+
 pytest_plugins = [
     "pytester",
     "tests.plugins.cluster",
@@ -17,6 +19,32 @@ pytest_plugins = [
     "tests.plugins.resume",
     "tests.plugins.scheduling",
 ]
+
+# A failed assertion in these support modules shows its values, as one in a test module does.
+pytest.register_assert_rewrite(
+    "tests.adapters.raft.journals",
+    "tests.adapters.raft.programs",
+    "tests.adapters.raft.stragglers",
+    "tests.adapters.rsync_copy",
+    "tests.api.access.calls",
+    "tests.api.clients",
+    "tests.api.resources.network_calls",
+    "tests.contracts.balancer_lab",
+    "tests.contracts.dns_zones",
+    "tests.contracts.drbd_pair",
+    "tests.e2e.database",
+    "tests.e2e.outsider",
+    "tests.e2e.task_commands",
+    "tests.features.notifications.harness",
+    "tests.features.snapshots.gateway_rig",
+    "tests.manager.follower",
+    "tests.plan.agent.network_harness",
+    "tests.plan.canary.split_harness",
+    "tests.plan.orchestrator.moves",
+    "tests.sim.scenarios.disaster",
+    "tests.sim.scenarios.split_brain",
+    "tests.upgrade.stored_features",
+)
 
 # Other users read files that tests write, such as an ssh server's /etc/passwd or a bind mount's content.
 os.umask(0o022)

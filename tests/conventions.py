@@ -6,6 +6,7 @@ python -m tests.conventions     prints one line per violation
 from __future__ import annotations
 
 import ast
+import importlib.util
 import io
 import re
 import sys
@@ -110,6 +111,30 @@ def child_priorities() -> Iterator[str]:
             yield f"{_where(path)} starts a process: use children.start, or list it in tests/process_starts.py"
 
 
+def imported_test_modules(source: str, package: str) -> Iterator[tuple[int, str]]:
+    """Yield the line and the name of each `test_*.py` that `source`, a module of `package`, imports."""
+    for node in ast.walk(ast.parse(source)):
+        if isinstance(node, ast.Import):
+            names = [alias.name for alias in node.names]
+        elif isinstance(node, ast.ImportFrom):
+            parent = importlib.util.resolve_name("." * node.level + (node.module or ""), package)
+            names = [parent, *(f"{parent}.{alias.name}" for alias in node.names)]
+        else:
+            continue
+        for name in names:
+            path = ROOT.joinpath(*name.split(".")).with_suffix(".py")
+            if path.name.startswith("test_") and path.exists():
+                yield node.lineno, name
+
+
+def imports_between_tests() -> Iterator[str]:
+    """Report files under tests/ that import a test module."""
+    for path in sources("tests"):
+        package = ".".join(path.relative_to(ROOT).parent.parts)
+        for line, name in imported_test_modules(path.read_text(), package):
+            yield f"{_where(path, line)} imports {name}: move what they share to a module named for it"
+
+
 RULES = (
     function_lengths,
     module_docstrings,
@@ -118,6 +143,7 @@ RULES = (
     references,
     dense_expressions,
     child_priorities,
+    imports_between_tests,
 )
 
 if __name__ == "__main__":

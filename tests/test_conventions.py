@@ -63,6 +63,36 @@ def test_an_ordinary_expression_is_allowed(source: str) -> None:
     assert list(plain_statements.violations(source)) == []
 
 
+@pytest.mark.parametrize(
+    "source",
+    [
+        "from tests.plan.test_levels import first, second",
+        "from tests.plan.test_levels import *",
+        "from tests.plan import harness, test_levels as levels",
+        "import tests.plan.test_levels",
+        "from .test_levels import first",
+        "from . import test_levels",
+        "from ..plan.test_levels import first",
+        "def later(): import os, tests.plan.test_levels as levels",
+    ],
+)
+def test_an_import_of_a_test_module_is_reported(source: str) -> None:
+    assert list(conventions.imported_test_modules(source, "tests.plan")) == [(1, "tests.plan.test_levels")]
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        "from tests.plan.harness import spec",
+        "from . import harness",
+        "from aiohttp import test_utils",
+        "from aiohttp.test_utils import TestServer",
+    ],
+)
+def test_an_import_of_a_support_module_is_allowed(source: str) -> None:
+    assert list(conventions.imported_test_modules(source, "tests.plan")) == []
+
+
 def test_cli_imports_nothing_heavy() -> None:
     program = (
         "import sys\nfrom swarmpy.cli.main import main\n"

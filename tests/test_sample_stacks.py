@@ -12,8 +12,7 @@ from swarmpy import compose
 from swarmpy.features.stacks.plan import deploy
 from swarmpy.model.commands import CreateFile
 from tests.features.rules import ADMIT_STEP
-from tests.plan.harness import PlanHarness
-from tests.plan.orchestrator.test_jobs import submit
+from tests.plan.harness import PlanHarness, submit
 
 
 @pytest.mark.parametrize("name", ["from-compose", "from-source", "hello", "traefik", "web-db"])

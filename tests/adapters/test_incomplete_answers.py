@@ -12,7 +12,7 @@ from swarmpy.features.disks.adapter.storage import DockerStorage
 from swarmpy.features.disks.plan.ledger import EngineImage
 from swarmpy.model.streams.volumes import Pass
 from swarmpy.ports import EngineError, VolumeError
-from tests.adapters.test_volume_rsync import Copy
+from tests.adapters.rsync_copy import Copy
 
 
 def hide_a_directory(root):

@@ -8,7 +8,6 @@ import os
 import random
 import shutil
 import signal
-import struct
 import subprocess
 import sys
 from pathlib import Path
@@ -19,43 +18,13 @@ from swarmpy.adapters.volumes import files, process, rsync
 from swarmpy.model.rsync import is_suitable
 from swarmpy.model.streams.volumes import Pass
 from swarmpy.ports import VolumeError
-from tests.adapters.test_volume_files import CAP_NET_BIND_SERVICE, describe, fill
-from tests.contracts.links import QueueLink, link_pair
+from tests.adapters.file_trees import ACL, CAP_NET_BIND_SERVICE, describe, fill
+from tests.adapters.rsync_copy import Copy
+from tests.contracts.links import QueueLink
 
 pytestmark = pytest.mark.root
 
 MIB = 1 << 20
-ACL = struct.pack("<I" + "HHi" * 5, 2, 1, 6, -1, 2, 4, 1234, 4, 4, -1, 16, 4, -1, 32, 0, -1)
-"""Lets user 1234 read."""
-
-
-class Copy:
-    def __init__(self, root: Path) -> None:
-        self.source, self.target, self.old = (root / name for name in ("source", "target", "old"))
-        self.source.mkdir()
-        self.target.mkdir()
-
-    def start(self, kind: Pass, basis: Path | None = None) -> tuple[asyncio.Future, QueueLink]:
-        self.sender, self.receiver = link_pair()
-        ends = (
-            rsync.send(self.source, self.sender, kind),
-            rsync.receive(self.target, self.receiver, kind, basis),
-        )
-        return asyncio.gather(*ends, return_exceptions=True), self.sender
-
-    async def run(self, *kinds: Pass, basis: Path | None = None) -> int:
-        """Run passes, and return the bytes that the source sent."""
-        sent = 0
-        for kind in kinds:
-            running, sender = self.start(kind, basis)
-            assert await running == [None, None]
-            sent += sender.written
-        return sent
-
-    async def finish(self) -> int:
-        sent = await self.run(Pass.DIFFERENCE, Pass.VERIFY)
-        assert describe(self.target) == describe(self.source)
-        return sent
 
 
 @pytest.fixture
@@ -227,7 +196,7 @@ async def test_pass_ends_when_it_is_cancelled_or_a_process_is_killed(copy: Copy,
 def test_full_disk_is_reported(copy: Copy) -> None:
     (copy.source / "large").write_bytes(os.urandom(8 * MIB))
     script = (
-        "import sys, uvloop, pathlib; from tests.adapters.test_volume_rsync import Copy, Pass\n"
+        "import sys, uvloop, pathlib; from tests.adapters.rsync_copy import Copy, Pass\n"
         "copy = Copy.__new__(Copy); copy.source, copy.target = map(pathlib.Path, sys.argv[1:])\n"
         "async def main(): print(*await copy.start(Pass.PRECOPY)[0], sep='\\n')\n"
         "uvloop.run(main())"

@@ -346,3 +346,12 @@ class AgentRig:
         if start:
             self.dockerd.start(container_id)
         return container_id
+
+
+async def run_tasks(rig: AgentRig, *keys: str) -> None:
+    """Wait until the agent runs these tasks and has reported them."""
+    await rig.leader.assign(*(make_task(key) for key in keys))
+    if rig.boot_count == 0:
+        await rig.boot()
+    for key in keys:
+        await rig.wait_for_state(key, "running")

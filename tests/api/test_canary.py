@@ -9,7 +9,7 @@ import pytest
 from swarmpy.api.resources.events import diff_events
 from swarmpy.model.commands import DecideCanary
 from swarmpy.model.labels.canary import LABEL
-from tests.features.stacks.test_releases_api import finish, upgrade
+from tests.features.stacks.api_harness import finish, upgrade
 
 COMPOSE = "services:\n  web:\n    image: app:%d\n    x-canary: %s\n    deploy: {replicas: 2}\n"
 

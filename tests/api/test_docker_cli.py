@@ -2,35 +2,16 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
-import os
 import re
-import shutil
 
 import pytest
 
 from swarmpy.ports import TaskLogFrame
+from tests.api.clients import docker
 from tests.api.conftest import Rig
 
 pytestmark = pytest.mark.docker_cli
-
-
-async def docker(rig: Rig, *words: str, code: int = 0) -> str:
-    """Run the CLI and return its stdout and stderr."""
-    program = shutil.which("docker")
-    assert program, "the docker CLI is not installed: install docker.io"
-    environment = {
-        "DOCKER_HOST": f"unix://{rig.socket}",
-        "PATH": os.environ["PATH"],
-        "HOME": str(rig.socket.parent),
-    }
-    process = await asyncio.create_subprocess_exec(
-        program, *words, env=environment, stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.STDOUT
-    )
-    output, _ = await process.communicate()
-    assert process.returncode == code, output.decode()
-    return output.decode()
 
 
 def columns(text: str) -> list[list[str]]:

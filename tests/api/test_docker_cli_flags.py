@@ -6,10 +6,10 @@ import shlex
 
 import pytest
 
+from tests.api.clients import docker
 from tests.api.conftest import Rig
-from tests.api.test_docker_cli import docker
 from tests.cli.fake_cluster import NET_A, NET_B
-from tests.cli.test_same_as_docker import CREATE, FULL, UPDATE
+from tests.cli.service_samples import CREATE, FULL, UPDATE
 
 pytestmark = pytest.mark.docker_cli
 

@@ -35,6 +35,7 @@ from swarmpy.ports import RaftMember, RaftRole, RaftStatus
 from swarmpy.ports.metrics import LeaderCounters, ManagerMetrics, NodeMetrics
 from swarmpy.state.changes import Put
 from tests import monitoring
+from tests.api.clients import scrape
 from tests.api.conftest import Rig
 from tests.monitoring import DEPLOY, ROOT, values
 
@@ -51,12 +52,6 @@ def become(rig: Rig, role: RaftRole | None) -> LeaderCounters:
         True, 4, 0, status and ManagerMetrics(status, rig.control.current, leading, counters), usage
     )
     return counters
-
-
-async def scrape(rig: Rig) -> str:
-    status, text = await rig.call("GET", "/metrics")
-    assert status == 200, text
-    return text
 
 
 @pytest.fixture

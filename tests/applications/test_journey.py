@@ -12,7 +12,7 @@ import pytest
 from tests.applications import catalog, client
 from tests.applications.deployment import STACK, Deployment, provide_images
 from tests.e2e.cluster import wait_until
-from tests.e2e.test_routes_certificates import enable_acme
+from tests.e2e.route_requests import enable_acme
 from tests.features.git.lab_site import Site, site
 
 __all__ = ["site"]

@@ -2,44 +2,24 @@
 
 from __future__ import annotations
 
-import asyncio
 import getpass
 import io
 import stat
 import sys
-from collections.abc import Awaitable, Callable
 from pathlib import Path
 
 import pytest
 
 from swarmpy.api import backup_file
-from swarmpy.cli.main import main
 from swarmpy.client.api import Client
 from swarmpy.model.specs import SECOND
 from tests.api.conftest import Rig, rig  # noqa: F401  a fixture
-from tests.backup.test_format import PASSPHRASE, SAMPLE
+from tests.backup.command_line import Run, api_fixture, run
+from tests.backup.sample import PASSPHRASE, SAMPLE
 
-Run = Callable[..., Awaitable[tuple[int, str]]]
+__all__ = ["api_fixture", "run"]
+
 KEY = ("--passphrase-file", "key")
-
-
-@pytest.fixture(name="api")
-def api_fixture(request: pytest.FixtureRequest) -> Rig:
-    return request.getfixturevalue("rig")
-
-
-@pytest.fixture
-def run(api: Rig, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]) -> Run:
-    """Run a command in a directory that has the file `key`, and return its exit code and output."""
-    monkeypatch.chdir(tmp_path)
-    (tmp_path / "key").write_text(f"{PASSPHRASE}\r\nignored\n")
-
-    async def command(*words: str) -> tuple[int, str]:
-        code = await asyncio.to_thread(main, ["-H", f"unix://{api.socket}", *words])
-        sys.stdout.flush()
-        return code, "".join(capfd.readouterr())
-
-    return command
 
 
 def files() -> dict[str, bytes]:

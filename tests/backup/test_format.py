@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import dataclasses
 import hashlib
-from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
@@ -17,10 +16,8 @@ from swarmpy.pki.backup import CHUNK_BYTES, BackupError, Cost
 from swarmpy.plan.levels import FEATURE_LEVEL
 from swarmpy.sim.checkers import invariants
 from swarmpy.state.cluster_state import ClusterState
+from tests.backup.sample import PASSPHRASE, SAMPLE
 
-SAMPLE = Path(__file__).with_name("0.2.0.backup")
-"""Written by version 0.2.0 from a simulated cluster. Every later version must open it: never regenerate it."""
-PASSPHRASE = "correct horse battery"
 HEADER_BYTES, SEALED_CHUNK = 51, CHUNK_BYTES + 16
 
 

@@ -20,7 +20,7 @@ from swarmpy.plan.restore import DEFAULT_GRACE, restore
 from swarmpy.sim.checkers import invariants
 from swarmpy.state.changes import Put
 from swarmpy.state.cluster_state import ClusterState
-from tests.backup.test_format import PASSPHRASE, SAMPLE
+from tests.backup.sample import PASSPHRASE, SAMPLE
 from tests.features.rules import RULES
 
 MANAGER = JoinNode(

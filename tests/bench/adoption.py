@@ -35,8 +35,7 @@ from swarmpy.agent.observed import Sandbox
 from swarmpy.model.messages import NetworkUpdates
 from swarmpy.model.network.tables import Endpoint, NetworkTable, ServiceEntry, compute_delta
 from swarmpy.ports import NetworkPorts, VethPort
-from tests.agent.network.test_firewall import NullPorts
-from tests.agent.stubs import StubState, make_reconciler
+from tests.agent.stubs import NullPorts, StubState, make_reconciler
 from tests.bench.results import OURS, Samples, table
 from tests.contracts.netlab import Lab, ip
 from tests.report import Report

@@ -44,17 +44,8 @@ from swarmpy.adapters.nftables import NftBalancer
 from swarmpy.ports import MeshPort, Neighbor, Return, SandboxTable, VethPort
 from tests.bench.balancer import make_table, pin
 from tests.bench.results import OURS, Figures, number
+from tests.contracts.mesh_overlay_lab import BACKEND, BACKEND6, MTU, NETWORK, OUTSIDE, OUTSIDE6, Node, set_up
 from tests.contracts.netlab import Lab, ip
-from tests.contracts.test_mesh_overlay import (
-    BACKEND,
-    BACKEND6,
-    MTU,
-    NETWORK,
-    OUTSIDE,
-    OUTSIDE6,
-    Node,
-    set_up,
-)
 from tests.report import Report
 
 VIP = "10.60.0.2"

@@ -19,6 +19,7 @@ from swarmpy.cli.reference import render_page
 from swarmpy.model.syntax.durations import parse_duration
 from tests.cli.conftest import ROOT, Run
 from tests.cli.fake_swarm_daemon import FakeDaemon
+from tests.cli.parsing import all_commands
 
 HEAVY_MODULES = {
     "asyncio",
@@ -31,15 +32,6 @@ HEAVY_MODULES = {
     "dataclasses",
     "logging",
 }
-
-
-def all_commands() -> list[tuple[str, Command]]:
-    found = [(f"swarmpy {word}", commands.load_top_level(word)) for word in commands.TOP_LEVEL]
-    return found + [
-        (f"swarmpy {word} {verb.name}", verb)
-        for word in commands.GROUPS
-        for verb in commands.load_group(word).commands
-    ]
 
 
 @pytest.mark.parametrize(("path", "verb"), all_commands(), ids=[path for path, _ in all_commands()])

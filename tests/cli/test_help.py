@@ -10,7 +10,7 @@ import pytest
 
 from swarmpy.cli.parser import registry
 from tests.cli.conftest import Run
-from tests.cli.test_command_line import all_commands
+from tests.cli.parsing import all_commands
 
 WITH_EXAMPLES = {path: command for path, command in all_commands() if command.examples}
 

@@ -1,13 +1,16 @@
-"""Two nodes for the contract of `Replicas`: on the model, or as two adapters that share one kernel."""
+"""Two nodes for the contract of `Replicas`, on the model or on one real kernel, and the steps that tests share."""
 
 from __future__ import annotations
 
 import asyncio
+import os
 import shutil
 import subprocess
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
+
+import pytest
 
 from swarmpy.features.replication.adapter.host import DrbdHost
 from swarmpy.features.replication.adapter.replicas import DrbdReplicas
@@ -21,6 +24,9 @@ ID = "r1"
 VOLUME = "data"
 PORT = 11000
 ADDRESSES = {"a": "127.0.0.2", "b": "127.0.0.3"}
+REAL = os.environ.get("SWARMPY_DRBD") == "real"
+SIZE = 16 << 20
+A_WHILE = 0.5 if REAL else 0.1
 
 
 class Side:
@@ -208,3 +214,67 @@ async def real_pair(directory: Path) -> AsyncIterator[tuple[RealSide, RealSide]]
         subprocess.run(["umount", image.with_suffix("")], check=True)
     assert not list(Path("/sys/block").glob("loop*/loop")), "a loop device was left behind"
     subprocess.run(["umount", directory], check=True)
+
+
+@pytest.fixture
+async def pair(tmp_path):
+    async with real_pair(tmp_path) if REAL else fake_pair() as sides:
+        yield sides
+
+
+async def state(side):
+    return (await side.replicas.observe())[ID]
+
+
+async def until(side, condition):
+    """Wait for a state without polling, which also tests `changed`."""
+    device = None
+    try:
+        async with asyncio.timeout(60):
+            while not condition(device := await state(side)):
+                await side.replicas.changed()
+    except TimeoutError:
+        pytest.fail(f"node {side.name} stays at {device}")
+    return device
+
+
+async def in_sync(*sides):
+    for side in sides:
+        await until(side, lambda device: device.in_sync)
+
+
+async def join(side, secret="secret", *, discard=False):
+    await side.replicas.create(ID, VOLUME, SIZE)
+    await side.replicas.attach(ID)
+    await side.replicas.connect(ID, side.link(secret), discard=discard)
+
+
+async def formatted(a, b):
+    await join(a)
+    await join(b)
+    await until(a, lambda device: device.connected)
+    await a.replicas.initialize(ID)
+    await in_sync(a, b)
+    await a.replicas.promote(ID)
+    await a.replicas.format(ID)
+
+
+async def serving(a, b):
+    """Make `a` the primary of two copies that hold b"1"."""
+    await formatted(a, b)
+    await a.replicas.mount(ID, {})
+    assert await a.write(b"1")
+
+
+async def blocked_write(side, data):
+    write = asyncio.create_task(side.write(data))
+    await asyncio.wait([write], timeout=A_WHILE)
+    assert not write.done()
+    return write
+
+
+async def switch(old, new):
+    await old.replicas.demote(ID)
+    await until(new, lambda device: device.in_sync and not device.peer_primary)
+    await new.replicas.promote(ID)
+    await new.replicas.mount(ID, {})

@@ -14,9 +14,10 @@ import pytest
 from swarmpy.features.routes.adapter.proxy import runtime
 from swarmpy.features.routes.adapter.proxy.process import MasterProcess
 from swarmpy.features.routes.adapter.proxy.proxy import HAProxy
+from swarmpy.model.routes import Certificates
 from swarmpy.sim.fakes.routes.proxy import SimProxy
 from tests import haproxies
-from tests.contracts.proxy_site import Reply, Site, config
+from tests.contracts.proxy_site import Reply, Site, config, self_signed
 
 root = pytest.mark.root
 PASSWORD = (
@@ -160,3 +161,20 @@ async def hold(site, routes, seconds=60):
     held = replace(plain, backends=(first, *plain.backends[1:]))
     await site.proxy.apply(getattr(site, "namespace", ""), held)
     return first.name
+
+
+def certificates():
+    return Certificates({"a.test": self_signed("a.test")})
+
+
+async def until_ended(site, task, routes, **options):
+    """Reconcile as the agent does, until the task has ended."""
+    async with asyncio.timeout(TIMEOUT):
+        while not task.done():
+            await site.apply(routes, **options)
+            await asyncio.wait([task], timeout=0.1)
+    return task.result()
+
+
+def cookies(size: int) -> tuple[str, str]:
+    return "-H", "Cookie: " + "; ".join(f"c{n:03}={'x' * 993}" for n in range(size // 1000))

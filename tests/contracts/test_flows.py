@@ -12,8 +12,8 @@ from swarmpy.adapters.linux.netns import run_in_netns
 from swarmpy.adapters.nftables import NftBalancer, NftMesh, libnftables, mesh_rules
 from swarmpy.model.network.dataplane import HostBinding
 from swarmpy.ports import MeshPort, MeshTable, NetworkError, SandboxTable
+from tests.contracts.mesh_lab import BACKENDS, build_lab, returns
 from tests.contracts.netlab import Lab, flows, half_close, ip, tcp_pair, udp_socket
-from tests.contracts.test_mesh import BACKENDS, build_lab, returns
 
 pytestmark = pytest.mark.root
 CLOSE_WAIT = "netfilter/nf_conntrack_tcp_timeout_close_wait"

@@ -13,7 +13,7 @@ from swarmpy.plan.template import NodeContext
 from swarmpy.ports import Engine, EngineError
 from tests.contracts.dockerd import IMAGE
 from tests.contracts.engines import RealHarness, until
-from tests.plan.admission.test_limits import ADMITTED, REFUSED, Json
+from tests.plan.admission.limit_tables import ADMITTED, REFUSED, Json
 
 pytestmark = [pytest.mark.lab, pytest.mark.full]
 

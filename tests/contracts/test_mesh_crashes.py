@@ -19,8 +19,8 @@ from swarmpy.adapters.linux.netns import run_in_netns
 from swarmpy.adapters.nftables import NftMesh, libnftables
 from swarmpy.ports import MeshPort, MeshTable
 from tests.contracts.crash_points import crash_at_every_step
+from tests.contracts.mesh_ipv6_lab import BACKENDS, OLD, PORT, Node, build_lab, forwarding, repair, run_in
 from tests.contracts.netlab import Lab, call, ip, udp_socket
-from tests.contracts.test_mesh_ipv6 import BACKENDS, OLD, PORT, Node, build_lab, forwarding, repair, run_in
 
 pytestmark = pytest.mark.root
 

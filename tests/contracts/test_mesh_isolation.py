@@ -15,8 +15,8 @@ import pytest
 from swarmpy.adapters.linux.netns import run_in_netns
 from swarmpy.adapters.nftables import NftMesh
 from swarmpy.ports import MeshPort, MeshTable
+from tests.contracts.mesh_ipv6_lab import OLD, OUTSIDE, PORT, Node, build_lab, forwarding, repair, run_in
 from tests.contracts.netlab import Lab, call, ip
-from tests.contracts.test_mesh_ipv6 import OLD, OUTSIDE, PORT, Node, build_lab, forwarding, repair, run_in
 
 pytestmark = pytest.mark.root
 

@@ -3,81 +3,28 @@
 from __future__ import annotations
 
 import asyncio
-import os
 
 import pytest
 
 from swarmpy.features.replication.port import ReplicaError
 from swarmpy.model.drbd import Connection, DiskState
-from tests.contracts.drbd_pair import ID, VOLUME, fake_pair, real_pair
+from tests.contracts.drbd_pair import (
+    A_WHILE,
+    ID,
+    SIZE,
+    VOLUME,
+    blocked_write,
+    formatted,
+    in_sync,
+    join,
+    pair,
+    serving,
+    state,
+    switch,
+    until,
+)
 
-REAL = os.environ.get("SWARMPY_DRBD") == "real"
-SIZE = 16 << 20
-A_WHILE = 0.5 if REAL else 0.1
-
-
-@pytest.fixture
-async def pair(tmp_path):
-    async with real_pair(tmp_path) if REAL else fake_pair() as sides:
-        yield sides
-
-
-async def state(side):
-    return (await side.replicas.observe())[ID]
-
-
-async def until(side, condition):
-    """Wait for a state without polling, which also tests `changed`."""
-    device = None
-    try:
-        async with asyncio.timeout(60):
-            while not condition(device := await state(side)):
-                await side.replicas.changed()
-    except TimeoutError:
-        pytest.fail(f"node {side.name} stays at {device}")
-    return device
-
-
-async def in_sync(*sides):
-    for side in sides:
-        await until(side, lambda device: device.in_sync)
-
-
-async def join(side, secret="secret", *, discard=False):
-    await side.replicas.create(ID, VOLUME, SIZE)
-    await side.replicas.attach(ID)
-    await side.replicas.connect(ID, side.link(secret), discard=discard)
-
-
-async def formatted(a, b):
-    await join(a)
-    await join(b)
-    await until(a, lambda device: device.connected)
-    await a.replicas.initialize(ID)
-    await in_sync(a, b)
-    await a.replicas.promote(ID)
-    await a.replicas.format(ID)
-
-
-async def serving(a, b):
-    """Make `a` the primary of two copies that hold b"1"."""
-    await formatted(a, b)
-    await a.replicas.mount(ID, {})
-    assert await a.write(b"1")
-
-
-async def blocked_write(side, data):
-    write = asyncio.create_task(side.write(data))
-    await asyncio.wait([write], timeout=A_WHILE)
-    assert not write.done()
-    return write
-
-
-async def switch(old, new):
-    await old.replicas.demote(ID)
-    await until(new, lambda device: device.in_sync and not device.peer_primary)
-    await new.replicas.promote(ID)
-    await new.replicas.mount(ID, {})
+__all__ = ["pair"]
 
 
 async def test_failover_keeps_confirmed_writes_and_confirms_no_other(pair):

@@ -11,8 +11,7 @@ from swarmpy.model.labels.routes import parse_route
 from swarmpy.model.streams.traffic import Outcomes
 from swarmpy.plan.agent.tasks.answers import route_probe
 from tests.contracts.proxy_site import DEAD, TASKS, config
-from tests.contracts.route_sites import A, Fake, both, root, site
-from tests.contracts.test_route_gaps import TIMEOUT
+from tests.contracts.route_sites import TIMEOUT, A, Fake, both, root, site
 
 __all__ = ["site"]
 

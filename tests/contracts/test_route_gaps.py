@@ -10,38 +10,26 @@ import time
 import aiohttp
 import pytest
 
-from swarmpy.model.routes import Certificates
 from swarmpy.model.streams.access_log import HELD_TOO_LONG, NO_TASK
-from tests.contracts.proxy_site import DEAD, REMOTE, REMOTE_ADDRESS, Reply, self_signed
+from tests.contracts.proxy_site import DEAD, REMOTE, REMOTE_ADDRESS, Reply
 from tests.contracts.route_sites import (
     AT_ONCE,
     OTHER,
     TIMEOUT,
     A,
     both,
+    certificates,
     hold,
     outcomes,
     root,
     site,
+    until_ended,
     until_logged,
     until_open,
     versions,
 )
 
 __all__ = ["site"]
-
-
-def certificates():
-    return Certificates({"a.test": self_signed("a.test")})
-
-
-async def until_ended(site, task, routes, **options):
-    """Reconcile as the agent does, until the task has ended."""
-    async with asyncio.timeout(TIMEOUT):
-        while not task.done():
-            await site.apply(routes, **options)
-            await asyncio.wait([task], timeout=0.1)
-    return task.result()
 
 
 # ---------------------------------------------------------------- holding

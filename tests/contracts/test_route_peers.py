@@ -8,9 +8,7 @@ import subprocess
 import pytest
 
 from tests.contracts.proxy_site import TASKS, self_signed
-from tests.contracts.route_sites import root, site
-from tests.contracts.test_route_gaps import certificates, versions
-from tests.contracts.test_route_traffic import cookies
+from tests.contracts.route_sites import certificates, cookies, root, site, versions
 from tests.plugins.prerequisites import TRAEFIK
 
 __all__ = ["site"]

@@ -13,8 +13,7 @@ from swarmpy.features.routes.adapter.proxy.proxy import HAProxy
 from swarmpy.features.routes.adapter.proxy.sessions import Sessions
 from swarmpy.features.routes.port.proxy import ProxyError
 from tests.contracts.proxy_site import REMOTE, REMOTE_ADDRESS
-from tests.contracts.route_sites import A, both, root, site
-from tests.contracts.test_route_gaps import certificates, until_ended, until_open, versions
+from tests.contracts.route_sites import A, both, certificates, root, site, until_ended, until_open, versions
 
 __all__ = ["site"]
 

@@ -10,14 +10,21 @@ import pytest
 from swarmpy.model.labels.routes import HEALTH_PATH
 from swarmpy.model.routes import Certificates
 from tests.contracts.proxy_site import DEAD, PAGE, self_signed
-from tests.contracts.route_sites import PASSWORD, TIMEOUT, A, both, logged, root, site, until_logged, versions
-from tests.contracts.test_route_gaps import certificates
+from tests.contracts.route_sites import (
+    PASSWORD,
+    TIMEOUT,
+    A,
+    both,
+    certificates,
+    cookies,
+    logged,
+    root,
+    site,
+    until_logged,
+    versions,
+)
 
 __all__ = ["site"]
-
-
-def cookies(size: int) -> tuple[str, str]:
-    return "-H", "Cookie: " + "; ".join(f"c{n:03}={'x' * 993}" for n in range(size // 1000))
 
 
 async def exchange(site, request: bytes) -> bytes:

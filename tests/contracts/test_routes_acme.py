@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import json
 import socket
-import ssl
 import subprocess
 import sys
 import time
@@ -27,9 +26,9 @@ from swarmpy.model.specs import SECOND
 from swarmpy.model.specs.dns_provider import DnsProvider
 from swarmpy.pki import server_certs
 from swarmpy.sim.fakes.routes import acme as fake
+from tests.contracts.loopback_servers import LOOPBACK, serve, server_identity, stop
 from tests.plugins.prerequisites import require
 
-LOOPBACK = "127.0.0.1"
 HOST = "shop.example.test"
 TOKEN = "s3cret/token"
 
@@ -99,30 +98,6 @@ class Site:
         while (status := await self.settled(order, kind)).state == "answer":
             await asyncio.sleep(0.05)
         return status
-
-
-async def serve(app: web.Application, port: int, context: ssl.SSLContext | None = None) -> web.AppRunner:
-    runner = web.AppRunner(app)
-    await runner.setup()
-    await web.TCPSite(runner, LOOPBACK, port, ssl_context=context).start()
-    return runner
-
-
-async def stop(runner: web.AppRunner) -> None:
-    """Wait for the client to close its connections. uvloop cannot close with a TLS connection open."""
-    async with asyncio.timeout(60):
-        while runner.server.connections:
-            await asyncio.sleep(0.01)
-    await runner.cleanup()
-
-
-def server_identity(folder) -> tuple[str, server_certs.Bundle, ssl.SSLContext]:
-    root, root_key = server_certs.create_ca("test", time.time_ns())
-    own = server_certs.issue(root, root_key, "localhost", time.time_ns())
-    (folder / "own.pem").write_text(own.chain + own.key)
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.load_cert_chain(folder / "own.pem")
-    return root, own, context
 
 
 @pytest.fixture

@@ -14,8 +14,8 @@ from swarmpy.manager.leader_loop import LeaderContext
 from swarmpy.model.commands import UpdateAcme
 from swarmpy.pki import server_certs
 from tests.contracts.boulder import Boulder
-from tests.contracts.test_routes_acme import serve, server_identity, stop
-from tests.features.routes.test_certificates import HOST, Routed
+from tests.contracts.loopback_servers import serve, server_identity, stop
+from tests.features.routes.certificate_harness import HOST, Routed
 
 
 class Client(AcmeClient):

@@ -1,7 +1,12 @@
-"""Requests to a routed site in a lab."""
+"""Requests to a routed site in a lab, and the set-up of its certificate authority."""
 
 from __future__ import annotations
 
+import json
+from pathlib import Path
+
+from swarmpy.lab import pebble
+from swarmpy.lab.cluster import use_pebble
 from tests.e2e.cluster import Cluster, wait_until
 
 ROUTE = "shop.test,tls=off"
@@ -23,3 +28,23 @@ def wait_served(cluster: Cluster, *nodes: str, **request) -> None:
 
 def has_proxy(cluster: Cluster, node: str) -> bool:
     return not cluster.exec_on(node, "test", "-e", "/run/swarmpy-routes", check=False).returncode
+
+
+def curl(cluster: Cluster, *args: str) -> str:
+    return cluster.exec_on("c1", "curl", "-sf", "--noproxy", "*", "-m", "20", *args, check=False).stdout
+
+
+def enable_acme(cluster: Cluster, host: str = "shop.test") -> Path:
+    """Use Pebble with the self-check, point `host` to w1, and return the file with the issuing root."""
+    ca, address = pebble.of_lab(cluster.lab), cluster.lab.node("w1").address
+    root = ca.folder / "issuing-root.pem"
+    wait_until(
+        lambda: root.write_text(curl(cluster, "--cacert", str(ca.ca_file), ca.root_url)), 60, "Pebble is up"
+    )
+    record = json.dumps({"host": host, "addresses": [address]})
+    curl(cluster, "-d", record, f"http://{ca.address}:{ca.dns_management_port}/add-a")
+    for manager in cluster.managers:
+        cluster.exec_on(manager, "sh", "-c", f"echo {address} {host} >> /etc/hosts")
+    use_pebble(cluster.lab)
+    cluster.swarmpy("swarm", "update", "--acme-agree", "--acme-self-check")
+    return root

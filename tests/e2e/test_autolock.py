@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import re
 from pathlib import Path
 
 import pytest
@@ -12,12 +11,9 @@ from swarmpy.client.api import Client
 from swarmpy.lab import nodes
 from swarmpy.pki.tokens import make_unlock_key
 from tests.e2e.cluster import WEB_1, Cluster, wait_until
+from tests.e2e.unlock_keys import printed_key
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(280)]
-
-
-def printed_key(output: str) -> str:
-    return str(re.findall(r"SWMKEY-1-\S+", output)[0])
 
 
 def key_file(cluster: Cluster, node: str) -> str:

@@ -19,7 +19,7 @@ from swarmpy.model.specs import SECOND
 from swarmpy.plan.paths.evictions import BACKOFF
 from tests.e2e.cluster import Cluster, wait_until
 from tests.e2e.paths import BLOCK, UNBLOCK, floating_address, is_healthy, path_problems
-from tests.features.addresses.test_floating_lab import holders
+from tests.features.addresses.lab_addresses import holders
 
 pytestmark = [
     pytest.mark.lab,

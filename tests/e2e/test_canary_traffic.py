@@ -8,9 +8,9 @@ import pytest
 from playwright.async_api import expect
 
 from tests.e2e.cluster import WEB_1, WEB_2, Cluster, wait_until
+from tests.e2e.monitoring import scrape_all
 from tests.e2e.route_requests import ROUTE, wait_served
-from tests.e2e.test_network import inside, request_loop
-from tests.e2e.test_observe import scrape_all
+from tests.e2e.task_commands import inside, request_loop
 from tests.monitoring import values
 from tests.web.browser import act, browser_page, dashboard_process, go, region, row
 

@@ -9,7 +9,7 @@ import pytest
 from playwright.async_api import Page, expect
 
 from tests.e2e.cluster import WEB_1, WEB_2, Cluster
-from tests.e2e.test_snapshots import configure
+from tests.e2e.snapshots import configure
 from tests.restic_servers import path_repository
 from tests.web.browser import act, browser_page, dashboard_process, go, open_tab, region, row
 

@@ -21,8 +21,8 @@ from swarmpy.lab import nodes
 from swarmpy.lab.layout import REGISTRY
 from swarmpy.lab.preflight import find_busybox
 from tests.e2e.cluster import Cluster, wait_until
-from tests.e2e.test_images import listed, log, read_file
-from tests.e2e.test_images_builds import write
+from tests.e2e.images import listed, log, read_file
+from tests.e2e.stacks import write
 from tests.plugins.debian13 import ENGINE_DIR
 
 pytestmark = pytest.mark.lab

@@ -14,8 +14,8 @@ from swarmpy.lab import lab as labs
 from tests.dns_servers import SECRET, ZONE, bind
 from tests.e2e.cluster import WEB_1, wait_until
 from tests.e2e.route_requests import wait_served
+from tests.features.maintenance.lab_upgrades import node
 from tests.features.maintenance.machines import Machines
-from tests.features.maintenance.test_lab import node
 from tests.upgrade import release
 
 pytestmark = [pytest.mark.lab, pytest.mark.bind, pytest.mark.ssh, pytest.mark.full, pytest.mark.timeout(600)]

@@ -15,8 +15,8 @@ import pytest
 
 from tests import postgres
 from tests.e2e.cluster import WEB_1, Cluster, wait_until
-from tests.e2e.test_redeploy import deploy as deploy_document
-from tests.e2e.test_redeploy import nodes_of, shell
+from tests.e2e.stacks import deploy as deploy_document
+from tests.e2e.stacks import nodes_of, shell
 from tests.upgrade import release
 
 pytestmark = [pytest.mark.lab, pytest.mark.debian13, pytest.mark.timeout(900)]

@@ -8,7 +8,8 @@ from pathlib import Path
 import pytest
 
 from tests.e2e.cluster import Cluster
-from tests.e2e.test_images import listed, loaded, read_file
+from tests.e2e.images import listed, loaded, read_file
+from tests.e2e.stacks import write
 
 pytestmark = [pytest.mark.lab, pytest.mark.debian13, pytest.mark.full]
 
@@ -64,13 +65,6 @@ RUN touch facts
     **dict.fromkeys(("package.json", "package-lock.json", "prod.env", "src/Log/a"), "{}"),
     **dict.fromkeys(("secrets/a.key", "secrets/README.md"), "text"),
 }
-
-
-def write(directory: Path, files: dict[str, str]) -> str:
-    for name, text in files.items():
-        (directory / name).parent.mkdir(parents=True, exist_ok=True)
-        (directory / name).write_text(text)
-    return str(directory / "compose.yaml")
 
 
 def test_images_equal_those_of_compose(debian13_cluster: Cluster, tmp_path: Path) -> None:

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from tests.e2e.cluster import WEB_1, WEB_2, Cluster
-from tests.e2e.test_images import listed
+from tests.e2e.images import listed
 
 pytestmark = [pytest.mark.lab, pytest.mark.full, pytest.mark.timeout(600)]
 

@@ -11,6 +11,7 @@ import pytest
 from swarmpy.adapters.overlay.naming import namespace_name
 from tests.e2e.cluster import WEB_1, WEB_2, Cluster, wait_until
 from tests.e2e.route_requests import wait_served
+from tests.e2e.task_commands import inside, request_loop
 from tests.e2e.traffic import http_get, traffic, wait_for_response, wait_until_balanced
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(240)]
@@ -24,17 +25,6 @@ def address(cluster: Cluster, node: str) -> str:
 def field(answer: str, key: str) -> str:
     found = re.search(rf"{key}=(\S+)", answer)
     return found.group(1) if found else ""
-
-
-def inside(cluster: Cluster, service: str, *words: str) -> str:
-    """Run a command in one of the service's containers."""
-    node = cluster.tasks(service)[0]["Node"]
-    container = next(iter(cluster.containers(service, node)))
-    return cluster.engine("exec", container, *words, node=node, check=False).stdout
-
-
-def request_loop(count: int, host: str = "web") -> tuple[str, str, str]:
-    return "sh", "-c", f"for i in $(seq {count}); do timeout 5 wget -qO- http://{host}/; done"
 
 
 @pytest.fixture

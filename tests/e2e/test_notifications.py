@@ -7,21 +7,13 @@ import time
 
 import pytest
 
-from swarmpy.adapters.linux.netns import run_in_netns
 from swarmpy.features.notifications.plan.timers import QUIET_TIME
 from swarmpy.lab import nodes
-from swarmpy.lab.layout import CLIENT
 from tests.e2e.cluster import Cluster, wait_until
-from tests.webhook import TOKEN, Webhook, serving
+from tests.e2e.monitoring import webhook
+from tests.webhook import TOKEN, serving
 
 pytestmark = [pytest.mark.lab, pytest.mark.full, pytest.mark.destructive, pytest.mark.timeout(600)]
-
-
-def webhook(cluster: Cluster) -> Webhook:
-    client = cluster.lab.node(CLIENT)
-    return run_in_netns(
-        f"/proc/{nodes.require_running(cluster.lab, client).pid}/ns/net", Webhook, client.address
-    )
 
 
 def findings(cluster: Cluster, *args: str) -> set[tuple[str, str]]:

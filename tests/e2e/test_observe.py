@@ -12,11 +12,11 @@ from pathlib import Path
 import pytest
 
 from swarmpy import __version__
-from swarmpy.client.unixhttp import UnixHTTPConnection
 from swarmpy.lab import lab as labs
 from swarmpy.lab import nodes
 from tests import monitoring
 from tests.e2e.cluster import WEB_1, WEB_2, Cluster, wait_until
+from tests.e2e.monitoring import scrape, scrape_all
 from tests.monitoring import values
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(280)]
@@ -33,19 +33,6 @@ def audit_lines(cluster: Cluster, start: str) -> list[str]:
     """Return the audit lines of all nodes that begin with `start`."""
     messages = (line.partition(" swarmpy.audit: ")[2] for line in daemon_logs(cluster).splitlines())
     return [message for message in messages if message.startswith(start)]
-
-
-def scrape(cluster: Cluster, node: str) -> str:
-    connection = UnixHTTPConnection(str(nodes.swarmpy_socket(cluster.lab, cluster.lab.node(node))), 30, "lab")
-    try:
-        connection.request("GET", "/metrics")
-        return connection.getresponse().read().decode()
-    finally:
-        connection.close()
-
-
-def scrape_all(cluster: Cluster) -> str:
-    return "".join(scrape(cluster, node) for node in cluster.managers + cluster.workers)
 
 
 def test_a_failure_shows_once_in_the_logs_events_and_metrics(cluster: Cluster) -> None:

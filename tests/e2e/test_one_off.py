@@ -8,7 +8,7 @@ import pytest
 from swarmpy.lab import nodes
 from swarmpy.model.labels import ONE_OFF_LABEL
 from tests.e2e.cluster import WEB_2, Cluster, wait_until
-from tests.e2e.test_task_access import Shell
+from tests.e2e.task_commands import Shell
 
 pytestmark = [pytest.mark.lab, pytest.mark.full, pytest.mark.usefixtures("patience_with_nodes")]
 

@@ -3,30 +3,11 @@
 import json
 
 import pytest
-import yaml
 
 from tests.e2e.cluster import wait_until
-from tests.e2e.test_stacks import BUSYBOX, get, task_ids
+from tests.e2e.stacks import deploy, get, nodes_of, shell, task_ids
 
 pytestmark = pytest.mark.lab
-
-FAST = {"update_config": {"monitor": "1s", "parallelism": 0}}
-
-
-def shell(script, **keys):
-    """Return a service that runs `script` and then waits for SIGTERM."""
-    command = ["sh", "-c", f"trap 'exit 0' TERM; {script}; sleep 3600 & wait"]
-    return {"image": BUSYBOX, "command": command, **keys, "deploy": FAST | keys.get("deploy", {})}
-
-
-def deploy(cluster, folder, document, *flags, check=True):
-    (folder / "compose.yaml").write_text(yaml.safe_dump(document))
-    words = ["stack", "deploy", "-c", str(folder / "compose.yaml"), *flags, "s"]
-    return cluster.swarmpy(*words, check=check, seconds=120)
-
-
-def nodes_of(cluster, service):
-    return {row["Node"] for row in cluster.tasks(service)}
 
 
 def logged(cluster, text):

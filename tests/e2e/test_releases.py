@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from tests.e2e.cluster import wait_until
-from tests.e2e.test_stacks import BUSYBOX, get, inside_task
+from tests.e2e.stacks import BUSYBOX, get, inside_task
 from tests.e2e.traffic import traffic, wait_for_response
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(420)]

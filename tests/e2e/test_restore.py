@@ -2,31 +2,21 @@
 
 from __future__ import annotations
 
-import os
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from swarmpy.lab import lab as labs
 from swarmpy.lab.layout import CLIENT
 from tests.e2e.cluster import WEB_2, Cluster, wait_until
-from tests.e2e.test_images import loaded, stored
+from tests.e2e.images import loaded, stored
+from tests.e2e.private_labs import pair
 from tests.e2e.traffic import http_get, traffic, wait_for_response
+
+__all__ = ["pair"]
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(600)]
 
 ON_WORKER = ("--constraint", "node.hostname==w1", "--update-monitor", "1ms", "--restart-delay", "1s")
-
-
-@pytest.fixture
-def pair() -> Iterator[Cluster]:
-    """One manager and one worker."""
-    lab = labs.up(f"restore-{os.getpid()}", print, managers=1, workers=1, owned=True)
-    try:
-        yield Cluster(lab)
-    finally:
-        labs.down(lab.name, print)
 
 
 def push(cluster: Cluster, directory: Path, name: str, dockerfile: str) -> str:

@@ -9,11 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from swarmpy.lab import nodes, pebble
-from swarmpy.lab.cluster import use_pebble
+from swarmpy.lab import nodes
 from swarmpy.lab.processes import nsenter_command
 from tests.e2e.cluster import WEB_1, Cluster, wait_until
-from tests.e2e.route_requests import has_proxy
+from tests.e2e.route_requests import curl, enable_acme, has_proxy
 
 pytestmark = [pytest.mark.lab, pytest.mark.full, pytest.mark.timeout(400)]
 
@@ -57,10 +56,6 @@ print(json.dumps(result))
 """Requests to each address, over new and kept connections and without retries, until stdin is closed."""
 
 
-def curl(cluster: Cluster, *args: str) -> str:
-    return cluster.exec_on("c1", "curl", "-sf", "--noproxy", "*", "-m", "20", *args, check=False).stdout
-
-
 def served_serial(cluster: Cluster, node: str, root: Path, host: str = "shop.test") -> str:
     """Return the serial number of the certificate that curl verified for a page, or ""."""
     resolve = f"{host}:443:{cluster.lab.node(node).address}"
@@ -71,22 +66,6 @@ def served_serial(cluster: Cluster, node: str, root: Path, host: str = "shop.tes
 def wait_served(cluster: Cluster, root: Path, host: str = "shop.test") -> None:
     for node in (*cluster.managers, *cluster.workers):
         wait_until(lambda on=node: served_serial(cluster, on, root, host), 90, f"{node} serves {host}")
-
-
-def enable_acme(cluster: Cluster, host: str = "shop.test") -> Path:
-    """Use Pebble with the self-check, point `host` to w1, and return the file with the issuing root."""
-    ca, address = pebble.of_lab(cluster.lab), cluster.lab.node("w1").address
-    root = ca.folder / "issuing-root.pem"
-    wait_until(
-        lambda: root.write_text(curl(cluster, "--cacert", str(ca.ca_file), ca.root_url)), 60, "Pebble is up"
-    )
-    record = json.dumps({"host": host, "addresses": [address]})
-    curl(cluster, "-d", record, f"http://{ca.address}:{ca.dns_management_port}/add-a")
-    for manager in cluster.managers:
-        cluster.exec_on(manager, "sh", "-c", f"echo {address} {host} >> /etc/hosts")
-    use_pebble(cluster.lab)
-    cluster.swarmpy("swarm", "update", "--acme-agree", "--acme-self-check")
-    return root
 
 
 def pebble_log(cluster: Cluster) -> str:

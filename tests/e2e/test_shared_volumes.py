@@ -6,8 +6,7 @@ import pytest
 
 from tests.e2e.cluster import wait_until
 from tests.e2e.route_requests import get
-from tests.e2e.test_redeploy import deploy, nodes_of
-from tests.e2e.test_stacks import BUSYBOX
+from tests.e2e.stacks import BUSYBOX, deploy, nodes_of
 
 pytestmark = [pytest.mark.lab, pytest.mark.full, pytest.mark.timeout(400)]
 

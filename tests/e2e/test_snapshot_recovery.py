@@ -14,7 +14,7 @@ from swarmpy.adapters.linux.netns import run_in_netns
 from swarmpy.lab import nodes
 from tests import restic_servers as servers
 from tests.e2e.cluster import wait_until
-from tests.e2e.test_snapshot_restore import new_lab
+from tests.e2e.private_labs import new_lab
 from tests.upgrade import release
 
 pytestmark = [pytest.mark.lab, pytest.mark.restic, pytest.mark.s3, pytest.mark.full, pytest.mark.timeout(900)]

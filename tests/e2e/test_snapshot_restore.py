@@ -7,17 +7,17 @@ import re
 import signal
 import subprocess
 import time
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
 
-from swarmpy.lab import lab as labs
 from swarmpy.lab.layout import CLIENT
 from tests import postgres
-from tests.e2e.cluster import Cluster, wait_until
-from tests.e2e.test_database import Database
-from tests.e2e.test_images_builds import write
+from tests.e2e.cluster import wait_until
+from tests.e2e.database import Database
+from tests.e2e.private_labs import new_lab
+from tests.e2e.stacks import write
 from tests.e2e.traffic import wait_for_response
 
 pytestmark = [pytest.mark.lab, pytest.mark.restic]
@@ -52,15 +52,6 @@ def repository(tmp_path):
     """The location of a repository that all nodes see, and the flag for its password."""
     (tmp_path / "password").write_text("correct horse battery\n")
     return str(tmp_path / "repository"), "--password-file", str(tmp_path / "password")
-
-
-@contextmanager
-def new_lab(name, **options):
-    lab = labs.up(f"{name}-{os.getpid()}", print, managers=1, owned=True, **options)
-    try:
-        yield Cluster(lab)
-    finally:
-        labs.down(lab.name, print)
 
 
 def files_of(repository):

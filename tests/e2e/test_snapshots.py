@@ -16,30 +16,15 @@ from swarmpy.features.snapshots.adapter.live_volumes import freezer as freezer_s
 from swarmpy.lab import nodes
 from tests import restic_servers as servers
 from tests.e2e.cluster import wait_until
+from tests.e2e.snapshots import configure
+
+__all__ = ["configure"]
 
 pytestmark = [pytest.mark.lab, pytest.mark.restic, pytest.mark.full]
 ON_W1 = ("--constraint", "node.hostname==w1")
 COUNTER = "n=0; while :; do n=$((n+1)); for v in a b; do echo $n >/$v/new; mv /$v/new /$v/n; done; done"
 """At any instant, /a/n is equal to /b/n or one ahead."""
 PROBE = ("--health-cmd", "true", "--health-interval", "200ms", "--health-retries", "1")
-
-
-@pytest.fixture
-def configure(cluster, tmp_path):
-    def run(repository, *flags, check=True):
-        env = "".join(f"export {name}='{value}'\n" for name, value in repository.env.items())
-        files = {
-            "password-file": repository.password + "\n", "env-file": env, "ssh-key": repository.ssh_key,
-            "known-hosts": repository.known_hosts,
-        }  # fmt: skip
-        for flag, text in files.items():
-            (tmp_path / flag).write_text(text)
-        given = [f"--{flag}={tmp_path / flag}" for flag, text in files.items() if text]
-        arguments = ("--repo", repository.location, "--schedule", "none", *given, *flags)
-        return cluster.swarmpy("snapshot", "configure", *arguments, check=check, seconds=200)
-
-    yield run
-    cluster.swarmpy("snapshot", "configure", "--disable", seconds=200)
 
 
 def snapshot(cluster, *args, check=True):

@@ -12,12 +12,12 @@ import pytest
 
 from swarmpy.lab import nodes
 from tests.e2e.cluster import WEB_1, wait_until
+from tests.e2e.stacks import BUSYBOX, SLEEPER, get, inside_task, task_ids
 from tests.e2e.traefik import import_traefik
 
 pytestmark = pytest.mark.lab
 
 SAMPLES = Path(__file__).parents[2] / "deploy/stacks"
-BUSYBOX, SLEEPER = "registry:5000/busybox", "registry:5000/sleeper"
 CANARY = "canary-5f1c9a7e3b2d4c68"
 APP = f"""
 services:
@@ -43,23 +43,6 @@ configs:
 volumes:
   data:
 """
-
-
-def get(cluster, port, path="/", host="whoami.localhost"):
-    """Return the body of a response from the routing mesh, or "" on error."""
-    url = f"http://{cluster.lab.node('w2').address}:{port}{path}"
-    words = ["timeout", "5", "busybox", "wget", "-q", "-O", "-", "--header", f"Host: {host}", url]
-    return cluster.exec_on("c1", *words, check=False).stdout
-
-
-def inside_task(cluster, service, *words):
-    """Return the output of a command in the service's first running task."""
-    node = cluster.tasks(service)[0]["Node"]
-    return cluster.engine("exec", cluster.container_ids(service, node)[0], *words, node=node).stdout
-
-
-def task_ids(cluster, *services):
-    return {row["ID"] for service in services for row in cluster.tasks(service)}
 
 
 def files_with(cluster, text):

@@ -2,10 +2,7 @@
 
 from __future__ import annotations
 
-import os
 import re
-import subprocess
-import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -13,18 +10,16 @@ from pathlib import Path
 import pytest
 
 from swarmpy.lab import lab as labs
-from swarmpy.lab.layout import CLIENT
-from swarmpy.lab.processes import timeout_scale
-from tests.e2e.cluster import Cluster, CommandResult, wait_until
-from tests.e2e.test_autolock import printed_key
-from tests.e2e.test_images import log
-from tests.e2e.test_images_builds import write
-from tests.e2e.test_restore import pair
+from tests.e2e.cluster import Cluster, wait_until
+from tests.e2e.images import log
+from tests.e2e.outsider import SWARMPY, Outsider
+from tests.e2e.private_labs import pair
+from tests.e2e.stacks import write
+from tests.e2e.unlock_keys import printed_key
 
 __all__ = ["pair"]
 pytestmark = pytest.mark.lab
 
-SWARMPY = (sys.executable, "-m", "swarmpy")
 SHOP = """
 services:
   app:
@@ -34,46 +29,6 @@ services:
     deploy: {placement: {constraints: [node.hostname==w1]}, update_config: {monitor: 1ms}}
 """
 PLAIN = SHOP.replace("build: .", "image: registry:5000/web:1").replace("cat /version", "echo started")
-
-
-class Outsider:
-    """Runs commands on the outside client, with nothing but `variables`."""
-
-    def __init__(self, cluster: Cluster, home: Path, token: str, *managers: str) -> None:
-        self._lab = cluster.lab
-        addresses = ",".join(cluster.lab.node(name).address for name in managers)
-        self.variables = {"HOME": str(home), "SWARMPY_HOST": f"tcp://{addresses}", "SWARMPY_TOKEN": token}
-
-    def _command(self, *words: str) -> list[str]:
-        variables = (
-            f"{key}={value}" for key, value in {"PATH": os.environ["PATH"], **self.variables}.items()
-        )
-        return labs.node_command(self._lab, self._lab.node(CLIENT), ["env", "-i", *variables, *words])
-
-    def run(self, *words: str, code: int = 0, stdin: str = "") -> CommandResult:
-        done = subprocess.run(
-            self._command(*words),
-            input=stdin,
-            capture_output=True,
-            text=True,
-            timeout=60 * timeout_scale(),
-            check=False,
-        )
-        assert done.returncode == code, f"{words}: {done.stdout}{done.stderr}"
-        return done
-
-    def swarmpy(self, *words: str, code: int = 0, stdin: str = "") -> CommandResult:
-        return self.run(*SWARMPY, *words, code=code, stdin=stdin)
-
-    @contextmanager
-    def following(self, *words: str) -> Iterator[str]:
-        """Yield a command's first line. After the block it must fail, without being told to stop."""
-        with subprocess.Popen(self._command(*SWARMPY, *words), stdout=subprocess.PIPE, text=True) as process:
-            try:
-                yield process.stdout.readline()
-                assert process.wait(60 * timeout_scale()) == 1
-            finally:
-                process.kill()
 
 
 @contextmanager

@@ -17,6 +17,7 @@ from swarmpy.lab import lab as labs
 from swarmpy.lab import layout, nodes
 from tests.e2e.cluster import WEB_1, Cluster, wait_until
 from tests.e2e.traffic import http_get, traffic, wait_for_response
+from tests.e2e.wireguard import paths, wait_for_paths
 from tests.plugins.prerequisites import missing_programs
 
 _MISSING = missing_programs(tcpdump="tcpdump", wirefilter="vde2")
@@ -75,28 +76,6 @@ def talks(cluster: Cluster) -> bool:
     """Return whether `store` can download a file of many full-size packets through the VIP of `web`."""
     script = f"timeout 5 wget -qO /data/large http://web/large && grep -c {SECRET} /data/large"
     return in_store(cluster, script) == "10000\n"
-
-
-def paths(cluster: Cluster) -> dict[str, dict[str, str]]:
-    rows = map(json.loads, cluster.swarmpy("net", "peers", "--format", "json").stdout.splitlines())
-    return {f"{row['Node']}-{row['Peer']}": row for row in rows}
-
-
-def wait_for_paths(cluster: Cluster, **others: str) -> dict[str, dict[str, str]]:
-    """Wait until all pairs are direct, except `others` (w1_w2="relayed"), and return the rows."""
-    rows: dict[str, dict[str, str]] = {}
-
-    def settled() -> bool:
-        rows.clear()
-        rows.update(paths(cluster))
-        wanted = {pair: others.get(pair.replace("-", "_"), "direct") for pair in rows}
-        return all(
-            row["Path"] == wanted[pair] and (row["MTU"] or row["Path"] == "down")
-            for pair, row in rows.items()
-        )
-
-    wait_until(settled, 60, f"the paths are direct, except {others}")
-    return rows
 
 
 def task_ids(cluster: Cluster) -> list[str]:

@@ -24,7 +24,7 @@ from swarmpy.lab.layout import CLIENT
 from swarmpy.lab.load import LoadGenerator
 from swarmpy.lab.processes import timeout_scale
 from tests import postgres, restic_servers
-from tests.e2e import test_database
+from tests.e2e import database
 from tests.e2e.cluster import wait_until
 from tests.faults.harness import DATABASE, HOST, WAIT_TIMEOUT, Harness
 from tests.faults.recorder import FAILURES
@@ -210,7 +210,7 @@ class Database(Feature):
     def __init__(self, field: Harness, cleanup: ExitStack) -> None:
         super().__init__(field)
         (directory := field.lab.folder / "database").mkdir()
-        self.database, self._rows = test_database.Database(field.cluster, directory), 0
+        self.database, self._rows = database.Database(field.cluster, directory), 0
         self.database.deploy()
         trust = 'sed -i s/scram-sha-256/trust/ "$PGDATA/pg_hba.conf" && kill -HUP 1'  # for PAGE_SCRIPT
         field.cluster.swarmpy("exec", DATABASE, "sh", "-c", f"until pg_isready; do sleep 1; done; {trust}")

@@ -11,7 +11,7 @@ import pytest
 from tests import needrestart
 from tests.cli.ssh.server import write_script
 from tests.conventions import ROOT
-from tests.host.test_installation import BARE, installed
+from tests.host.machines import BARE, installed
 
 UNITS = """
 mount -t tmpfs tmpfs /run

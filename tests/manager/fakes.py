@@ -130,3 +130,17 @@ def pipe(client: Peer, server: Peer) -> tuple[Pipe, Pipe]:
     near, far = Pipe(server), Pipe(client)
     near.other, far.other = far, near
     return near, far
+
+
+class CountingEntropy:
+    """Deterministic entropy based on a counter."""
+
+    def __init__(self) -> None:
+        self.count = 0
+
+    def token(self, size: int) -> bytes:
+        self.count += 1
+        return self.count.to_bytes(size, "big")
+
+    def uniform(self, low: float, high: float) -> float:
+        return low

@@ -23,7 +23,7 @@ from swarmpy.plan.cluster.ca_rotation import step_id
 from swarmpy.ports import AmbiguousError
 from swarmpy.ports.metrics import LeaderCounters
 from swarmpy.state.changes import Put
-from tests.manager.test_writer import WriterHarness, create
+from tests.manager.writer_harness import WriterHarness, create
 from tests.monitoring import ROOT
 from tests.plan.leader import describe_command
 

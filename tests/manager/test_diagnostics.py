@@ -16,10 +16,9 @@ from swarmpy.model.network.diagnostics import NetworkSyncStatus, NodeReport
 from swarmpy.model.network.tables import digest
 from swarmpy.plan.network import tables
 from swarmpy.ports import Body, Diagnosis, Peer, RemoteError, TransportError
-from tests.manager.fakes import pipe
-from tests.manager.test_control import CountingEntropy
-from tests.manager.test_unresponsive_nodes import READER, in_virtual_time
-from tests.plan.network.test_diagnostics import ALL, NETWORK, DiagnosticCluster
+from tests.manager.fakes import CountingEntropy, pipe
+from tests.manager.unresponsive_nodes import READER, in_virtual_time
+from tests.plan.network.diagnostic_harness import ALL, NETWORK, DiagnosticCluster
 
 
 class DiagnosticsHarness:

@@ -17,7 +17,7 @@ from swarmpy.model.errors import InvalidArgument
 from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import NodeDescription, TaskStatus
 from swarmpy.plan.admission.tasks import split_report
-from tests.manager.test_writer import WriterHarness
+from tests.manager.writer_harness import WriterHarness
 
 MOST = RaftSettings().max_entry
 

@@ -7,9 +7,10 @@ import asyncio
 from swarmpy.manager.manager import Manager
 from swarmpy.manager.store import Store
 from swarmpy.ports import Body, RaftMember, RaftRole, RaftStatus
-from tests.manager.test_control import CountingEntropy, FollowerLog
-from tests.manager.test_unresponsive_nodes import BlackHole, in_virtual_time
-from tests.manager.test_writer import StepClock
+from tests.manager.fakes import CountingEntropy
+from tests.manager.follower import FollowerLog
+from tests.manager.unresponsive_nodes import BlackHole, in_virtual_time
+from tests.manager.writer_harness import StepClock
 
 
 class ElectingLog(FollowerLog):

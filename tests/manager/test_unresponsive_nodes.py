@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable
-from typing import Any
 
 import pytest
 
@@ -16,7 +14,6 @@ from swarmpy.manager.dispatcher.session import Session
 from swarmpy.manager.logs import LogBroker
 from swarmpy.manager.store import Store
 from swarmpy.model.errors import Ambiguous, Unavailable
-from swarmpy.model.objects import Task
 from swarmpy.ports import (
     Body,
     LogQuery,
@@ -27,44 +24,9 @@ from swarmpy.ports import (
     TaskLogFrame,
     TransportError,
 )
-from swarmpy.sim.runtime.loop import SimLoop
-from swarmpy.state.changes import Put
-from tests.manager.fakes import Pipe, pipe
-from tests.manager.test_control import COMMAND, DONE, CountingEntropy, FollowerLog, control_over
-
-READER = Peer("m1", "manager", "c", "1")
-FOREVER = 10_000.0
-
-
-def in_virtual_time(work: Callable[[], Awaitable[None]]) -> float:
-    """Run `work` and return the elapsed virtual seconds."""
-    loop = SimLoop()
-    try:
-        started = loop.time()
-        loop.run_until_complete(work())
-        return loop.time() - started
-    finally:
-        loop.close()
-
-
-async def stop_jobs(jobs: Iterable[asyncio.Future[Any]]) -> None:
-    """Stop the background jobs."""
-    jobs = list(jobs)
-    for job in jobs:
-        job.cancel()
-    await asyncio.gather(*jobs, return_exceptions=True)
-
-
-class BlackHole:
-    """A transport to a powered-off host: no response, not even a reset."""
-
-    async def call(self, address: str, method: str, body: Body, *, timeout: float = 5.0) -> Body:
-        try:
-            async with asyncio.timeout(timeout):
-                await asyncio.sleep(FOREVER)
-        except TimeoutError:
-            raise TransportError(f"{address} did not answer within {timeout:g} s") from None
-        raise AssertionError("unreachable")
+from tests.manager.fakes import CountingEntropy, Pipe, pipe
+from tests.manager.follower import COMMAND, DONE, FollowerLog, control_over
+from tests.manager.unresponsive_nodes import FOREVER, READER, BlackHole, in_virtual_time, placed, stop_jobs
 
 
 class StaleLeaderLog(FollowerLog):
@@ -131,14 +93,6 @@ def test_committed_write_succeeds_despite_partition() -> None:
 
 
 # ------------------------------------------------------------ logs
-
-
-def placed(*nodes: str) -> Store:
-    """Return a store with one task per node, named after the node."""
-    store = Store()
-    tasks = [Put(Task(id=f"t-{node}", service_id="s", service_name="web", node_id=node)) for node in nodes]
-    store.state = store.state.with_changes(tasks, 1, 1)
-    return store
 
 
 async def gathered(broker: LogBroker, *nodes: str) -> list[TaskLogFrame]:

@@ -7,60 +7,17 @@ from collections.abc import AsyncIterator, Iterator
 
 import pytest
 
-from swarmpy.manager.store import Store
 from swarmpy.manager.writer import MAX_PLANNED_CHANGES, ClusterTime, Writer
 from swarmpy.model import codec
-from swarmpy.model.commands import CreateService, InitCluster, ObserveNode, RemoveService, UpdateCluster
+from swarmpy.model.commands import CreateService, ObserveNode, RemoveService, UpdateCluster
 from swarmpy.model.errors import AlreadyExists, NotFound, OutOfSequence, Unavailable
 from swarmpy.model.lifecycle import NodeState, Role, TaskState
-from swarmpy.model.objects import Cluster, Node, NodeDescription, NodeStatus, Service
+from swarmpy.model.objects import Node, NodeDescription, NodeStatus, Service
 from swarmpy.plan.pipeline.reconcile import Planner, PlanSteps
 from swarmpy.ports import NotLeaderError
 from swarmpy.state.changes import Batch, Put
 from swarmpy.state.cluster_state import ClusterState
-from tests.features.rules import RULES
-from tests.manager.fakes import LocalLog
-
-SPEC = (
-    '{"Name":"%s","TaskTemplate":{"ContainerSpec":{"Image":"web:1"}},"Mode":{"Replicated":{"Replicas":%d}}}'
-)
-
-
-class StepClock:
-    """A manually advanced clock."""
-
-    def __init__(self) -> None:
-        self.wall, self.mono = 1_000, 0.0
-
-    def now(self) -> int:
-        return self.wall
-
-    def monotonic(self) -> float:
-        return self.mono
-
-
-class WriterHarness:
-    """A leading writer over an in-memory log."""
-
-    def __init__(self) -> None:
-        self.store = Store()
-        self.log = LocalLog(self.store)
-        self.clock = StepClock()
-        self.writer = Writer(self.log, self.store, self.clock, rules=RULES)
-        self.task = asyncio.create_task(self.writer.lead())
-
-    async def begin(self) -> None:
-        await self.writer.ready.wait()
-        await self.writer.submit(
-            InitCluster(
-                cluster=Cluster(id="c"),
-                node_id="m1",
-                address="10.0.0.1",
-                manager_address="10.0.0.1:2377",
-                certificate="",
-                description=NodeDescription(hostname="m1"),
-            )
-        )
+from tests.manager.writer_harness import SPEC, StepClock, WriterHarness, create
 
 
 @pytest.fixture
@@ -70,10 +27,6 @@ async def running() -> AsyncIterator[WriterHarness]:
     yield made
     made.task.cancel()
     await asyncio.gather(made.task, return_exceptions=True)
-
-
-def create(name: str, replicas: int = 3, **more: str) -> CreateService:
-    return CreateService(id=f"id-{name}", spec=SPEC % (name, replicas), **more)
 
 
 async def test_service_tasks_are_assigned_in_one_entry(running: WriterHarness) -> None:

@@ -31,7 +31,7 @@ from swarmpy.pki.encryption import AesGcmEncryptor, DataKeys
 from swarmpy.pki.errors import PkiError
 from swarmpy.pki.identity import NodeIdentity, make_key_and_csr
 from swarmpy.sim.fakes.disk import SimDisk, SimStorage
-from tests.adapters.raft.test_corruption import KEY, with_snapshot
+from tests.adapters.raft.journals import KEY, with_snapshot
 from tests.report import RELIABILITY, Report, add_write_option
 
 NOW = 1_700_000_000_000_000_000

@@ -6,7 +6,7 @@ import pytest
 
 from swarmpy.adapters.docker.decoding import container_from_inspect
 from swarmpy.api.volumes import image_volumes
-from tests.node.test_usage import Sampled
+from tests.node.usage_harness import Sampled
 
 
 def test_requested_mounts_are_not_image_volumes() -> None:

@@ -14,8 +14,8 @@ from swarmpy.manager.logs import MAX_NODE_WAIT, LogBroker
 from swarmpy.ports import Body, LogQuery, Peer
 from swarmpy.sim.fakes.containers import Behaviour
 from swarmpy.streams.log_merge import MAX_BUFFERED_BYTES, MAX_BUFFERED_ITEMS, LogMerge, Source, sort_key
-from tests.manager.fakes import pipe
-from tests.manager.test_unresponsive_nodes import READER, CountingEntropy, in_virtual_time, placed, stop_jobs
+from tests.manager.fakes import CountingEntropy, pipe
+from tests.manager.unresponsive_nodes import READER, in_virtual_time, placed, stop_jobs
 from tests.node.cluster_harness import ClusterHarness
 
 T = TypeVar("T")

@@ -19,7 +19,7 @@ from swarmpy.sim.fakes.environment import SimMachine
 from swarmpy.sim.fakes.transport import SimTransport
 from swarmpy.sim.runs import quiet_logs
 from swarmpy.sim.scenarios.cluster import ClusterScenario
-from tests.adapters.raft.test_real_disk import run
+from tests.adapters.raft.programs import run
 
 
 def full(box: SimMachine) -> None:

@@ -9,7 +9,7 @@ from swarmpy.model.commands import UpdateNode
 from swarmpy.model.errors import Unavailable
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.sim.fakes import volumes as fake
-from tests.node.test_volumes import MIB, Database
+from tests.node.volume_harness import MIB, Database
 
 
 async def live_tasks(db):

@@ -14,6 +14,7 @@ from swarmpy.model.network.keys import KeyRing
 from swarmpy.model.objects import Cluster, Node, NodeDescription, NodeStatus, Service, Task
 from swarmpy.model.specs import service_view
 from swarmpy.plan.admission import network as networks
+from swarmpy.plan.admission.admit import admit
 from swarmpy.plan.admission.tasks import apply_status
 from swarmpy.plan.allocator import ports as published
 from swarmpy.plan.nodes.sickness import problem_since
@@ -214,3 +215,8 @@ class PlanHarness:
             name = task.node_id.removeprefix("node-")
             counts[name] = counts.get(name, 0) + 1
         return counts
+
+
+def submit(stage, command):
+    stage.put(*admit(stage.now, stage.state, command, {})[0])
+    stage.plan()

@@ -10,8 +10,7 @@ from swarmpy.model.objects import DeviceAccess
 from swarmpy.plan.admission.warnings import service_warnings
 from swarmpy.plan.devices import host_config, sanitize
 from swarmpy.plan.diagnostics.explain import explain
-from tests.plan.harness import PlanHarness, make_node, spec
-from tests.plan.orchestrator.test_jobs import submit
+from tests.plan.harness import PlanHarness, make_node, spec, submit
 
 USB, GPU = "/dev/ttyUSB0", "nvidia.com/gpu=0"
 FULL = DeviceAccess(privileged=True, patterns=("/dev/tty*", "nvidia.com/gpu=*"), present={USB: USB}, cdi=True)

@@ -9,8 +9,7 @@ from swarmpy.model.lifecycle import Role
 from swarmpy.model.objects import NodeDescription, Resource
 from swarmpy.plan import levels
 from swarmpy.plan.admission.admit import admit
-from tests.plan.harness import PlanHarness, make_node, spec
-from tests.plan.orchestrator.test_jobs import submit
+from tests.plan.harness import PlanHarness, make_node, spec, submit
 
 SECRET = CreateFile(kind="secret", id="s", spec='{"Name":"s"}', data=b"x")
 SOCKET = {"Type": "bind", "Source": "/var/run/docker.sock", "Target": "/s"}

@@ -20,26 +20,10 @@ from swarmpy.plan.rebalance.obstacles import tied_to_nodes
 from swarmpy.sim.checkers import invariants
 from swarmpy.state.changes import Put
 from tests.plan.harness import PlanHarness, make_node, spec
-from tests.plan.orchestrator.test_drainer import checked_planner, starting, wait
+from tests.plan.orchestrator.moves import starting, wait
+from tests.plan.rebalance_harness import cluster, no_image_volumes
 
 WEB = "service-web"
-
-
-def cluster(*specs, old=("a",), new=("b",), history=5):
-    """Run the services on the `old` nodes, then add the `new` ones. A node is a name or an object."""
-    old, new = ([make_node(n) if isinstance(n, str) else n for n in nodes] for nodes in (old, new))
-    stage = PlanHarness(*old, planner=checked_planner(), history=history)
-    for text in specs:
-        stage.create(text)
-    stage.run_agents()
-    stage.put(*map(Put, new))
-    stage.plan()
-    stage.run_agents()
-    return stage
-
-
-def no_image_volumes(state):
-    return ImageVolumes({task.id: () for task in planner.candidates(state, state.services)})
 
 
 def plans(stage, *keys):

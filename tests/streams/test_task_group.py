@@ -7,11 +7,7 @@ import pytest
 
 from swarmpy.streams import task_group
 from swarmpy.streams.task_group import TaskGroup, cancel_and_wait
-
-
-async def turns(count):
-    for _ in range(count):
-        await asyncio.sleep(0)
+from tests.streams.event_loop import turns
 
 
 async def fail():

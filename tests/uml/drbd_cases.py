@@ -13,12 +13,15 @@ import pytest
 from swarmpy.adapters.volumes import files
 from swarmpy.features.replication.port import ReplicaError
 from swarmpy.ports import VolumeError
-from tests.contracts.drbd_pair import ID, VOLUME, RealSide, mount_disk
-from tests.contracts.test_replicas import (
+from tests.contracts.drbd_pair import (
+    ID,
     SIZE,
+    VOLUME,
+    RealSide,
     blocked_write,
     in_sync,
     join,
+    mount_disk,
     pair,
     serving,
     state,

@@ -22,17 +22,8 @@ from swarmpy.adapters.linux.netns import run_in_netns, run_in_new_netns
 from swarmpy.adapters.nftables import NftBalancer
 from swarmpy.adapters.nftables.balancer_rules import IPVS_MARK_CHAIN, TABLE
 from swarmpy.ports import NetworkError, Return, SandboxTable, VirtualService
+from tests.contracts.balancer_lab import BACKENDS, VIP, answers, balancer, ipvs_rules, lab, large_table, table  # noqa: F401  fixtures
 from tests.contracts.netlab import Lab, call, connect, dial, exchange, udp_socket, without_syn_retransmits
-from tests.contracts.test_balancer import (  # noqa: F401  fixtures
-    BACKENDS,
-    VIP,
-    answers,
-    balancer,
-    ipvs_rules,
-    lab,
-    large_table,
-    table,
-)
 
 
 def services(space: str) -> dict[int, diff.Service]:

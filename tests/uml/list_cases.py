@@ -11,8 +11,8 @@ from swarmpy.adapters.ipvs.diff import MARK, Command, CommandType
 from swarmpy.adapters.linux.netlink import Netlink
 from swarmpy.adapters.linux.netns import run_in_netns
 from swarmpy.ports import SandboxTable
+from tests.contracts.balancer_lab import BACKENDS, balancer, lab, large_table  # noqa: F401  fixtures
 from tests.contracts.netlab import Lab
-from tests.contracts.test_balancer import BACKENDS, balancer, lab, large_table  # noqa: F401  fixtures
 
 
 async def test_list_is_complete_despite_concurrent_removals(

@@ -19,20 +19,10 @@ import pytest
 
 from swarmpy.adapters.linux.netns import run_in_netns
 from swarmpy.ports import Balancer, MeshPort
-from tests.contracts import test_mesh as mesh4
-from tests.contracts import test_mesh_ipv6 as mesh6
+from tests.contracts import mesh_ipv6_lab as mesh6
+from tests.contracts import mesh_lab as mesh4
+from tests.contracts.balancer_lab import BACKENDS, BACKENDS6, CLIENT, CLIENT6, VIP, VIP6, balancer, lab, table  # noqa: F401  fixtures
 from tests.contracts.netlab import Lab
-from tests.contracts.test_balancer import (  # noqa: F401  fixtures
-    BACKENDS,
-    BACKENDS6,
-    CLIENT,
-    CLIENT6,
-    VIP,
-    VIP6,
-    balancer,
-    lab,
-    table,
-)
 
 EVENT_LOOP = asyncio.new_event_loop
 """uvloop's streams support only TCP."""

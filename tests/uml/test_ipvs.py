@@ -5,15 +5,15 @@ One boot runs the short cases, and a second the long ones.
 
 from __future__ import annotations
 
-import inspect
+import ast
 import sys
 from collections.abc import Collection
 from xml.etree import ElementTree
 
 import pytest
 
-from tests.contracts import test_balancer
-from tests.uml import ipvs_cases, list_cases, loss_cases, machine, sctp_cases
+from tests.conventions import ROOT
+from tests.uml import machine
 
 pytestmark = [pytest.mark.uml, pytest.mark.timeout(600)]
 
@@ -22,11 +22,20 @@ MODULES = (
     "iptable_filter", "ip6table_mangle", "ip6table_nat", "ip6table_filter", "xt_mark", "xt_conntrack", "xt_REDIRECT",
     "ipt_REJECT", "ip6t_REJECT",
 )  # fmt: skip
+FILES = (
+    "tests/contracts/test_balancer.py",
+    "tests/uml/ipvs_cases.py",
+    "tests/uml/list_cases.py",
+    "tests/uml/loss_cases.py",
+    "tests/uml/sctp_cases.py",
+)
 CASES = {
-    f"tests/{module.__name__.removeprefix('tests.').replace('.', '/')}.py::{name}"
-    for module in (test_balancer, ipvs_cases, list_cases, loss_cases, sctp_cases)
-    for name, case in vars(module).items()
-    if name.startswith("test_") and "balancer" in inspect.signature(case).parameters
+    f"{file}::{case.name}"
+    for file in FILES
+    for case in ast.parse((ROOT / file).read_text()).body
+    if isinstance(case, ast.FunctionDef | ast.AsyncFunctionDef)
+    and case.name.startswith("test_")
+    and any(parameter.arg == "balancer" for parameter in case.args.args)
 }
 LONG = {
     "tests/uml/ipvs_cases.py::test_any_sequence_of_updates_leaves_the_last_table",

@@ -12,7 +12,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from swarmpy.client.unixhttp import UnixHTTPConnection
 from swarmpy.lab import nodes
 from tests.e2e.cluster import Cluster
-from tests.e2e.test_observe import scrape_all
+from tests.e2e.monitoring import scrape_all
 
 DOCKER_PATHS = "info swarm swarm/unlockkey nodes services?status=true tasks networks secrets configs"
 OWN_PATHS = """

@@ -18,7 +18,7 @@ from swarmpy.lab import lab as labs
 from swarmpy.lab.layout import CLIENT, Lab
 from tests.bench_lab import temporary_lab
 from tests.e2e.cluster import WEB_1, WEB_2, Cluster, wait_until
-from tests.e2e.test_notifications import webhook
+from tests.e2e.monitoring import webhook
 from tests.e2e.traffic import traffic
 from tests.upgrade import followed
 from tests.webhook import Webhook, serving
@@ -214,6 +214,14 @@ def write_other_files(cluster: Cluster, release: tuple[str, ...], version: str) 
     for kind in ("exports", "interfaces"):
         listed = subprocess.check_output([*release, sys.executable, HERE / "interfaces.py", kind])
         (HERE / f"{kind}-{version}.txt").write_bytes(listed)
+
+
+def wait_version(cluster, name, version):
+    asked = "m2" if name == "m1" else "m1"
+    shown = ["node", "inspect", name, "--format", "{{.Description.SwarmpyVersion}} {{.Status.State}}"]
+    wait_until(
+        lambda: cluster.swarmpy(*shown, node=asked, check=False).stdout == f"{version} ready\n", 60, name
+    )
 
 
 def main(version: str) -> None:

@@ -1,6 +1,7 @@
 """Produces each status whose reason was only in its text up to 0.4.0.
 
-As a script in a checkout of 0.4.0, it prints statuses-0.4.0.json. So it imports only what that version has.
+To print statuses-0.4.0.json, take this file from 0.6.0, where it imports only what 0.4.0 has, and run it as a script in
+a checkout of 0.4.0.
 """
 
 import json
@@ -17,10 +18,9 @@ from swarmpy.plan.diagnostics.drain_progress import departures
 from swarmpy.plan.nodes import duplicates
 from swarmpy.plan.volumes import waits
 from tests.plan.harness import PlanHarness, make_node, spec
-from tests.plan.orchestrator.test_drainer import web
-from tests.plan.orchestrator.test_prepared_moves import ROUTED, on_w1
-from tests.plan.orchestrator.test_routed_updates import VOLUME, Site
-from tests.plan.problems.test_survival import HOST_PORT, PINNED, each, reserving, without
+from tests.plan.orchestrator.moves import ROUTED, on_w1, web
+from tests.plan.orchestrator.routed_site import VOLUME, Site
+from tests.plan.problems.node_losses import HOST_PORT, PINNED, each, reserving, without
 from tests.plan.volumes.harness import VolumeHarness, stateful
 
 

@@ -7,12 +7,12 @@ import pytest
 from swarmpy import __version__
 from swarmpy.lab import lab as labs
 from tests.e2e.cluster import WEB_2, wait_until
+from tests.e2e.monitoring import webhook
 from tests.e2e.route_requests import wait_served
-from tests.e2e.test_notifications import webhook
-from tests.e2e.test_wireguard import wait_for_paths
 from tests.e2e.traffic import traffic
+from tests.e2e.wireguard import wait_for_paths
 from tests.upgrade import outputs, release
-from tests.upgrade.test_live_upgrade import wait_version
+from tests.upgrade.release import wait_version
 from tests.webhook import serving
 
 pytestmark = [pytest.mark.lab, pytest.mark.full, pytest.mark.restic, pytest.mark.wireguard]

@@ -10,6 +10,7 @@ from tests.e2e.cluster import WEB_1, WEB_2, Cluster, wait_until
 from tests.e2e.route_requests import ROUTE, wait_served
 from tests.e2e.traffic import traffic
 from tests.upgrade import release
+from tests.upgrade.release import wait_version
 
 pytestmark = [pytest.mark.lab, pytest.mark.full]
 TWO_TIERS = f"""
@@ -25,14 +26,6 @@ def lab():
     made = labs.up(f"upgrade-{os.getpid()}", print, managers=3, workers=1, with_cluster=False, owned=True)
     yield made
     labs.down(made.name, print)
-
-
-def wait_version(cluster, name, version):
-    asked = "m2" if name == "m1" else "m1"
-    shown = ["node", "inspect", name, "--format", "{{.Description.SwarmpyVersion}} {{.Status.State}}"]
-    wait_until(
-        lambda: cluster.swarmpy(*shown, node=asked, check=False).stdout == f"{version} ready\n", 60, name
-    )
 
 
 def test_a_cluster_of_0_1_is_upgraded_under_load_and_new_features_wait_for_it(lab, tmp_path):

@@ -19,7 +19,7 @@ from swarmpy.plan.images import blob_sizes
 from swarmpy.sim.checkers.invariants import check
 from swarmpy.streams import backup_file
 from tests.upgrade.release import BACKUPS, OTHER_FILES, passphrase
-from tests.upgrade.test_stored_state import check_features_of_0_3
+from tests.upgrade.stored_features import check_features_of_0_3
 
 
 @pytest.fixture(scope="module", params=list(OTHER_FILES))

@@ -10,6 +10,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any
 
+import pytest
 from playwright.async_api import Locator, Page, async_playwright, expect
 
 from swarmpy.lab.processes import timeout_scale
@@ -21,6 +22,8 @@ CHROMIUM_FLAGS = [
     "--disable-quic",
     "--no-first-run",
 ]
+HOSTILE = '"><img src=x onerror=alert(1)>/\x1b[2J\x07\u202e'
+ESCAPED = '"><img src=x onerror=alert(1)>/\\x1b[2J\\x07\\u202e'
 
 
 @asynccontextmanager
@@ -99,3 +102,13 @@ async def act(page: Page, verb: str, *, shows: str = "", replicas: int | None = 
         await dialog.get_by_label("Replicas").fill(str(replicas))
     await dialog.get_by_role("button", name=verb).click()
     await expect(dialog).to_have_count(0)
+
+
+@pytest.fixture
+async def page() -> AsyncIterator[Page]:
+    async with browser_page() as made:
+        yield made
+
+
+async def fits_the_screen(page: Page) -> bool:
+    return await page.evaluate("() => document.documentElement.scrollWidth <= innerWidth")

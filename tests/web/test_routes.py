@@ -8,30 +8,19 @@ from playwright.async_api import Page, expect
 
 from swarmpy.features.routes.plan import certificates
 from swarmpy.model.commands import CreateInternalCA
-from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.objects import InternalCA, OrderFailure
 from swarmpy.model.specs import SECOND
-from swarmpy.plan.admission.network import initial_ingress
 from swarmpy.state.changes import Put
 from tests.api.conftest import Rig
-from tests.web.browser import go, region, row
+from tests.web.browser import ESCAPED, HOSTILE, fits_the_screen, go, page, region, row
 from tests.web.conftest import serve
-from tests.web.test_views import ESCAPED, HOSTILE, fits_the_screen, page
+from tests.web.routed_services import add_routes
 
 __all__ = ["page"]
 pytestmark = [pytest.mark.browser, pytest.mark.slow]
 
 DAY = 86400 * SECOND
 YEAR_2100 = 4102444800 * SECOND
-
-
-async def add_routes(rig: Rig, name: str, routes: str, *, stack: str = "", replicas: int = 2) -> None:
-    state = rig.control.current
-    nodes = [replace(node, description=replace(node.description, feature_level=3)) for node in state.nodes]
-    ingress = [] if state.ingress_network() else [initial_ingress(state.cluster, 0)]
-    rig.control.evolve(list(map(Put, [*nodes, *ingress, replace(state.cluster, feature_level=3)])))
-    labels = {"io.swarmpy.routes": routes} | ({NAMESPACE_LABEL: stack} if stack else {})
-    await rig.create(Name=name, Labels=labels, Mode={"Replicated": {"Replicas": replicas}})
 
 
 def store_certificate(rig: Rig, host: str, **fields: object) -> None:

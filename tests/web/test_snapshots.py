@@ -12,10 +12,9 @@ from swarmpy.model.snapshots import MANIFEST, ResticSnapshot
 from swarmpy.model.specs import SECOND
 from swarmpy.state.changes import Put
 from tests.api.conftest import Rig
-from tests.web.browser import go, region, row
+from tests.web.browser import ESCAPED, HOSTILE, fits_the_screen, go, page, region, row
 from tests.web.conftest import serve
-from tests.web.test_server import visit
-from tests.web.test_views import ESCAPED, HOSTILE, fits_the_screen, page
+from tests.web.visitor import visit
 
 __all__ = ["page"]
 pytestmark = [pytest.mark.browser, pytest.mark.slow]

@@ -8,7 +8,7 @@ from playwright.async_api import expect
 from swarmpy.model.labels import NAMESPACE_LABEL
 from tests.features.users.conftest import USERS, Remote, remote
 from tests.web.browser import act, browser_page, dashboard_process, go, region, row
-from tests.web.test_routes import add_routes
+from tests.web.routed_services import add_routes
 
 __all__ = ["remote"]
 pytestmark = [pytest.mark.browser, pytest.mark.slow, pytest.mark.full]

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-from collections.abc import AsyncIterator
 
 import pytest
 from msgspec.structs import replace
@@ -36,10 +35,22 @@ from swarmpy.ports import TaskLogFrame
 from swarmpy.state.changes import Put
 from tests.api.conftest import Rig
 from tests.api.fakes import NO_LEADER
-from tests.features.stacks.test_releases_api import deploy, upgrade
+from tests.features.stacks.api_harness import deploy, upgrade
 from tests.traffic import counts
-from tests.web.browser import act, browser_page, go, open_tab, region, row
+from tests.web.browser import (
+    ESCAPED,
+    HOSTILE,
+    act,
+    fits_the_screen,
+    go,
+    open_tab,
+    page,
+    region,
+    row,
+)
 from tests.web.conftest import serve, update_service
+
+__all__ = ["page"]
 
 pytestmark = [pytest.mark.browser, pytest.mark.slow]
 
@@ -57,18 +68,6 @@ SECTIONS = (
     "Events",
     "Doctor",
 )
-HOSTILE = '"><img src=x onerror=alert(1)>/\x1b[2J\x07\u202e'
-ESCAPED = '"><img src=x onerror=alert(1)>/\\x1b[2J\\x07\\u202e'
-
-
-@pytest.fixture
-async def page() -> AsyncIterator[Page]:
-    async with browser_page() as made:
-        yield made
-
-
-async def fits_the_screen(page: Page) -> bool:
-    return await page.evaluate("() => document.documentElement.scrollWidth <= innerWidth")
 
 
 async def test_text_from_users_stays_text_and_fits_a_phone(rig: Rig, page: Page) -> None:

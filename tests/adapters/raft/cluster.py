@@ -102,3 +102,16 @@ class Cluster:
                 if len(states) == 1 and len(indexes) == 1:
                     return
                 await asyncio.sleep(0.05)
+
+
+def now() -> float:
+    return asyncio.get_running_loop().time()
+
+
+async def settled(size: str = "abc", **settings: Any) -> tuple[Cluster, str, list[str]]:
+    """Return a cluster with one entry, the leader's name and the followers' names."""
+    cluster = await Cluster(size, **settings).boot()
+    leader = (await cluster.wait_leader()).self_id
+    await cluster.propose(b"first")
+    await asyncio.sleep(1)
+    return cluster, leader, [name for name in size if name != leader]

@@ -9,7 +9,7 @@ from typing import Any
 from swarmpy.ports import Body, RaftRole
 from tests.adapters.raft.cluster import Cluster
 from tests.adapters.raft.fakes import run_virtual
-from tests.adapters.raft.test_snapshot_transfer import Tap, caught_up, with_a_straggler
+from tests.adapters.raft.stragglers import Tap, caught_up, with_a_straggler
 
 MB = 1_000_000
 

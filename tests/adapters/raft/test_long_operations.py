@@ -13,9 +13,9 @@ from swarmpy.adapters.raft.driver import Driver
 from swarmpy.adapters.raft.entries import Membership
 from swarmpy.adapters.raft.storage.snapshots import Snapshot
 from swarmpy.ports import RaftRole
-from tests.adapters.raft.cluster import Cluster
+from tests.adapters.raft.cluster import Cluster, now
 from tests.adapters.raft.fakes import MemDisk, run_virtual
-from tests.adapters.raft.test_snapshot_transfer import Tap, caught_up, now, with_a_straggler
+from tests.adapters.raft.stragglers import Tap, caught_up, with_a_straggler
 
 
 class SlowDisk:

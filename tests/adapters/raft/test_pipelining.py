@@ -5,25 +5,11 @@ notices.
 from __future__ import annotations
 
 import asyncio
-from typing import Any
 
 import pytest
 
-from tests.adapters.raft.cluster import Cluster
+from tests.adapters.raft.cluster import now, settled
 from tests.adapters.raft.fakes import run_virtual
-
-
-def now() -> float:
-    return asyncio.get_running_loop().time()
-
-
-async def settled(size: str = "abc", **settings: Any) -> tuple[Cluster, str, list[str]]:
-    """Return a cluster with one entry, the leader's name and the followers' names."""
-    cluster = await Cluster(size, **settings).boot()
-    leader = (await cluster.wait_leader()).self_id
-    await cluster.propose(b"first")
-    await asyncio.sleep(1)
-    return cluster, leader, [name for name in size if name != leader]
 
 
 def test_write_costs_one_disk_latency() -> None:

@@ -10,8 +10,8 @@ import pytest
 
 from swarmpy.adapters.raft.consensus.messages import validate
 from swarmpy.ports import NoQuorumError, NotLeaderError, RaftError, RaftMember
+from tests.adapters.raft.cluster import now, settled
 from tests.adapters.raft.fakes import run_virtual
-from tests.adapters.raft.test_pipelining import now, settled
 
 QUIET = {"heartbeat": 2.0, "election_min": 7.0, "election_max": 8.0}
 

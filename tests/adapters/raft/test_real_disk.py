@@ -4,30 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import errno
-import json
 import os
-import subprocess
 import sys
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 from swarmpy.adapters.disk import FileDisk
 from swarmpy.ports import AmbiguousError, RaftError
 from tests.adapters.raft.one_member import make_log, wait_until_leader
-
-ROOT = Path(__file__).parents[3]
-
-
-def run(*command: str) -> dict[str, Any]:
-    """Run a helper program from this directory and return the JSON object that it prints."""
-    done = subprocess.run(
-        command, cwd=ROOT, capture_output=True, text=True, timeout=120, check=False, env=os.environ
-    )
-    assert done.returncode == 0, done.stderr
-    result: dict[str, Any] = json.loads(done.stdout.splitlines()[-1])
-    return result
+from tests.adapters.raft.programs import run
 
 
 def test_kill_9_loses_nothing_that_was_acknowledged(tmp_path: Path) -> None:

@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import asyncio
 
-from tests.adapters.raft.cluster import Cluster
+from tests.adapters.raft.cluster import Cluster, now
 from tests.adapters.raft.fakes import run_virtual
-from tests.adapters.raft.test_snapshot_transfer import now
 
 
 async def slowed(seconds: float, names: str = "abc") -> Cluster:

@@ -8,7 +8,7 @@ from typing import Any
 
 from tests.adapters.raft.cluster import Cluster
 from tests.adapters.raft.fakes import run_virtual
-from tests.adapters.raft.test_snapshot_transfer import MIB, Tap, caught_up, with_a_straggler
+from tests.adapters.raft.stragglers import MIB, Tap, caught_up, with_a_straggler
 
 
 def core(cluster: Cluster, name: str) -> Any:

@@ -9,7 +9,7 @@ from swarmpy.adapters.raft.consensus.messages import validate
 from swarmpy.ports import RaftRole, SnapshotData, UnreadableEntryError
 from tests.adapters.raft.cluster import Cluster
 from tests.adapters.raft.fakes import run_virtual
-from tests.adapters.raft.test_snapshot_transfer import Tap, with_a_straggler
+from tests.adapters.raft.stragglers import Tap, with_a_straggler
 
 
 def test_managers_with_unreadable_entry_still_store_and_vote() -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from typing import Any
 
 from msgspec.structs import replace
@@ -11,70 +11,18 @@ from msgspec.structs import replace
 from swarmpy.agent.network.diagnostics import SMALL_PACKET_BYTES, NodeDiagnostics
 from swarmpy.agent.network.probes import PeerMonitor
 from swarmpy.model import codec
-from swarmpy.model.messages import DiagnoseRequest
-from swarmpy.model.network.dataplane import L2Endpoint
+from swarmpy.model.messages import DiagnoseRequest, NetworkUpdates
 from swarmpy.model.network.diagnostics import NodeReport
 from swarmpy.model.network.host_usage import HostUsage
-from swarmpy.model.network.tables import digest
-from swarmpy.ports import EngineUnavailableError, NetworkError, TransportError
+from swarmpy.model.network.tables import compute_delta, digest
+from swarmpy.ports import TransportError
 from swarmpy.sim.fakes.prober import SimProber, Underlay
 from swarmpy.sim.runtime.clock import SimEntropy
-from tests.agent.network.test_reconciler import (
-    NetworkUpdates,
-    ReconcilerRig,
-    compute_delta,
-    run_scenario,
-    table,
-)
+from tests.agent.network.reconciler_rig import ReconcilerRig, run_scenario, table
+from tests.agent.stubs import FakeEngine, FakePathProber
 
 KEY = b"k" * 32
 LOCAL, REMOTE = "192.0.2.1", "192.0.2.2"
-
-
-class FakePathProber:
-    """Fake `ports.PathProber`: packets of up to `widest` bytes arrive, and `servers` respond."""
-
-    def __init__(self) -> None:
-        self.widest, self.servers = 1450, frozenset({"10.0.1.100"})
-        self.refused = False
-        self.lacks_rules: bool | None = False
-        self.blockers: tuple[str, ...] = ()
-        self.asked: list[tuple[str, tuple[str, ...], int]] = []
-
-    async def probe_overlay(
-        self, namespace: str, source: L2Endpoint, targets: Sequence[L2Endpoint], size: int, timeout: float
-    ) -> frozenset[L2Endpoint]:
-        if self.refused:
-            raise NetworkError("no such namespace")
-        self.asked.append((source.address, tuple(target.address for target in targets), size))
-        return frozenset(targets) if size <= self.widest else frozenset()
-
-    async def probe_dns(
-        self, namespace: str, addresses: Sequence[str], name: str, timeout: float
-    ) -> frozenset[str]:
-        return self.servers & set(addresses)
-
-    async def lacks_engine_rules(self, *, fresh: bool) -> bool | None:
-        return self.lacks_rules
-
-    async def mesh_blockers(self) -> Sequence[str]:
-        return self.blockers
-
-
-class FakeEngine:
-    """A fake Engine that only lists networks and describes itself."""
-
-    def __init__(self) -> None:
-        self.known: dict[str, str] = {"front": "n" * 25}
-        self.is_starting, self.live_restore = False, True
-
-    async def info(self) -> Mapping[str, Any]:
-        if self.is_starting:
-            raise EngineUnavailableError("not listening")
-        return {"LiveRestoreEnabled": self.live_restore}
-
-    async def networks(self) -> Mapping[str, str]:
-        return self.known
 
 
 class FakeTransport:

@@ -9,7 +9,7 @@ import pytest
 from swarmpy.agent.health import NodeHealth
 from swarmpy.agent.network.engine_firewall import POLL_INTERVAL, EngineFirewallMonitor
 from swarmpy.model.conditions import ENGINE_FIREWALL
-from tests.agent.network.test_diagnostics import FakeEngine, FakePathProber
+from tests.agent.stubs import FakeEngine, FakePathProber
 
 
 @pytest.mark.virtual_time

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Coroutine
 from typing import Any
 
 import pytest
@@ -14,8 +14,7 @@ from swarmpy.agent.observed import Sandbox
 from swarmpy.model.messages import NetworkUpdates
 from swarmpy.model.network.keys import NetworkKey
 from swarmpy.model.network.tables import Endpoint, NetworkTable, ServiceEntry, compute_delta
-from swarmpy.ports import EndpointHandler, NetworkError, NetworkPorts
-from swarmpy.ports.network import ResolveFunc
+from swarmpy.ports import NetworkError, NetworkPorts
 from swarmpy.sim.fakes.disk import SimDisk, SimStorage
 from swarmpy.sim.fakes.firewall import SimFirewall, SimIpsec, accepts_inbound, outbound_key
 from swarmpy.sim.fakes.load_balancer import Netfilter, SimBalancer, SimMesh
@@ -23,7 +22,7 @@ from swarmpy.sim.fakes.netstack import Netstack
 from swarmpy.sim.fakes.overlay import SimOverlay
 from swarmpy.sim.runtime.loop import Process, SimLoop
 from swarmpy.sim.runtime.trace import Trace
-from tests.agent.stubs import StubState, make_reconciler
+from tests.agent.stubs import NullPorts, StubState, make_reconciler
 
 LOCAL, PEER, OUTSIDER = "192.0.2.1", "192.0.2.2", "192.0.2.66"
 PLAIN, ENCRYPTED = 4789, 4790
@@ -44,20 +43,6 @@ def table(
         peers=(LOCAL, PEER), endpoints=tuple(sorted(ends, key=lambda item: item.id)), encrypted=encrypted,
         services=(ServiceEntry(id="s", name="web", vips=("10.0.1.200",)),), **(keys | rest),
     )  # fmt: skip
-
-
-class NullPorts:
-    """No-op DNS servers, driver and sandbox watcher."""
-
-    def set_resolver(self, resolve: ResolveFunc) -> None: ...
-    async def serve(self, network_id: str, namespace: str, addresses: Sequence[str]) -> None: ...
-    async def withdraw(self, network_id: str) -> None: ...
-    def invalidate_cache(self) -> None: ...
-    async def start(self, handler: EndpointHandler) -> None: ...
-    async def stop(self) -> None: ...
-    async def wipe(self) -> None: ...
-    async def wait_for(self, path: str, *, timeout: float) -> bool:
-        return True
 
 
 class Machine:

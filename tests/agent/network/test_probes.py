@@ -17,7 +17,7 @@ from swarmpy.plan.agent.network.probes import PROBE_INTERVAL
 from swarmpy.sim.fakes.prober import SimProber, Underlay
 from swarmpy.sim.runtime.clock import SimEntropy
 from swarmpy.sim.runtime.loop import SimLoop
-from tests.plan.agent.test_network import table
+from tests.plan.agent.network_harness import table
 
 KEY = b"k" * 32
 ADDRESSES = ("10.0.0.1", "10.0.0.2", "10.0.0.3")

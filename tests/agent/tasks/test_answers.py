@@ -13,7 +13,7 @@ from swarmpy.plan.agent.tasks import answers, readiness
 from swarmpy.plan.agent.tasks.model import Container
 from swarmpy.sim.fakes.containers import Behaviour
 from tests.agent.rig import AgentRig, make_task
-from tests.agent.tasks.test_readiness import UnreadableSockets
+from tests.agent.stubs import UnreadableSockets
 
 HANGS = 0
 

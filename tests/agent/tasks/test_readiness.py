@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import json
 import logging
-from collections.abc import Mapping
 from typing import Any
 
 import msgspec
@@ -16,8 +15,8 @@ from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.messages import AssignedTask
 from swarmpy.plan.agent.tasks.readiness import DEFAULT_WAIT, LABEL
 from swarmpy.sim.fakes.containers import Behaviour
-from swarmpy.sim.fakes.sockets import SimSockets
 from tests.agent.rig import AgentRig, make_task
+from tests.agent.stubs import UnreadableSockets
 
 DETECTION_TIMEOUT = 3 * POLL_INTERVAL
 """Seconds within which a change must be detected and reported."""
@@ -240,16 +239,6 @@ def test_running_task_never_returns_to_starting(remembers: bool) -> None:
         assert len(one.containers_of("t1")) == 1
 
     one.run(scenario)
-
-
-class UnreadableSockets(SimSockets):
-    """Sockets for which every namespace is unreadable."""
-
-    async def listening_ports(
-        self, ports_by_pid: Mapping[int, frozenset[int]]
-    ) -> Mapping[int, frozenset[int]]:
-        await super().listening_ports(ports_by_pid)
-        return {}
 
 
 def test_unreadable_namespace_skips_wait(caplog: pytest.LogCaptureFixture) -> None:

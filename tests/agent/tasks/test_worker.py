@@ -16,19 +16,10 @@ from swarmpy.model.lifecycle import TERMINAL, TaskState
 from swarmpy.ports import EngineError, NameConflictError
 from swarmpy.sim.fakes.containers import Behaviour
 from swarmpy.sim.fakes.disk import SimDisk
-from tests.agent.rig import AgentRig, make_task
+from tests.agent.rig import AgentRig, make_task, run_tasks
 
 READY, SHUTDOWN, REMOVE = TaskState.READY, TaskState.SHUTDOWN, TaskState.REMOVE
 LIFECYCLE = ["accepted", "preparing", "ready", "starting", "running"]
-
-
-async def run_tasks(rig: AgentRig, *keys: str) -> None:
-    """Wait until the agent runs these tasks and has reported them."""
-    await rig.leader.assign(*(make_task(key) for key in keys))
-    if rig.boot_count == 0:
-        await rig.boot()
-    for key in keys:
-        await rig.wait_for_state(key, "running")
 
 
 def test_task_lifecycle() -> None:

@@ -19,7 +19,7 @@ from swarmpy.plan.lookup.routes import cluster_routes
 from swarmpy.plan.network.tables import build_table
 from swarmpy.state.changes import Put
 from tests.api.access.conftest import STACK, container, service
-from tests.api.access.test_specs import ROUTES, label, port, task
+from tests.api.access.spec_patches import ROUTES, label, port, task
 from tests.features.rules import RULES
 from tests.plan.harness import PlanHarness, make_node
 

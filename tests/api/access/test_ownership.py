@@ -15,6 +15,7 @@ from swarmpy.model.grants import KINDS
 from swarmpy.model.objects import Release, User
 from swarmpy.model.specs import compact_json
 from swarmpy.state.changes import Put
+from tests.api.access.calls import accepted, create, refused
 from tests.api.access.conftest import (
     CREDENTIALS,
     PASSWORD,
@@ -28,25 +29,10 @@ from tests.api.access.conftest import (
     service,
     update,
 )
-from tests.api.access.test_specs import ROUTES, label, mount, port, task, volume
+from tests.api.access.spec_patches import BIND, ROUTES, label, mount, port, task, volume
 from tests.plan.leader import admit
 
-BIND = mount(Type="bind", Source="/var/log", ReadOnly=True)
 ROLLBACK = "/swarmpy/v1/stacks/shop/rollback"
-
-
-def refused(reply: tuple[int, Any], text: str, status: int = 403) -> None:
-    assert reply[0] == status, reply
-    assert text in reply[1]["message"]
-
-
-def accepted(reply: tuple[int, Any]) -> Any:
-    assert reply[0] < 300, reply
-    return reply[1]
-
-
-async def create(rig: Any, name: str, *patches: dict[str, Any], stack: str = "") -> tuple[int, Any]:
-    return await rig.call("POST", "/services/create", service(name, *patches, stack=stack))
 
 
 def start_tasks(team: Team) -> None:

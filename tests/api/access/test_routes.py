@@ -22,9 +22,9 @@ from swarmpy.plan.diagnostics.explain import explain
 from swarmpy.ports import RaftRole, RaftStatus
 from swarmpy.ports.metrics import LeaderCounters, ManagerMetrics, NodeMetrics
 from swarmpy.state.changes import Put
+from tests.api.access.calls import accepted, create, refused
 from tests.api.access.conftest import PASSWORD, Team, container, deploy, encoded, named, service, update
-from tests.api.access.test_ownership import BIND, accepted, create, refused
-from tests.api.access.test_specs import ROUTES, label, task, volume
+from tests.api.access.spec_patches import BIND, ROUTES, label, task, volume
 from tests.api.conftest import Rig
 from tests.api.fakes import FakeEntropy
 from tests.features.rules import RULES

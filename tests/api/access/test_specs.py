@@ -8,18 +8,7 @@ from typing import Any
 import pytest
 
 from tests.api.access.conftest import STACK, Team, container, deploy, image, service, update
-
-
-def mount(**fields: Any) -> dict[str, Any]:
-    return container(Mounts=[{"Target": "/mnt", **fields}])
-
-
-def volume(name: str, **driver: Any) -> dict[str, Any]:
-    return mount(Type="volume", Source=name, VolumeOptions={"DriverConfig": driver} if driver else {})
-
-
-def task(**fields: Any) -> dict[str, Any]:
-    return {"TaskTemplate": fields}
+from tests.api.access.spec_patches import ROUTES, label, mount, port, task, volume
 
 
 def endpoint_options(**options: str) -> dict[str, Any]:
@@ -27,16 +16,7 @@ def endpoint_options(**options: str) -> dict[str, Any]:
     return task(Networks=[{"Target": "shop_net", "DriverOpts": named}])
 
 
-def label(key: str, value: str) -> dict[str, Any]:
-    return {"Labels": {key: value}}
-
-
-def port(**fields: Any) -> dict[str, Any]:
-    return {"EndpointSpec": {"Ports": [{"TargetPort": 80, **fields}]}}
-
-
 SOCKET = {"Type": "bind", "Source": "/var/run/docker.sock", "Target": "/var/run/docker.sock"}
-ROUTES = "io.swarmpy.routes"
 ROWS: list[tuple[dict[str, Any], str, str]] = [
     (mount(Type="bind", Source="/srv/x"), "Mounts", "bind=/srv/x"),
     (mount(Type="bind", Source="//srv/./x/", ReadOnly=True), "Mounts", "bind-ro=/srv/x"),

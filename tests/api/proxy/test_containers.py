@@ -14,7 +14,7 @@ from swarmpy.api.proxy.backing_networks import NETWORK_LABEL
 from swarmpy.plan.agent.network.endpoints import ALIASES_OPTION, DNS_OPTION, OPTION_PREFIX
 from tests.api.conftest import Rig
 from tests.api.fakes import FakeLocal
-from tests.api.resources.test_networks import create, error, local
+from tests.api.resources.network_calls import create, error, local
 
 RUN: dict[str, Any] = {"Image": "x", "HostConfig": {"NetworkMode": "front", "Dns": ["192.0.2.53"]},
        "NetworkingConfig": {"EndpointsConfig": {"front": {"Aliases": ["a"], "DriverOpts": {OPTION_PREFIX + "task": "z"}}}}}  # fmt: skip

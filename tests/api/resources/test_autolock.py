@@ -10,8 +10,9 @@ from msgspec.structs import replace
 from swarmpy.model.errors import ClusterError, InvalidArgument, PermissionDenied
 from swarmpy.model.objects import Cluster
 from swarmpy.state.changes import Put
+from tests.api.clients import scrape
 from tests.api.conftest import Rig
-from tests.api.test_metrics import scrape, values
+from tests.monitoring import values
 
 
 def stored(rig: Rig) -> Cluster:

@@ -12,7 +12,7 @@ from swarmpy.model.lifecycle import NodeState
 from swarmpy.model.specs import SECOND
 from swarmpy.state.changes import Put
 from tests.api.fakes import NO_LEADER
-from tests.features.stacks.test_releases_api import upgrade
+from tests.features.stacks.api_harness import upgrade
 
 PINNED = {"ContainerSpec": {"Image": "i"}, "Placement": {"Constraints": ["node.hostname==host2"]}}
 

@@ -17,20 +17,7 @@ from swarmpy.model.specs import VNI_OPTION
 from swarmpy.state.changes import Delete, Put
 from tests.api.conftest import SPEC, Rig
 from tests.api.fakes import NO_LEADER
-
-HEX = "ab" * 32
-
-
-def local(name: str, key: str = HEX, **labels: str) -> dict[str, Any]:
-    """Return a network in the Engine's format."""
-    return {"Name": name, "Id": key, "Scope": "local", "Driver": "bridge", "Labels": labels, "Containers": {},
-            "IPAM": {"Driver": "default", "Config": []}, "Options": {}}  # fmt: skip
-
-
-async def create(rig: Rig, name: str = "back", **parts: Any) -> str:
-    status, said = await rig.call("POST", "/networks/create", {"Name": name, "Driver": "overlay", **parts})
-    assert status == 201, said
-    return str(said["Id"])
+from tests.api.resources.network_calls import HEX, create, error, local
 
 
 def network_named(rig: Rig, name: str) -> Network:
@@ -43,11 +30,6 @@ async def listed(rig: Rig, **asked: list[str]) -> list[str]:
     status, found = await rig.call("GET", f"/networks?filters={quote(json.dumps(asked))}")
     assert status == 200, found
     return sorted(item["Name"] for item in found)
-
-
-async def error(rig: Rig, method: str, path: str, body: object = None) -> tuple[int, str]:
-    status, said = await rig.call(method, path, body)
-    return status, said["message"]
 
 
 async def test_empty_scope_matches_any(rig: Rig) -> None:

@@ -13,7 +13,7 @@ import pytest
 from swarmpy.model.errors import Unavailable
 from tests.api.conftest import SPEC, Rig
 from tests.plan.harness import spec
-from tests.plan.test_rebalance import cluster
+from tests.plan.rebalance_harness import cluster
 
 REBALANCE = "/swarmpy/v1/rebalance"
 

@@ -9,14 +9,10 @@ from swarmpy.cli.commands.service.create import build_spec
 from swarmpy.cli.commands.service.flags import create_flags, update_flags
 from swarmpy.cli.commands.service.update import apply_update_flags
 from swarmpy.cli.main import main
-from swarmpy.cli.parser.definitions import Command, CommandError, ParsedArgs
-from swarmpy.cli.parser.flags import parse
+from swarmpy.cli.parser.definitions import CommandError
 from swarmpy.compose import ComposeError, convert, load
 from swarmpy.model.labels.devices import DEVICES_LABEL, FLAGS, PRIVILEGED_LABEL, RULES_LABEL
-
-
-def parsed(flags, *args):
-    return parse(Command("x", "", "", flags=flags, count=(0, 1)), list(args), ParsedArgs("x", ""))
+from tests.cli.parsing import parsed
 
 
 def labels_of(spec):

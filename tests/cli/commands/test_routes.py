@@ -8,7 +8,7 @@ from swarmpy.cli.commands.service.update import apply_update_flags
 from swarmpy.cli.main import main
 from swarmpy.cli.parser.definitions import CommandError
 from swarmpy.model.labels.routes import LABEL
-from tests.cli.commands.test_devices import parsed
+from tests.cli.parsing import parsed
 
 
 def test_create_and_update():

@@ -15,7 +15,7 @@ from swarmpy.cli.format.task_logs import last_log_lines
 from swarmpy.client.api import Client
 from tests.cli.conftest import Run
 from tests.cli.fake_swarm_daemon import FakeDaemon
-from tests.cli.test_same_as_docker import FULL
+from tests.cli.service_samples import FULL
 
 
 @pytest.fixture

@@ -15,7 +15,7 @@ from swarmpy.features.addresses.leader import dns as loop
 from swarmpy.features.addresses.plan.public_addresses import LABEL
 from swarmpy.manager.leader_loop import LeaderContext
 from swarmpy.state.changes import Put
-from tests.contracts.test_addresses_dns import NAME, ONE, THREE, TWO, bind, powerdns, records
+from tests.contracts.dns_zones import NAME, ONE, THREE, TWO, bind, powerdns, records
 from tests.dns_servers import SECRET, ZONE
 
 __all__ = ["bind", "powerdns"]

@@ -22,6 +22,7 @@ from swarmpy.lab import nodes
 from swarmpy.lab.layout import CLIENT
 from tests.cli.ssh.server import write_script
 from tests.e2e.cluster import Cluster, wait_until
+from tests.features.addresses.lab_addresses import holders
 from tests.web.browser import CHROMIUM_FLAGS
 
 pytestmark = [pytest.mark.lab, pytest.mark.keepalived, pytest.mark.timeout(600)]
@@ -44,11 +45,6 @@ def begin_request(cluster: Cluster, target: str) -> socket.socket:
 def finish_request(connection: socket.socket) -> int:
     connection.sendall(b"\r\n")
     return int(connection.recv(1024).split()[1])
-
-
-def holders(cluster: Cluster, address: str, names: list[str]) -> list[str]:
-    show = ["ip", "-o", "address", "show", "to", address]
-    return [name for name in names if labs.run_on_node(cluster.lab, name, show).stdout]
 
 
 def listing(cluster: Cluster, via: str = "m1") -> list[tuple[str, str]]:

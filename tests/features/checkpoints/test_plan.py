@@ -21,7 +21,7 @@ from swarmpy.plan.volumes import checkpoints, replicas
 from swarmpy.state.changes import Put
 from tests.features.rules import RULES
 from tests.plan.harness import SECOND, spec
-from tests.plan.orchestrator.test_routed_updates import BIND, ROUTE, VOLUME, Site
+from tests.plan.orchestrator.routed_site import BIND, ROUTE, VOLUME, Site
 
 DAY = 24 * 3600
 

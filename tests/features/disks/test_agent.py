@@ -29,7 +29,7 @@ from swarmpy.model.specs import LogDriver
 from swarmpy.model.streams.disks import ENGINE, DiskUsage, NodeUsage, PruneParams
 from swarmpy.ports import EngineError, EngineUnavailableError, NameConflictError, ObservedContainer
 from swarmpy.ports.metrics import NodeMetrics
-from tests.features.images.test_fetch import End
+from tests.features.images.streams import End
 from tests.plan.harness import make_node
 
 

@@ -17,16 +17,19 @@ from swarmpy.model.lifecycle import Role
 from swarmpy.model.objects import (
     FollowSettings,
     GitRepository,
+    Image,
 )
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.access.leader import admit
 from swarmpy.plan.problem_types import Facts
+from swarmpy.state.changes import Put
 from tests.features.rules import ADMIT_STEP, RULES
 from tests.plan.harness import PlanHarness, make_node
 
 REPOSITORY = GitRepository(url="git@git.test:acme/shop.git", private_key="private")
 SETTINGS = FollowSettings(branch="main", previews="feature/*", preview_domain="preview.test", preview_limit=2)
 CART = previews.stack_name("shop", "feature/cart")
+IMAGE = Image(id="a" * 64, config_size=1)
 
 
 def node(name, role=Role.WORKER, level=3):
@@ -80,3 +83,8 @@ def plan(h, stack, spec):
     user = deployment.deployer(h.state, h.state.follows[stack])
     checked = deployment.checked_stack(h.state, user, deployment.Request(services=[spec]), {})
     return deployment.plan(h.state, checked, "seed", stacks.Survey(), ADMIT_STEP)
+
+
+def with_engine(name, version, role=Role.WORKER):
+    found = node(name, role, level=4)
+    return Put(replace(found, description=replace(found.description, engine_version=version)))

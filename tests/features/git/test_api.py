@@ -13,27 +13,10 @@ from swarmpy.features.git.port import Listing
 from swarmpy.model.objects import Build, Follow, Release
 from swarmpy.sim.fakes.git import SimGit
 from swarmpy.state.changes import Put
+from tests.features.git.followed_stack import FOLLOW, HTTPS, git
 from tests.features.users.conftest import head, read_to_end, remote
 
-__all__ = ["remote"]
-
-FOLLOW = "/swarmpy/v1/stacks/shop/follow"
-HTTPS = {
-    "url": "https://git.test/shop.git",
-    "token": "hidden-token",
-    "settings": {"variables": {"A": "hidden-value"}},
-}
-
-
-@pytest.fixture(autouse=True)
-def git(monkeypatch):
-    """The host `git.test` has a repository, and no other answers."""
-
-    async def list_branches(_self, repository):
-        found = Listing(heads={"trunk": "a" * 40}, default_branch="trunk")
-        return found if "git.test" in repository.url else Listing(error="timed out")
-
-    monkeypatch.setattr(SimGit, "list_branches", list_branches)
+__all__ = ["git", "remote"]
 
 
 async def follow(rig, body):

@@ -9,7 +9,6 @@ import tarfile
 from contextlib import contextmanager
 
 import pytest
-from msgspec.structs import replace
 
 from swarmpy.compose.build import Build
 from swarmpy.features.git.adapter import builder, contexts
@@ -19,17 +18,9 @@ from swarmpy.model import commands as c
 from swarmpy.model.errors import FailedPrecondition, Unavailable
 from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.lifecycle import NodeState, Role
-from swarmpy.model.objects import Image
-from swarmpy.state.changes import Put
-from tests.features.git.plan_harness import Harness, node
+from tests.features.git.plan_harness import IMAGE, Harness, node, with_engine
 
 NEED = dockerfile.Need((26, 1), "COPY --chmod on line 2")
-IMAGE = Image(id="a" * 64, config_size=1)
-
-
-def with_engine(name, version, role=Role.WORKER):
-    found = node(name, role, level=4)
-    return Put(replace(found, description=replace(found.description, engine_version=version)))
 
 
 def test_buildkit_is_sought_among_the_workers():

@@ -21,8 +21,7 @@ from swarmpy.model.objects import BuildLimits
 from swarmpy.model.streams.disks import USAGE, NodeUsage
 from swarmpy.sim.runtime.loop import SimLoop
 from swarmpy.state.changes import Put
-from tests.features.git.plan_harness import Harness
-from tests.features.git.test_builds import IMAGE, with_engine
+from tests.features.git.plan_harness import IMAGE, Harness, with_engine
 
 EVENT_LOOP = SimLoop
 TOTAL = 4000 << 20

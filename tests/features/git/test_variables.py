@@ -23,8 +23,8 @@ from swarmpy.plan.problem_types import Facts
 from swarmpy.plan.releases import history
 from swarmpy.sim.fakes.git import SimGit
 from swarmpy.state.changes import Put
+from tests.features.git.followed_stack import FOLLOW, HTTPS, git
 from tests.features.git.plan_harness import CART, REPOSITORY, SETTINGS, Harness, node
-from tests.features.git.test_api import FOLLOW, HTTPS, git
 
 __all__ = ["git"]
 

@@ -12,8 +12,8 @@ import pytest
 
 from swarmpy.lab import lab as labs
 from tests.e2e.cluster import Cluster, wait_until
-from tests.e2e.test_restore import pair
-from tests.e2e.test_users import Outsider
+from tests.e2e.outsider import Outsider
+from tests.e2e.private_labs import pair
 
 __all__ = ["pair"]
 pytestmark = pytest.mark.lab

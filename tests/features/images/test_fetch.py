@@ -27,15 +27,9 @@ from swarmpy.ports import Body, EngineError, Peer
 from swarmpy.state.changes import Put
 from tests.features.images.exports import LAYERS, export
 from tests.features.images.plan_harness import Cluster
+from tests.features.images.streams import End
 
 WORKER = Peer("node-w1", "worker", "", "")
-
-
-class End:
-    """One end of a stream."""
-
-    def __init__(self, inbox: asyncio.Queue[Body], outbox: asyncio.Queue[Body]) -> None:
-        self.recv, self.send = inbox.get, outbox.put
 
 
 class Rig:

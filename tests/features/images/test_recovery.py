@@ -24,7 +24,7 @@ from swarmpy.plan.levels import FEATURE_LEVEL
 from swarmpy.ports import Body
 from tests.features.images.exports import export
 from tests.features.images.plan_harness import Cluster
-from tests.features.images.test_fetch import End
+from tests.features.images.streams import End
 
 COMPRESSED, PLAIN = export(), export(top=b"top")
 

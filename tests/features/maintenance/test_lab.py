@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import io
 import json
 import os
 import subprocess
 import sys
-import zipfile
 from contextlib import closing, contextmanager
 
 import pytest
@@ -15,15 +13,14 @@ import pytest
 from swarmpy import __version__
 from swarmpy.features.maintenance.cli.api import Api
 from swarmpy.features.maintenance.cli.lock import locked
-from swarmpy.host import wheel
 from swarmpy.lab import lab as labs
 from tests.e2e.cluster import wait_until
-from tests.e2e.test_routes_certificates import curl
+from tests.e2e.route_requests import curl
+from tests.features.maintenance.lab_upgrades import NEVER_READY, broken_package, node, versions
 from tests.features.maintenance.machines import Machines
 from tests.upgrade import release
 
 pytestmark = [pytest.mark.lab, pytest.mark.ssh, pytest.mark.full, pytest.mark.timeout(1200)]
-NEVER_READY = "async def fail(*_): raise OSError(5, 'broken')\nAgent.start = fail"
 CLIENT = """
 import http.client, json, socket, ssl, sys, threading
 context, stop, result = ssl._create_unverified_context(), threading.Event(), {"ok": 0, "failed": []}
@@ -77,33 +74,6 @@ def no_failed_request(cluster, mode):
         result = json.loads(client.communicate()[0])
     print(result)
     assert (result["failed"], result["ok"] > 50) == ([], True)
-
-
-def node(cluster, *words, site=None):
-    """Run `swarmpy node`, or that of the package in `site`."""
-    command = [sys.executable, "-u", "-m", "swarmpy", "-H", cluster.socket("m1", "SWARMPY_HOST"), "node"]
-    done = subprocess.run(
-        [*command, *words, "--timeout", "2m"],
-        cwd=site,
-        text=True,
-        stdout=subprocess.PIPE,
-        stderr=subprocess.STDOUT,
-        check=False,
-    )
-    print(done.stdout)
-    return done.returncode, done.stdout
-
-
-def broken_package(folder, module, code):
-    site = folder / "site"
-    zipfile.ZipFile(io.BytesIO(wheel.build_wheel())).extractall(site)
-    with (site / "swarmpy" / module).open("a") as source:
-        source.write(f"\n{code}\n")
-    return site
-
-
-def versions(cluster):
-    return {(row["SwarmpyVersion"], row["Status"], row["Availability"]) for row in cluster.nodes().values()}
 
 
 def test_upgrade_and_reboot_under_load(machines, tmp_path):

@@ -8,7 +8,7 @@ from swarmpy.model.labels import reboot
 from swarmpy.model.lifecycle import NodeState
 from swarmpy.model.objects import Config
 from swarmpy.state.changes import Put
-from tests.features.notifications.test_plan import Watched
+from tests.features.notifications.harness import Watched
 from tests.plan.harness import SECOND, spec
 from tests.plan.volumes.harness import VolumeHarness, stateful
 

@@ -14,8 +14,8 @@ import pytest
 from swarmpy import __version__
 from swarmpy.lab import lab as labs
 from tests.e2e.cluster import wait_until
+from tests.features.maintenance.lab_upgrades import NEVER_READY, broken_package, node, versions
 from tests.features.maintenance.machines import Machines
-from tests.features.maintenance.test_lab import NEVER_READY, broken_package, node, versions
 from tests.upgrade import release
 
 pytestmark = [pytest.mark.lab, pytest.mark.ssh, pytest.mark.full, pytest.mark.timeout(600)]

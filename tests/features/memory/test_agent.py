@@ -13,8 +13,7 @@ from swarmpy.features.memory.plan import growth
 from swarmpy.model import status_text
 from swarmpy.model.messages import ClusterUpdate
 from swarmpy.ports import EngineUnavailableError
-from tests.agent.rig import AgentRig
-from tests.agent.tasks.test_worker import run_tasks
+from tests.agent.rig import AgentRig, run_tasks
 from tests.features.memory import kernel
 
 

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from swarmpy.cli.main import main
 from swarmpy.state.changes import Put
-from tests.features.stacks.test_releases_api import upgrade
+from tests.features.stacks.api_harness import upgrade
 from tests.webhook import TOKEN, Webhook, serving
 
 pytestmark = pytest.mark.slow

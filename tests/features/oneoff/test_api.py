@@ -7,7 +7,7 @@ import pytest
 from swarmpy.features.oneoff.api import PATH
 from tests.api.access import conftest
 from tests.api.access.conftest import service
-from tests.api.access.test_ownership import BIND
+from tests.api.access.spec_patches import BIND
 
 team = conftest.team
 REQUESTS = [("GET", ""), ("DELETE", "")] + [

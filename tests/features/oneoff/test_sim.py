@@ -19,7 +19,7 @@ from swarmpy.plan.agent.tasks.container import TASK_LABEL
 from swarmpy.sim.checkers.volumes import VolumeChecker
 from swarmpy.sim.scenarios.leader_faults import LeaderFaultScenario
 from swarmpy.streams.calls import call_node, open_call
-from tests.sim.scenarios.test_volume_hold import DB
+from tests.sim.scenarios.database import DB
 
 FAULTS = ("leader", "daemon", "power", "blackout", "lost-start", "none")
 

@@ -5,11 +5,14 @@ import json
 from functools import partial
 
 from swarmpy.api.volumes.operations import VolumeOperations
+from swarmpy.features.replication.plan import problems
+from swarmpy.model import commands as c
 from swarmpy.model.commands import UpdateNode
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.plan.problem_types import Facts
 from swarmpy.sim.runs import quiet_logs
 from swarmpy.sim.scenarios.replication import ReplicationScenario
+from swarmpy.sim.workloads.replica_drills import secondary_loses_power
 
 
 class Cluster(ReplicationScenario):
@@ -91,3 +94,34 @@ def outcome_of(story, **options):
 def play(story, **options):
     outcome = outcome_of(story, **options)
     assert outcome.violation is None, outcome.violation
+
+
+def story(**options):
+    """Make a test of a coroutine that takes the cluster."""
+
+    def decorate(function):
+        def test():
+            play(function, **options)
+
+        return test
+
+    return decorate
+
+
+def labels(cluster):
+    return [problem.label for problem in problems.volume_problems(cluster.facts())]
+
+
+async def relabel(cluster, name, new):
+    service = cluster.state.service_named(name)
+    spec = json.dumps(json.loads(service.spec) | {"Labels": new})
+    return await cluster.submit(c.UpdateService(service=service.id, version=service.version, spec=spec))
+
+
+async def lose_the_current_copy(cluster):
+    primary, secondary = cluster.stage.machines
+    await secondary_loses_power(cluster.stage)
+    primary.kill(power=True)
+    secondary.start()
+    await cluster.until(lambda: "stale copy" in cluster.task().status.err)
+    return primary, secondary

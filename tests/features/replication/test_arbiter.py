@@ -10,7 +10,7 @@ from swarmpy.features.replication.leader import arbiter
 from swarmpy.manager.leader_loop import LeaderContext
 from swarmpy.model.errors import Unavailable
 from swarmpy.model.streams.replicas import Assignments
-from tests.streams.test_task_group import turns
+from tests.streams.event_loop import turns
 
 
 @pytest.mark.parametrize("delay", range(5))

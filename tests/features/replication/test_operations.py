@@ -26,38 +26,7 @@ from swarmpy.plan.problems import survival
 from swarmpy.plan.types import run_to_completion
 from swarmpy.plan.volumes import replica_notes
 from swarmpy.sim.workloads.replica_drills import secondary_loses_power
-from tests.features.replication.harness import play
-
-
-def story(**options):
-    """Make a test of a coroutine that takes the cluster."""
-
-    def decorate(function):
-        def test():
-            play(function, **options)
-
-        return test
-
-    return decorate
-
-
-def labels(cluster):
-    return [problem.label for problem in problems.volume_problems(cluster.facts())]
-
-
-async def relabel(cluster, name, new):
-    service = cluster.state.service_named(name)
-    spec = json.dumps(json.loads(service.spec) | {"Labels": new})
-    return await cluster.submit(c.UpdateService(service=service.id, version=service.version, spec=spec))
-
-
-async def lose_the_current_copy(cluster):
-    primary, secondary = cluster.stage.machines
-    await secondary_loses_power(cluster.stage)
-    primary.kill(power=True)
-    secondary.start()
-    await cluster.until(lambda: "stale copy" in cluster.task().status.err)
-    return primary, secondary
+from tests.features.replication.harness import labels, lose_the_current_copy, play, relabel, story
 
 
 @story(volumes=("data", "wal"))

@@ -18,7 +18,7 @@ from swarmpy.model.labels.replication import LABEL, MIN_SIZE
 from swarmpy.model.objects import ReplicatedVolume, VolumeRestore
 from swarmpy.model.streams.volumes import ImportParams
 from swarmpy.state.changes import Put
-from tests.features.replication.test_operations import labels, lose_the_current_copy, relabel, story
+from tests.features.replication.harness import labels, lose_the_current_copy, relabel, story
 
 
 async def use_btrfs(*machines):

@@ -33,8 +33,7 @@ from swarmpy.plan.admission.admit import CORE
 from swarmpy.sim.fakes.replication import SimReplicas
 from swarmpy.state.changes import Put
 from tests.api.conftest import rig  # noqa: F401  a fixture
-from tests.features.replication.harness import play
-from tests.features.replication.test_operations import relabel, story
+from tests.features.replication.harness import play, relabel, story
 
 IN_STACK = {NAMESPACE_LABEL: "shop"}
 REPLICATED = {LABEL: "data=64M"}

@@ -25,7 +25,7 @@ from swarmpy.plan.problem_types import Facts
 from swarmpy.sim.fakes.routes.proxy import SimProxy
 from swarmpy.sim.runtime.loop import SimLoop
 from swarmpy.state.changes import Put
-from tests.features.routes.test_plan import Cluster, mounting
+from tests.features.routes.plan_harness import Cluster, mounting
 from tests.features.rules import ADMIT_STEP
 from tests.plan.harness import make_node
 

@@ -11,7 +11,7 @@ from swarmpy.features.routes.plan.proxy import proxy_config
 from swarmpy.features.routes.port.proxy import ProxyError
 from swarmpy.model.network.tables import CanaryShare, Endpoint, IngressNode, ServiceEntry
 from swarmpy.sim.runtime.loop import SimLoop
-from tests.features.routes.test_agent import Node, node, table
+from tests.features.routes.agent_rig import Node, node, table
 
 __all__ = ["node"]
 

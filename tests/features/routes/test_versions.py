@@ -6,8 +6,8 @@ from msgspec.structs import replace
 from swarmpy.features.routes.plan.proxy import proxy_config
 from swarmpy.model.network.tables import before_versions
 from swarmpy.state.changes import Put
-from tests.plan.canary.test_split import Split
-from tests.plan.orchestrator.test_routed_updates import ROUTE, Site
+from tests.plan.canary.split_harness import Split
+from tests.plan.orchestrator.routed_site import ROUTE, Site
 
 
 def backend(site):

@@ -20,8 +20,8 @@ from swarmpy.model.snapshots import CLUSTER, Manifest, SavedCluster, SavedVolume
 from swarmpy.state.changes import Delete, Put
 from swarmpy.streams import backup_file
 from tests.api.conftest import rig  # noqa: F401  fixtures
-from tests.backup.test_commands import api_fixture, run  # noqa: F401  fixtures
-from tests.backup.test_format import PASSPHRASE, SAMPLE
+from tests.backup.command_line import api_fixture, run  # noqa: F401  fixtures
+from tests.backup.sample import PASSPHRASE, SAMPLE
 from tests.restic_servers import PASSWORD, path_repository
 
 SNAPSHOT = ("restore", "--from-snapshot", "/backups", "--password-file", "password")

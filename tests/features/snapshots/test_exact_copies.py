@@ -13,9 +13,9 @@ from swarmpy.features.snapshots.adapter.live_volumes import mirror
 from swarmpy.features.snapshots.adapter.restic import exact, extras, process
 from swarmpy.features.snapshots.port.restic import ResticError
 from swarmpy.model.streams.volumes import Pass
-from tests.adapters.test_volume_files import CAP_NET_BIND_SERVICE
-from tests.adapters.test_volume_rsync import ACL, Copy
-from tests.features.snapshots.test_restic import OURS, repository, restic  # noqa: F401  fixtures
+from tests.adapters.file_trees import ACL, CAP_NET_BIND_SERVICE
+from tests.adapters.rsync_copy import Copy
+from tests.features.snapshots.repositories import OURS, repository, restic  # noqa: F401  fixtures
 
 pytestmark = pytest.mark.root
 

@@ -1,11 +1,10 @@
 """The gateway with real restic and rclone. The node's side uses nothing but the repository that it is sent."""
 
-import asyncio
 import hashlib
 import os
 import shutil
 import subprocess
-from contextlib import ExitStack, asynccontextmanager
+from contextlib import ExitStack
 from pathlib import Path
 
 import aiohttp
@@ -16,64 +15,14 @@ from swarmpy.features.snapshots.adapter.restic import make_restic, process, rclo
 from swarmpy.features.snapshots.port.gateway import Grant
 from swarmpy.features.snapshots.port.restic import ResticError
 from swarmpy.features.snapshots.streams.repository import write_file
-from swarmpy.features.snapshots.streams.volume_repositories import VolumeRepositories
 from swarmpy.model.objects import Repository
-from swarmpy.model.snapshots import TAG, volume_directory, within
+from swarmpy.model.snapshots import TAG, within
 from tests import restic_servers as servers
 from tests.cli.ssh.server import write_script
-from tests.features.snapshots.test_restic import KINDS, SERVERS
+from tests.features.snapshots.gateway_rig import OTHER, OWN, TAGGED, VERSIONS, Nodes, files
+from tests.features.snapshots.repositories import KINDS, SERVERS
 
 pytestmark = [pytest.mark.restic, pytest.mark.full]
-OWN, OTHER = (volume_directory("cluster", node, "data") for node in ("w1", "w2"))
-TAGGED = {"host": "ours", "tags": (TAG, "volume")}
-VERSIONS = ["distribution", pytest.param("recent", marks=pytest.mark.s3)]
-
-
-class End:
-    """One end of a stream in memory."""
-
-    def __init__(self, inbox, outbox):
-        self.recv, self.send = inbox.get, outbox.put
-
-
-class Nodes:
-    """A manager's restic and a worker's, and a volume on the worker."""
-
-    def __init__(self, directory):
-        self.directory = directory
-        self.manager = make_restic(directory / "manager", "m1")
-        self.worker = make_restic(directory / "worker", "w1")
-        self.data = directory / "volume/_data"
-        self.data.mkdir(parents=True)
-        (self.data / "file").write_bytes(os.urandom(600_000))
-
-    @asynccontextmanager
-    async def granted(self, grant):
-        up, down = asyncio.Queue(4), asyncio.Queue(4)
-        relay = asyncio.create_task(self.worker.gateway.relay(End(down, up)))
-        try:
-            async with self.manager.gateway.serve(End(up, down), [grant]) as (self.access,):
-                yield self.access.repository
-        finally:
-            relay.cancel()
-            await asyncio.wait([relay])
-
-    async def save(self, storage, directory=OWN, parent=""):
-        async with self.granted(Grant(storage, directory)) as sent:
-            saved = await self.worker.backup(sent, str(self.data.parent), "_data", parent=parent, **TAGGED)
-        stored = (await self.manager.gateway.repositories(storage, "cluster"))[directory]
-        assert not stored.locked
-        return next(key for key in stored.snapshots if key.startswith(saved.id))
-
-    async def restored(self, grant):
-        target = self.directory / f"restored-{os.urandom(4).hex()}"
-        target.mkdir()
-        async with self.granted(grant) as sent:
-            await self.worker.restore(sent, grant.restore, str(target))
-        return (target / "_data/file").read_bytes()
-
-    async def repositories(self, storage):
-        return await VolumeRepositories.find(self.manager, storage, "cluster")
 
 
 @pytest.fixture
@@ -85,11 +34,6 @@ def nodes(tmp_path):
 async def storage(nodes, tmp_path):
     await nodes.manager.init(created := servers.path_repository(tmp_path))
     return created
-
-
-def files(storage, directory=""):
-    root = Path(storage.location, directory)
-    return {str(path.relative_to(root)): path.read_bytes() for path in root.rglob("*") if path.is_file()}
 
 
 async def ask(sent, method, path, body=None):

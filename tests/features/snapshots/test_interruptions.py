@@ -13,9 +13,9 @@ from msgspec.structs import replace
 from swarmpy.features.snapshots.adapter.restic import make_restic, process, rclone
 from swarmpy.features.snapshots.port.gateway import Grant
 from tests import restic_servers as servers
+from tests.features.snapshots.gateway_rig import OTHER, OWN, VERSIONS, Nodes, files
+from tests.features.snapshots.repositories import KINDS, SERVERS
 from tests.features.snapshots.sftp_link import linked_sftp
-from tests.features.snapshots.test_gateway import OTHER, OWN, VERSIONS, Nodes, files
-from tests.features.snapshots.test_restic import KINDS, SERVERS
 
 pytestmark = [pytest.mark.restic, pytest.mark.full]
 

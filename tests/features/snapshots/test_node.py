@@ -35,7 +35,7 @@ from swarmpy.sim.fakes.dependencies import SimDependencies
 from swarmpy.sim.fakes.snapshots.gateway import SimGateway
 from swarmpy.sim.fakes.volumes import SimVolumes, mounted_volumes
 from swarmpy.sim.workloads.clients import service_spec
-from tests.node.test_volumes import NAMES, Database
+from tests.node.volume_harness import NAMES, Database
 
 
 class Node:

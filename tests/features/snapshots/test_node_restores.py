@@ -16,7 +16,7 @@ from swarmpy.model.snapshots import Manifest, SavedVolume
 from swarmpy.plan.volume_lifecycle import sources
 from swarmpy.sim.fakes.dependencies import SimDependencies
 from swarmpy.sim.fakes.snapshots.gateway import SimGateway
-from tests.node.test_volumes import NAMES, Database
+from tests.node.volume_harness import NAMES, Database
 
 
 class Backups(Database):

@@ -7,7 +7,7 @@ import shutil
 import signal
 import socket
 import subprocess
-from contextlib import ExitStack, nullcontext, suppress
+from contextlib import ExitStack, suppress
 from pathlib import Path
 
 import pytest
@@ -21,28 +21,11 @@ from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.snapshots import TAG, Manifest
 from swarmpy.model.specs import SECOND
 from tests import restic_servers as servers
+from tests.features.snapshots.repositories import KINDS, OURS, SERVERS, repository, restic
+
+__all__ = ["repository", "restic"]
 
 pytestmark = [pytest.mark.restic, pytest.mark.full]
-OURS = {"host": "ours", "tags": (TAG, "volume")}
-SERVERS = {
-    "path": lambda directory: nullcontext(servers.path_repository(directory)),
-    "sftp": servers.sftp_server,
-    "s3": servers.s3_server,
-}
-KINDS = ["path", pytest.param("sftp", marks=pytest.mark.ssh), pytest.param("s3", marks=pytest.mark.s3)]
-
-
-@pytest.fixture(params=["distribution", pytest.param("recent", marks=pytest.mark.s3)])
-def restic(request, tmp_path, monkeypatch):
-    if request.param == "recent":
-        monkeypatch.setattr(process, "PATH", f"{servers.TOOLS}:{process.PATH}")
-    return make_restic(tmp_path / "cache", "here")
-
-
-@pytest.fixture
-async def repository(restic, tmp_path):
-    await restic.init(created := servers.path_repository(tmp_path))
-    return created
 
 
 def restic_processes(repository):

@@ -13,7 +13,7 @@ from swarmpy.features.snapshots.plan.restore_problems import restore_problems
 from swarmpy.model import commands as c
 from swarmpy.model.errors import ClusterError, FailedPrecondition, InvalidArgument, NotFound
 from swarmpy.model.lifecycle import NodeState, Role, TaskState
-from swarmpy.model.objects import Repository, Snapshot, SnapshotSettings, VolumeSnapshot, VolumeUser
+from swarmpy.model.objects import Snapshot, SnapshotSettings, VolumeSnapshot, VolumeUser
 from swarmpy.model.snapshots import Manifest, SavedVolume
 from swarmpy.plan.pipeline import reconcile
 from swarmpy.plan.problem_types import Facts
@@ -23,10 +23,10 @@ from swarmpy.plan.volume_lifecycle.notes import left_behind
 from swarmpy.plan.volumes.mounts import task_volumes, user_of
 from swarmpy.state.changes import Put
 from tests.features.rules import RULES
+from tests.features.snapshots.repositories import REPOSITORY
 from tests.plan.harness import SECOND, make_node
 from tests.plan.volumes.harness import VolumeHarness, mount, other_than, stateful
 
-REPOSITORY = Repository(location="/backups", password="secret")
 ANONYMOUS = {"Type": "volume", "Target": "/cache"}
 
 

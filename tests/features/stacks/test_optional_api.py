@@ -7,7 +7,7 @@ import pytest
 from swarmpy import compose
 from swarmpy.features.images.cli import build, own_engine
 from swarmpy.features.stacks.cli import built_images
-from tests.features.stacks.test_truthful_commands import deploy
+from tests.features.stacks.deploy_command import deploy
 
 __all__ = ["deploy"]  # a fixture
 

@@ -5,16 +5,13 @@ from __future__ import annotations
 import asyncio
 import json
 import logging
-from collections.abc import AsyncIterator
 
 import pytest
 from msgspec.structs import replace
 
 from swarmpy.adapters.wire import codec as wire
 from swarmpy.agent.session import MAX_BATCH_SIZE
-from swarmpy.manager.dispatcher.dispatcher import Dispatcher
 from swarmpy.manager.dispatcher.session import MAX_UNCOMMITTED
-from swarmpy.manager.dispatcher.tcp_probes import TcpProber
 from swarmpy.model import codec
 from swarmpy.model import messages as m
 from swarmpy.model.commands import (
@@ -22,65 +19,17 @@ from swarmpy.model.commands import (
     JoinNode,
     RemoveNode,
     RemoveService,
-    UpdateNode,
     UpdateService,
 )
 from swarmpy.model.lifecycle import NodeState, Role, TaskState
 from swarmpy.model.objects import NodeDescription, TaskStatus
 from swarmpy.pki import authorization
-from swarmpy.ports import Peer, RemoteError, TransportError
+from swarmpy.ports import RemoteError, TransportError
 from swarmpy.state.changes import Delete, Put
-from tests.manager.fakes import Pipe, pipe
-from tests.manager.test_writer import SPEC, WriterHarness
+from tests.manager.dispatcher.harness import Cluster, cluster, drained, receive
+from tests.manager.writer_harness import SPEC
 
-LEADER_PEER = Peer("m1", "manager", "c", "1", "10.0.0.1")
-
-
-class NoProbeTransport:
-    """A transport on which every TCP probe fails."""
-
-    async def tcp_probe(self, host: str, port: int, *, timeout: float) -> bool:
-        return False
-
-
-class Cluster(WriterHarness):
-    """A leader with its dispatcher. Nodes are only session endpoints."""
-
-    async def begin(self) -> None:
-        await super().begin()
-        submit, state = self.writer.submit, lambda: self.store.state
-        machines = TcpProber(NoProbeTransport(), submit, state, self.writer.now)
-        self.dispatcher = Dispatcher(submit, state, self.clock, self.log, machines)
-        self.store.watch(self.dispatcher.on_state_change)
-        self.watching = asyncio.create_task(self.dispatcher.run())
-        await self.writer.submit(JoinNode(id="w1", role=Role.WORKER, address="10.0.0.2", certificate=""))
-
-    def dial(self, node_id: str, hello: dict[str, object] | None = None) -> tuple[Pipe, asyncio.Task[None]]:
-        near, far = pipe(Peer(node_id, "worker", "c", "2", "10.0.0.2"), LEADER_PEER)
-        body = hello or m.to_body(m.Hello(node_id=node_id, description=NodeDescription(hostname=node_id)))
-
-        async def serve() -> None:
-            try:
-                await self.dispatcher.serve(far, body)
-            finally:
-                await far.close()
-
-        return near, asyncio.create_task(serve())
-
-    async def node_is(self, node_id: str, state: NodeState) -> None:
-        async with asyncio.timeout(5):
-            while self.store.state.nodes[node_id].status.state is not state:
-                await self.store.wait_changed(self.store.state.version, timeout=5)
-
-
-@pytest.fixture
-async def cluster() -> AsyncIterator[Cluster]:
-    made = Cluster()
-    await made.begin()
-    yield made
-    for task in (made.watching, made.task):
-        task.cancel()
-    await asyncio.gather(made.watching, made.task, return_exceptions=True)
+__all__ = ["cluster"]
 
 
 @pytest.mark.parametrize(
@@ -104,13 +53,6 @@ async def test_node_address_is_validated(cluster: Cluster, said: str, taken: str
     await cluster.node_is("w1", NodeState.READY)
     assert cluster.store.state.nodes["w1"].status.address == taken
     serving.cancel()
-
-
-async def receive(end: Pipe, kind: type) -> m.LeaderMessage:
-    async with asyncio.timeout(5):
-        while not isinstance(message := m.decode_leader_message(await end.recv()), kind):
-            pass
-    return message
 
 
 async def test_newer_agent_keeps_its_session(cluster: Cluster) -> None:
@@ -138,12 +80,6 @@ async def test_session_registers_node_and_gets_full_update(cluster: Cluster) -> 
     await end.close()
     await serving
     await cluster.node_is("w1", NodeState.DISCONNECTED)
-
-
-async def drained(cluster: Cluster) -> None:
-    node = cluster.store.state.nodes["m1"]
-    spec = '{"Role":"manager","Availability":"drain"}'
-    await cluster.writer.submit(UpdateNode(node="m1", version=node.version, spec=spec))
 
 
 async def test_incremental_assignments_and_reports(cluster: Cluster) -> None:

@@ -18,7 +18,7 @@ from swarmpy.model.lifecycle import NodeState, Role, TaskState
 from swarmpy.model.objects import TaskStatus
 from swarmpy.plan.network import draining
 from swarmpy.plan.orchestrator.drain_delay import ACK_TIMEOUT
-from tests.manager.dispatcher.test_dispatcher import Cluster, cluster, drained, receive
+from tests.manager.dispatcher.harness import Cluster, cluster, drained, receive
 from tests.manager.fakes import Pipe
 
 __all__ = ["cluster"]

@@ -10,7 +10,7 @@ from swarmpy.model import messages as m
 from swarmpy.model.commands import JoinNode, ObserveNode
 from swarmpy.model.lifecycle import NodeState, Role
 from swarmpy.plan.nodes.liveness import down_timeout
-from tests.manager.dispatcher.test_dispatcher import Cluster, cluster, receive
+from tests.manager.dispatcher.harness import Cluster, cluster, receive
 
 __all__ = ["cluster"]
 

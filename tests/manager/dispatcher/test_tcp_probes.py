@@ -11,7 +11,7 @@ from swarmpy.manager.dispatcher.tcp_probes import TcpProber
 from swarmpy.model.commands import ObserveHostAlive, Result
 from swarmpy.model.lifecycle import NodeState
 from swarmpy.plan.nodes.liveness import down_deadline
-from tests.manager.test_unresponsive_nodes import in_virtual_time, stop_jobs
+from tests.manager.unresponsive_nodes import in_virtual_time, stop_jobs
 from tests.plan.harness import SECOND, START, PlanHarness, make_node
 
 ALIVE = "192.0.2.2"

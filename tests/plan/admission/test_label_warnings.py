@@ -8,7 +8,7 @@ import pytest
 from swarmpy.features.stacks.plan import deploy
 from swarmpy.plan.admission import label_warnings
 from tests.features.rules import ADMIT_STEP
-from tests.plan.admission.test_placement import create
+from tests.plan.admission.spec_warnings import create
 from tests.plan.harness import PlanHarness, make_node, spec
 
 

@@ -4,19 +4,16 @@ from __future__ import annotations
 
 import pytest
 
-from swarmpy.model.commands import CreateService, UpdateService
+from swarmpy.model.commands import UpdateService
 from swarmpy.model.errors import InvalidArgument
 from swarmpy.plan.admission import service
+from tests.plan.admission.spec_warnings import create
 from tests.plan.harness import GIB, PlanHarness, make_node, spec
-from tests.plan.orchestrator.test_stop_first import HOST_PORT
+from tests.plan.orchestrator.exclusive_specs import HOST_PORT
 
 
 def constrained(*expressions, replicas=1):
     return spec("web", replicas, template={"Placement": {"Constraints": expressions}})
-
-
-def create(stage, text):
-    return service.create(stage.now, stage.state, CreateService(id="new", spec=text))[1].warnings
 
 
 def update(stage, key, text, **fields):

@@ -13,7 +13,7 @@ from swarmpy.model.network.keys import NetworkKey
 from swarmpy.model.network.tables import NetworkTable
 from swarmpy.plan.agent.network import firewall, local_tables
 from swarmpy.plan.agent.network import reconcile as p
-from tests.plan.agent.test_network import ME, OTHER, Kernel, endpoint, table
+from tests.plan.agent.network_harness import ME, OTHER, Kernel, endpoint, table
 
 LOCAL, PEER, THIRD = "192.0.2.1", "192.0.2.2", "192.0.2.3"
 KEYS = tuple(NetworkKey(number, f"{number:02x}" * 32) for number in (1, 2, 3))

@@ -5,7 +5,7 @@ from msgspec.structs import replace
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.plan.agent.tasks.model import InspectImage, Remove
 from swarmpy.plan.volumes.kept import with_mounts
-from tests.plan.agent.test_tasks import TEMPLATE, assigned, container, decide, local
+from tests.plan.agent.task_harness import TEMPLATE, assigned, container, decide, local
 
 VOLUMES = {
     "image_id": "sha256:1",

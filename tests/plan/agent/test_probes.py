@@ -23,7 +23,7 @@ from swarmpy.plan.agent.network.probes import (
     Peer,
     tick,
 )
-from tests.plan.agent.test_network import ME, OTHER, endpoint, mesh, table
+from tests.plan.agent.network_harness import ME, OTHER, endpoint, mesh, table
 
 PEERS = ("10.0.0.2", "10.0.0.3", "10.0.0.4")
 Passes = Callable[[str, float, random.Random], bool]

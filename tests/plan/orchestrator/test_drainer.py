@@ -12,30 +12,16 @@ from swarmpy.plan.admission import node as admission
 from swarmpy.plan.diagnostics.drain_progress import departures
 from swarmpy.plan.diagnostics.explain import explain
 from swarmpy.plan.orchestrator import moves
-from swarmpy.plan.pipeline import reconcile
 from tests.plan.harness import PlanHarness, make_node, spec
-
-ORDERS = ("stop-first", "start-first")
-ZONE = {"zone": "a"}
-IN_ZONE = {"Placement": {"Constraints": ["node.labels.zone==a"]}}
-
-
-def checked_planner():
-    """Return a planner that checks each plan against the incremental planner and for a fixed point."""
-    incremental = reconcile.Planner()
-
-    def plan(now, state):
-        result = reconcile.plan(now, state)
-        assert incremental.plan(now, state) == result
-        assert not reconcile.plan(now, state.with_changes(result.changes, state.version + 1, now)).changes
-        return result
-
-    return plan
-
-
-def web(order, replicas=4, parallelism=1, template=IN_ZONE, **extra):
-    config = {"Order": order, "Parallelism": parallelism}
-    return spec("web", replicas, template=template, UpdateConfig=config, **extra)
+from tests.plan.orchestrator.moves import (
+    ORDERS,
+    ZONE,
+    checked_planner,
+    run_to_the_end,
+    starting,
+    wait,
+    web,
+)
 
 
 def started(text, *, spare=True):
@@ -52,38 +38,6 @@ def started(text, *, spare=True):
 def drain(stage, *names):
     for name in names:
         stage.set_node(name, availability="drain")
-
-
-def starting(stage, key):
-    return [task for task in stage.live(key) if task.status.state != TaskState.RUNNING]
-
-
-def stop_old_tasks(stage):
-    for task in stage.tasks():
-        if task.desired > TaskState.RUNNING and task.status.state <= TaskState.RUNNING:
-            stage.report(task, TaskState.SHUTDOWN)
-
-
-def run_to_the_end(stage, key):
-    """Start one task at a time. Return the fewest serving tasks and the most starting ones that were seen."""
-    serving, in_flight = [], []
-    while waiting := starting(stage, key):
-        serving.append(len(stage.running(key)))
-        in_flight.append(len(waiting))
-        stop_old_tasks(stage)
-        if any(task.only_pulls for task in waiting):
-            stage.pull_images()
-        elif unprepared := [task for task in waiting if task.status.state < task.desired == TaskState.READY]:
-            stage.report(unprepared[0], TaskState.READY)
-        else:
-            stage.report(waiting[0], TaskState.RUNNING)
-    return min(serving), max(in_flight)
-
-
-def wait(stage, seconds):
-    for _ in range(seconds):
-        stage.advance(1)
-        stop_old_tasks(stage)
 
 
 @pytest.mark.parametrize("change", [{"availability": "drain"}, {"labels": {}}])

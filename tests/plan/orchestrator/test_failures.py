@@ -7,8 +7,7 @@ import pytest
 from swarmpy.model.commands import CreateService
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.plan.diagnostics.explain import explain
-from tests.plan.harness import SECOND, PlanHarness, make_node, spec
-from tests.plan.orchestrator.test_jobs import submit
+from tests.plan.harness import SECOND, PlanHarness, make_node, spec, submit
 
 EXIT_3 = "task: non-zero exit (3)"
 

@@ -7,17 +7,11 @@ import pytest
 from swarmpy.model.commands import CreateService, UpdateService
 from swarmpy.model.errors import InvalidArgument
 from swarmpy.model.lifecycle import NodeState, TaskState
-from swarmpy.plan.admission.admit import admit
 from swarmpy.plan.diagnostics.explain import explain
 from swarmpy.plan.orchestrator.progress import compute_progress, has_exhausted_restarts
 from swarmpy.plan.pipeline import reconcile
 from swarmpy.sim.checkers.invariants import check
-from tests.plan.harness import PlanHarness, make_node, spec
-
-
-def submit(stage, command):
-    stage.put(*admit(stage.now, stage.state, command, {})[0])
-    stage.plan()
+from tests.plan.harness import PlanHarness, make_node, spec, submit
 
 
 def job(mode, *, incremental=True, **restart):

@@ -4,31 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from swarmpy.model.labels import ROUTES_LABEL
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.plan.diagnostics.drain_progress import departures, unserved_slots
-from swarmpy.plan.levels import FEATURE_LEVEL
 from swarmpy.plan.orchestrator import moves
-from tests.plan.harness import PlanHarness, make_node
-from tests.plan.orchestrator.test_drainer import IN_ZONE, ORDERS, ZONE, checked_planner, starting, web
+from tests.plan.orchestrator.moves import IN_ZONE, ORDERS, ROUTED, on_w1, starting, web
 
 DENIED = "pull access denied"
 CAUSES = [{"availability": "drain"}, {"labels": {}}]
-ROUTED = {"Labels": {ROUTES_LABEL: "shop.test,port=80"}}
-
-
-def on_w1(text, *, spare=True, history=5):
-    nodes = [
-        make_node(name, labels=ZONE, feature_level=FEATURE_LEVEL, availability=availability)
-        for name, availability in (("w1", "active"), ("w2", "pause"))
-    ]
-    stage = PlanHarness(*nodes, planner=checked_planner(), history=history)
-    stage.create_ingress()
-    key = stage.create(text)
-    stage.run_agents()
-    if spare:
-        stage.set_node("w2", availability="active")
-    return stage, key, stage.running(key)
 
 
 def keep_failing(stage, key, seconds, state=TaskState.REJECTED):

@@ -8,16 +8,8 @@ from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Resource
 from swarmpy.plan.diagnostics.explain import explain
 from tests.plan.harness import GIB, PlanHarness, make_node, spec
-from tests.plan.orchestrator.test_drainer import checked_planner, run_to_the_end, starting
-
-HOST_PORT = {"EndpointSpec": {"Ports": [{"TargetPort": 80, "PublishedPort": 80, "PublishMode": "host"}]}}
-GPU = {"GenericResources": [{"DiscreteResourceSpec": {"Kind": "gpu", "Value": 1}}]}
-ONE_PER_NODE = [
-    {"template": {"Placement": {"MaxReplicas": 1}}},
-    {"template": {"Resources": {"Reservations": {"MemoryBytes": 5 * GIB}}}},
-    {"template": {"Resources": {"Reservations": GPU}}},
-    HOST_PORT,
-]
+from tests.plan.orchestrator.exclusive_specs import HOST_PORT, ONE_PER_NODE
+from tests.plan.orchestrator.moves import checked_planner, run_to_the_end, starting
 
 
 def updating(nodes, replicas, old, new):

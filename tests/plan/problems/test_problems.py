@@ -16,10 +16,10 @@ from swarmpy.plan.problems.risks import RISKS
 from swarmpy.plan.problems.services import StatusCache
 from swarmpy.state.changes import Put
 from tests.features.rules import RULES
-from tests.features.snapshots.test_restore_planner import REPOSITORY
+from tests.features.snapshots.repositories import REPOSITORY
 from tests.plan.harness import PlanHarness, make_node, spec
 from tests.plan.problems.harness import facts_of
-from tests.plan.volumes import test_kept
+from tests.plan.volumes import image_volumes
 from tests.plan.volumes.harness import SharingHarness, VolumeHarness, mount, stateful, web
 
 
@@ -200,9 +200,9 @@ def test_no_snapshot_is_advised_for_a_volume_that_it_would_leave_out(reason):
     cluster = SharingHarness()
     labelled = mount() | {"VolumeOptions": {"Labels": {VOLUME_LABEL: "false"}}}
     mounts = {"image": [], "label": [labelled], "pattern": [mount("cache-1")], "anonymous": [mount("c" * 64)]}
-    cluster.deploy(stateful(mounts=mounts[reason]) if mounts[reason] else test_kept.cache())
+    cluster.deploy(stateful(mounts=mounts[reason]) if mounts[reason] else image_volumes.cache())
     if reason == "image":
-        test_kept.report(cluster)
+        image_volumes.report(cluster)
     settings = SnapshotSettings(repository=REPOSITORY, exclude=("cache-*",))
     cluster.put(Put(replace(cluster.state.cluster, snapshots=settings)))
     assert [item.health for item in protections(cluster.now, cluster.state).values()] == ["excluded"]

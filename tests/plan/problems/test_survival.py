@@ -13,23 +13,8 @@ from swarmpy.plan.types import run_to_completion
 from swarmpy.state.changes import Put
 from tests.plan.harness import GIB, PlanHarness, make_node, spec
 from tests.plan.problems.harness import facts_of
+from tests.plan.problems.node_losses import HOST_PORT, PINNED, each, reserving, without
 from tests.plan.volumes.harness import VolumeHarness, mount, stateful
-
-PINNED = {"Placement": {"Constraints": ["node.hostname==w1"]}}
-HOST_PORT = {"Ports": [{"TargetPort": 80, "PublishedPort": 80, "PublishMode": "host"}]}
-
-
-def reserving(gib):
-    return {"Resources": {"Reservations": {"MemoryBytes": gib * GIB}}}
-
-
-def each(cluster):
-    return run_to_completion(survival.each_node(facts_of(cluster)))
-
-
-def without(cluster, *names):
-    nodes = [cluster.state.nodes[f"node-{name}"] for name in names]
-    return run_to_completion(survival.without(facts_of(cluster), nodes))
 
 
 @pytest.mark.parametrize(

@@ -5,7 +5,7 @@ import pytest
 from swarmpy.model import commands as c
 from swarmpy.model.lifecycle import NodeState
 from swarmpy.plan.problems.risks import diverged_volumes, unshared_volumes
-from tests.plan.problems.test_problems import facts_of
+from tests.plan.problems.harness import facts_of
 from tests.plan.volumes.harness import MEDIA, SharingHarness, mount, other_than, web, worker
 
 

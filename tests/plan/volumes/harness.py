@@ -22,6 +22,8 @@ from swarmpy.state.changes import Put
 from tests.features.rules import ADMIT_STEP, RULES
 from tests.plan.harness import SECOND, PlanHarness, make_node, spec
 
+START_FIRST = {"UpdateConfig": {"Order": "start-first"}}
+
 
 def mount(name: str = "data", driver: str = "", **options: str) -> dict[str, Any]:
     config = {"VolumeOptions": {"DriverConfig": {"Name": driver, "Options": options}}}
@@ -193,3 +195,10 @@ class SharingHarness(VolumeHarness):
 
 def other_than(node: str) -> str:
     return "w2" if node == "w1" else "w1"
+
+
+def drain(cluster, node: str) -> tuple[str, ...]:
+    stored = cluster.state.nodes[f"node-{node}"]
+    return cluster.submit(
+        c.UpdateNode(node=stored.id, version=stored.version, spec='{"Availability":"drain"}')
+    )

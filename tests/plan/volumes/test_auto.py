@@ -15,9 +15,8 @@ from swarmpy.plan.types import EMPTY_PLAN
 from swarmpy.plan.volumes.copies import is_superseded
 from tests.features.rules import ADMIT_STEP
 from tests.plan.harness import make_node, spec
-from tests.plan.volumes.harness import VolumeHarness, mount, other_than, stateful
+from tests.plan.volumes.harness import START_FIRST, VolumeHarness, drain, mount, other_than, stateful
 
-START_FIRST = {"UpdateConfig": {"Order": "start-first"}}
 READ_ONLY = mount() | {"ReadOnly": True}
 PER_SLOT = mount("data-{{.Task.Slot}}")
 
@@ -33,13 +32,6 @@ def on(node: str) -> dict:
 
 def reason(cluster, name="db") -> str:
     return cluster.slots(name)[0].status.err
-
-
-def drain(cluster, node: str) -> tuple[str, ...]:
-    stored = cluster.state.nodes[f"node-{node}"]
-    return cluster.submit(
-        c.UpdateNode(node=stored.id, version=stored.version, spec='{"Availability":"drain"}')
-    )
 
 
 @pytest.mark.parametrize(

@@ -17,22 +17,10 @@ from swarmpy.state.changes import Put
 from tests.features.rules import RULES
 from tests.plan.harness import make_node, spec
 from tests.plan.problems.harness import facts_of
-from tests.plan.volumes.harness import SharingHarness, mount, stateful
-from tests.plan.volumes.test_auto import START_FIRST, drain
+from tests.plan.volumes.harness import START_FIRST, SharingHarness, drain, mount, stateful
+from tests.plan.volumes.image_volumes import NAME, OTHER, cache, report
 
-NAME, OTHER = "a" * 64, "b" * 64
 ROUTED = {"Labels": {ROUTES_LABEL: "db.test,port=80,tls=off"}}
-
-
-def cache(version=1, replicas=1, **extra) -> str:
-    return spec("db", replicas, image=f"redis:{version}", **extra)
-
-
-def report(cluster, name=NAME, path="/data", *, slot=0, shipped=False) -> None:
-    """Report what the Engine has made for a task, as its node does."""
-    task = cluster.slots()[slot]
-    status = replace(task.status, image_volumes=(path,), reusable_volumes=() if shipped else ((path, name),))
-    cluster.submit(c.ReportTasks(node=task.node_id, statuses=((task.id, status),)))
 
 
 def sources(cluster) -> list[str]:

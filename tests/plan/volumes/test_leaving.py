@@ -13,7 +13,7 @@ from swarmpy.model.lifecycle import TaskState
 from tests.features.rules import ADMIT_STEP
 from tests.plan.harness import spec
 from tests.plan.volumes.harness import SharingHarness, VolumeHarness, mount, stateful, worker
-from tests.plan.volumes.test_kept import NAME, cache, report
+from tests.plan.volumes.image_volumes import NAME, cache, report
 
 
 def at_data(name: str, **options: str) -> dict:

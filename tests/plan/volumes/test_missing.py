@@ -8,7 +8,7 @@ from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.streams.volumes import LocalVolume
 from swarmpy.plan.volumes.missing import expected_volumes
 from tests.plan.volumes.harness import SharingHarness, mount, stateful
-from tests.plan.volumes.test_kept import cache, report
+from tests.plan.volumes.image_volumes import cache, report
 
 
 def expected_by_successor(cluster):

@@ -16,8 +16,7 @@ from swarmpy.plan.volumes.affinity import exclusive_volumes
 from swarmpy.plan.volumes.shared import guarded_volumes
 from swarmpy.state.changes import Put
 from tests.plan.harness import make_node
-from tests.plan.volumes.harness import MEDIA, SharingHarness, mount, other_than, web, worker
-from tests.plan.volumes.test_auto import drain
+from tests.plan.volumes.harness import MEDIA, SharingHarness, drain, mount, other_than, web, worker
 
 
 @pytest.fixture

@@ -76,3 +76,9 @@ async def running_tasks(cluster: ClusterScenario, replicas: int) -> dict[str, st
 
     await until(cluster, lambda: len(running()) == replicas)
     return running()
+
+
+def raft_addresses(cluster: ClusterScenario) -> set[str]:
+    """Return the Raft member addresses known to any running manager."""
+    logs = [log.status() for box in cluster.sim.running if (log := cluster.log_of(box))]
+    return {member.address for status in logs for member in status.members}

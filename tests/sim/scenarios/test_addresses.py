@@ -15,7 +15,7 @@ from swarmpy.sim.fakes.disk import SimDisk
 from swarmpy.sim.fakes.environment import SimMachine
 from swarmpy.sim.faults.base import take_down
 from swarmpy.sim.scenarios.cluster import ClusterScenario
-from tests.sim.scenarios.scripted import ensure_role, is_worker, roles, run_scenario, until
+from tests.sim.scenarios.scripted import ensure_role, is_worker, raft_addresses, roles, run_scenario, until
 
 pytestmark = pytest.mark.slow
 
@@ -102,12 +102,6 @@ def unplug(cluster: ClusterScenario, names: Iterable[str]) -> Callable[[], None]
             box.unplugged = False
 
     return plug
-
-
-def raft_addresses(cluster: ClusterScenario) -> set[str]:
-    """Return the Raft member addresses known to any running manager."""
-    logs = [log.status() for box in cluster.sim.running if (log := cluster.log_of(box))]
-    return {member.address for status in logs for member in status.members}
 
 
 @pytest.mark.parametrize("seconds", [3, 40])

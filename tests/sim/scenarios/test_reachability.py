@@ -13,8 +13,14 @@ from swarmpy.sim.fakes.environment import SimMachine
 from swarmpy.sim.fakes.transport import SimTransport
 from swarmpy.sim.faults.base import take_down
 from swarmpy.sim.scenarios.cluster import ClusterScenario
-from tests.sim.scenarios.scripted import ensure_role, roles, run_scenario, running_tasks, until
-from tests.sim.scenarios.test_addresses import raft_addresses
+from tests.sim.scenarios.scripted import (
+    ensure_role,
+    raft_addresses,
+    roles,
+    run_scenario,
+    running_tasks,
+    until,
+)
 
 pytestmark = pytest.mark.slow
 

@@ -9,7 +9,7 @@ from swarmpy.model.lifecycle import TaskState
 from swarmpy.plan.rebalance import planner
 from swarmpy.sim.fakes.containers import Behaviour
 from tests.node.cluster_harness import ClusterHarness
-from tests.plan.test_rebalance import no_image_volumes
+from tests.plan.rebalance_harness import no_image_volumes
 
 MANAGERS = ("m1", "m2", "m3")
 SPEC = {

@@ -12,7 +12,7 @@ from swarmpy.model.specs import SECOND
 from swarmpy.sim.fakes.containers import BEHAVIOURS, Behaviour
 from swarmpy.sim.fakes.routes.proxy import TRANSFER_PATH
 from swarmpy.sim.workloads.clients import service_spec
-from tests.sim.scenarios.test_routes_certificates import MANAGERS, Routed
+from tests.sim.scenarios.routed_cluster import MANAGERS, Routed
 
 HOST = "shop.test"
 LABELS = {

@@ -12,7 +12,7 @@ from swarmpy.model.labels import routes
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.streams.access_log import AccessLogRequest, Selector
 from swarmpy.sim.workloads.clients import service_spec
-from tests.sim.scenarios.test_routes_certificates import MANAGERS, Routed
+from tests.sim.scenarios.routed_cluster import MANAGERS, Routed
 
 HOST = "shop.test"
 

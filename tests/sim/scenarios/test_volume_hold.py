@@ -10,14 +10,8 @@ from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.volumes.mounts import is_quiesced
 from tests.node.cluster_harness import ClusterHarness
+from tests.sim.scenarios.database import DB
 
-DB = {
-    "Name": "db",
-    "TaskTemplate": {
-        "ContainerSpec": {"Image": "db:1", "Mounts": [{"Source": "data", "Target": "/data"}]},
-        "Placement": {"Constraints": ["node.role==worker"]},
-    },
-}
 MANAGERS = ("m1", "m2", "m3")
 
 

@@ -1,0 +1,9 @@
+"""Reads the unlock key from a command's output."""
+
+from __future__ import annotations
+
+import re
+
+
+def printed_key(output: str) -> str:
+    return str(re.findall(r"SWMKEY-1-\S+", output)[0])
