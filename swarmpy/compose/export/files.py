@@ -17,6 +17,8 @@ from swarmpy.compose.scope import omit_empty
 from swarmpy.model.labels import NAMESPACE_LABEL
 
 _STACK_NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_-]{0,99}")
+_DEFAULT_INGRESS_SUBNETS = (["10.0.0.0/24"], ["10.255.128.0/18"])
+"""Those of Docker Swarm and of swarmpy."""
 _PREDEFINED = ("host", "bridge", "none")
 _PINS_HEADER = "# For the first deployment: starts each service on the nodes that have its volumes.\n"
 
@@ -59,7 +61,7 @@ def _cluster_notes(source: Source) -> list[str]:
     notes = settings.notes(source.cluster)
     for network in (item for item in source.networks if item.get("Ingress")):
         subnets = [subnet for subnet in networks.subnets(network) if ":" not in subnet]
-        if subnets != ["10.0.0.0/24"] or networks.options(network):
+        if subnets not in _DEFAULT_INGRESS_SUBNETS or networks.options(network):
             flags = " ".join(networks.flags(network))
             notes.append(f"network {network['Name']}: Ingress: not in the files; it has {flags}")
     return notes

@@ -7,6 +7,7 @@ Networks with local scope are managed by the Engine.
 from __future__ import annotations
 
 from collections.abc import Iterable
+from functools import partial
 from ipaddress import ip_address
 
 from msgspec.structs import replace
@@ -321,7 +322,7 @@ def _allocate_subnets(state: ClusterState, spec: NetworkSpec, network_id: str) -
         subnet = (
             _parse_ipam_config(config)
             if config.subnet
-            else _allocate_from_pools(state, [*taken, *(s.subnet for s in subnets)])
+            else _allocate_from_pools(state, spec, [*taken, *(s.subnet for s in subnets)])
         )
         if spec.ingress and pools.ip_version(subnet.subnet) == 4 and not pools.fits_ingress(subnet):
             raise InvalidArgument(
@@ -345,7 +346,7 @@ def _allocate_subnets(state: ClusterState, spec: NetworkSpec, network_id: str) -
     if 6 in versions and not spec.enable_ipv6:
         raise InvalidArgument("an IPv6 subnet needs IPv6 to be enabled: add --ipv6")
     if 4 not in versions:
-        subnets.insert(0, _allocate_from_pools(state, taken))
+        subnets.insert(0, _allocate_from_pools(state, spec, taken))
     if spec.enable_ipv6 and 6 not in versions:
         local = _allocate_ula_subnet(state, spec, network_id, taken)
         subnets.append(Subnet(subnet=local, gateway=pools.first_address(local)))
@@ -364,14 +365,20 @@ def _allocate_ula_subnet(
     return pools.ula_subnet(network_id)
 
 
-def _allocate_from_pools(state: ClusterState, taken: Iterable[str]) -> Subnet:
-    cluster = state.cluster
-    ranges, size = (cluster.address_pools, cluster.subnet_size) if cluster else ((pools.DEFAULT_POOL,), 24)
+def _allocate_from_pools(state: ClusterState, spec: NetworkSpec, taken: Iterable[str]) -> Subnet:
+    """Choose an IPv4 subnet. The ingress network's is larger, unless the cluster has its own mask length."""
+    cluster = state.cluster or Cluster(id="")
+    ranges, size = cluster.address_pools, cluster.subnet_size
     routed = {route.subnet for node in state.nodes for route in node.host_usage.routes}
-    if ranges[0] == pools.DEFAULT_POOL and not (cluster and cluster.explicit_pools):
+    if ranges[0] == pools.DEFAULT_POOL and not cluster.explicit_pools:
         on_lans = (address for node in state.nodes for address in node.host_usage.lan_addresses)
         routed |= pools.surrounding_networks([*_hostnames_by_address(state), *on_lans])
-    subnet = pools.next_unrouted_subnet(ranges, size, list(taken), routed)
+        if size == pools.DEFAULT_SIZE:
+            routed.add(pools.SWARM_INGRESS)
+    find = partial(pools.next_subnet, ranges, size)
+    if spec.ingress and size == pools.DEFAULT_SIZE:
+        find = partial(pools.ingress_subnet, ranges)
+    subnet = pools.unrouted_subnet(find, list(taken), routed)
     if subnet is None:
         raise FailedPrecondition(
             f"no free /{size} subnet in the cluster's address pools ({', '.join(ranges)}): remove "

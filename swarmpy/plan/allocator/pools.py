@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from ipaddress import ip_address, ip_network
 
 from msgspec.structs import replace
@@ -12,7 +12,13 @@ from swarmpy.model import ids
 from swarmpy.model.network.addressing import AnyNetwork, in_subnet, overlaps, parse, strip_prefix
 from swarmpy.model.objects import Subnet
 
-DEFAULT_POOL = "10.0.0.0/8"
+DEFAULT_POOL, DEFAULT_SIZE = "10.0.0.0/8", 24
+SWARM_INGRESS = "10.0.0.0/24"
+"""Where Docker Swarm has its ingress network. It is passed over, so that overlays get the same subnets."""
+INGRESS_SIZE = 18
+"""Holds 4,000 tasks three times over, for a release and for those of lost nodes, and a VIP for each."""
+_END_OF_DEFAULT_POOL = "10.255.255.0/24"
+"""Hosts have gateways and resolvers here, and the veth pair of the routing mesh may be here too."""
 MIN_VNI, MAX_VNI = 4096, 2**24 - 1
 MAX_ADDRESSES = (1 << 16) - 1
 """Maximum addresses allocated from one subnet or IP range, which bounds scans of IPv6 subnets. A node's
@@ -59,10 +65,30 @@ def next_subnet(pools: Iterable[str], size: int, taken: Collection[str]) -> str 
     return None
 
 
-def next_unrouted_subnet(
-    pools: Collection[str], size: int, taken: Collection[str], routed: Collection[str]
+def ingress_subnet(pools: Collection[str], taken: Collection[str]) -> str | None:
+    """Return the largest free subnet up to INGRESS_SIZE that takes at most a quarter of its pool, or None.
+
+    It comes from the pool's end, because stack files name subnets at its start.
+    """
+    used = (parse(item) for item in (*taken, _END_OF_DEFAULT_POOL) if ip_version(item) == 4)
+    ranges = sorted(map(_bounds, used), key=lambda bounds: -bounds[1])
+    for size in range(INGRESS_SIZE, DEFAULT_SIZE):
+        step = 1 << (32 - size)
+        for net in (parse(pool) for pool in pools if parse(pool).prefixlen + 2 <= size):
+            first, last = _bounds(net)
+            start = last + 1 - step
+            for low, high in ranges:
+                if high >= start and low < start + step:  # skip to the aligned address before the conflict
+                    start = (low // step - 1) * step
+            if start >= first:
+                return f"{ip_address(start)}/{size}"
+    return next_subnet(pools, DEFAULT_SIZE, taken)
+
+
+def unrouted_subnet(
+    find: Callable[[Collection[str]], str | None], taken: Collection[str], routed: Collection[str]
 ) -> str | None:
-    """Like `next_subnet`, but also avoid the subnets in `routed` as far as possible.
+    """Let `find` choose a subnet outside `taken`, and as far as possible outside `routed` too.
 
     Routes never make allocation fail. If they leave no room, the widest are disregarded first: a route to all
     of 10.0.0.0/8 says little about which addresses exist, but one to a LAN does.
@@ -70,9 +96,9 @@ def next_unrouted_subnet(
     routes = [(parse(route).prefixlen, route) for route in routed if ip_version(route) == 4]
     for shortest in sorted({length for length, _ in routes}):
         avoided = [route for length, route in routes if length >= shortest]
-        if subnet := next_subnet(pools, size, [*taken, *avoided]):
+        if subnet := find([*taken, *avoided]):
             return subnet
-    return next_subnet(pools, size, taken)
+    return find(taken)
 
 
 def surrounding_networks(addresses: Iterable[str]) -> set[str]:

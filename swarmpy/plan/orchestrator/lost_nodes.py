@@ -25,7 +25,7 @@ MESSAGE_ORPHANED = "task orphaned"
 
 def check_node(now: int, state: ClusterState, node: Node) -> Plan:
     """Mark the node down when its timeout expires. After ORPHAN_TIMEOUT, orphan its tasks and free its
-    ingress addresses; that network typically has only 253 for all nodes and tasks.
+    ingress addresses; in older clusters, that network has only 253 for all nodes and tasks.
     """
     deadline = down_deadline(state, node)
     if deadline is not None:

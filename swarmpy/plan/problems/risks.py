@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator
 
 from swarmpy.model.lifecycle import TaskState
-from swarmpy.model.objects import Service
+from swarmpy.model.objects import Network, Service
+from swarmpy.plan.allocator import addresses, pools
 from swarmpy.plan.network.isolation import is_ingress_isolated
 from swarmpy.plan.network.tables import cluster_wide_networks
 from swarmpy.plan.problem_types import Facts, Problem, Severity, Source
@@ -177,6 +179,50 @@ def open_ingress(facts: Facts) -> Iterator[Problem]:
         yield of_cluster("ingress", "warning", "Ingress network not isolated", detail, fix)
 
 
+def scarce_addresses(facts: Facts) -> Iterator[Problem]:
+    """Yield the networks that lack the free addresses for a release or for the loss of a node."""
+    for network in facts.state.networks:
+        size = sum(pools.capacity(one) for one in network.subnets if pools.ip_version(one.subnet) == 4)
+        used = sum(pools.ip_version(one) == 4 for one in addresses.used_addresses(facts.state, network))
+        free = max(0, size - used)
+        needed, event = max(_address_needs(facts.state, network), default=(0, ""))
+        if network.view.node_local or needed <= free:
+            continue
+        larger = "add its services to a network with a larger --subnet, and then take them off this one"
+        if network.view.ingress:
+            larger = (
+                "plan an outage of all routes and published ports: take them off their services, recreate "
+                "the network with 'swarmpy network rm' and 'swarmpy network create -d overlay --ingress "
+                "--ipv6', and add them again"
+            )
+        yield Problem(
+            kind="network-addresses",
+            subject=network.id,
+            name=network.name,
+            severity="warning",
+            label="Few free addresses",
+            detail=f"{free} of the network's {size} addresses are free, and {event} needs {needed}",
+            fix=f"run fewer tasks on it, or {larger}",
+            link="nodes",
+        )
+
+
+def _address_needs(state: ClusterState, network: Network) -> Iterator[tuple[int, str]]:
+    """Yield how many more addresses each event takes. A lost task keeps its own for a day."""
+    tasks = [
+        one for one in (state.task_map_in(network.id) or {}).values() if one.desired == TaskState.RUNNING
+    ]
+    releases: Counter[str] = Counter()
+    for key, count in Counter(task.service_id for task in tasks if not task.one_off).items():
+        if service := state.services.get(key):
+            what = f"stack {stack_of(service)}" if stack_of(service) else f"service {service.name}"
+            releases[what] += min(count, service.view.update.parallelism or count)
+    yield from ((count, f"a release of {what}") for what, count in releases.items())
+    if len(state.nodes) > 1:
+        hosts = Counter(task.node_id for task in tasks if task.slot and task.node_id)
+        yield from ((count, f"the loss of node {node_name(state, key)}") for key, count in hosts.items())
+
+
 def no_receiver(facts: Facts) -> Iterator[Problem]:
     """Yield a note if nobody is notified."""
     if not len(facts.state.receivers):
@@ -193,5 +239,6 @@ RISKS: tuple[Source, ...] = (
     unshared_volumes,
     diverged_volumes,
     open_ingress,
+    scarce_addresses,
     no_receiver,
 )

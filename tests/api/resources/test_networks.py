@@ -128,8 +128,8 @@ async def test_ignored_options_produce_warnings(rig: Rig) -> None:
         ({"Name": 5}, 400, "Expected `str`, got `int` - at `$.Name`"),
         ({"Name": "x", "Ingress": True}, 409, "is already present: remove it first"),
         ({"Name": "x", "ConfigOnly": True}, 501, "config-only networks are only supported with node-local drivers"),
-        ({"Name": "x", "IPAM": {"Config": [{"Subnet": "10.0.0.0/24"}]}}, 400,
-         "subnet 10.0.0.0/24 overlaps 10.0.0.0/24, which is in use"),
+        ({"Name": "x", "IPAM": {"Config": [{"Subnet": "10.255.128.0/24"}]}}, 400,
+         "subnet 10.255.128.0/24 overlaps 10.255.128.0/18, which is in use"),
         ({"Name": "web"}, 409, "network with name web already exists"),
     ],
 )  # fmt: skip
@@ -369,7 +369,7 @@ async def test_services_and_tasks_show_attachments(rig: Rig) -> None:
     assert places == [["ingress", "back"]] * 2
     addresses = [item["Addresses"] for task in tasks for item in task["NetworksAttachments"]]
     assert [len(address) for address in addresses] == [1] * 4
-    assert sorted(addresses)[2:] == [["10.0.1.3/24"], ["10.0.1.4/24"]]
+    assert sorted(addresses)[:2] == [["10.0.1.3/24"], ["10.0.1.4/24"]]
 
 
 # ------------------------------------------------------------ pruning

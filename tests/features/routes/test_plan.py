@@ -295,7 +295,10 @@ def test_warnings_about_downtime_and_addresses():
     assert "use --update-order start-first" in cluster.deploy("web", "a.test", image="app:2", **stops)
     assert "can share" in cluster.deploy("web", "a.test", template=mounting(Type="bind", Source="/data"))
     assert not cluster.deploy("web", "a.test", 2, image="app:3")
-    assert "ingress network" in cluster.deploy("big", "b.test", 210)
+    assert not cluster.deploy("big", "b.test", 210)
+    ingress = cluster.state.ingress_network()
+    cluster.put(Put(replace(ingress, subnets=(replace(ingress.subnets[0], subnet="10.255.128.0/24"),))))
+    assert "ingress network" in cluster.deploy("big", "b.test", 211)
 
 
 def test_of_conflicting_labels_that_were_stored_unchecked_the_oldest_counts():

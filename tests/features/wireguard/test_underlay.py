@@ -159,7 +159,7 @@ def test_a_failed_check_changes_nothing(target, fault, error):
         ({"port": 70000}, "invalid WireGuard port"),
         ({"port": 5000}, "service dns publishes"),
         ({"mtu": 100}, "invalid WireGuard MTU"),
-        ({"subnet": "10.0.0.0/20"}, "overlaps network ingress"),
+        ({"subnet": "10.255.128.0/20"}, "overlaps network ingress"),
         ({"subnet": "192.0.0.0/20"}, "overlaps a route of node"),
         ({"subnet": "127.0.0.0/20"}, "loopback"),
         ({"subnet": "fd00::/20"}, "use an IPv4 subnet"),

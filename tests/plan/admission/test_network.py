@@ -89,7 +89,7 @@ def subnets(state: ClusterState, name: str = "back") -> list[str]:
 
 def test_subnets_are_allocated_in_order_and_released() -> None:
     state = initial_state()
-    assert subnets(state, "ingress") == ["10.0.0.0/24", pools.cluster_ula_subnet(CLUSTER.id)]
+    assert subnets(state, "ingress") == ["10.255.128.0/18", pools.cluster_ula_subnet(CLUSTER.id)]
     for number in (1, 2, 3):
         state = create(state, f"n{number}")
         assert subnets(state, f"n{number}") == [f"10.0.{number}.0/24"]
@@ -97,6 +97,32 @@ def test_subnets_are_allocated_in_order_and_released() -> None:
     changes, _ = network.remove(NOW, state, RemoveNetwork(network="id-n2"))
     state = create(state.with_changes(changes, 9, NOW), "again")
     assert subnets(state, "again") == ["10.0.2.0/24"]
+
+
+@pytest.mark.parametrize(
+    ("given", "size", "ingress", "first"),
+    [
+        ("10.200.0.0/16", 24, "10.200.192.0/18", "10.200.0.0/24"),
+        ("10.200.0.0/20", 24, "10.200.12.0/22", "10.200.0.0/24"),
+        ("10.200.0.0/22", 24, "10.200.0.0/24", "10.200.1.0/24"),
+        ("10.200.0.0/24 172.20.0.0/14", 24, "172.23.192.0/18", "10.200.0.0/24"),
+        ("10.0.0.0/8", 26, "10.0.0.0/26", "10.0.0.64/26"),
+        ("10.0.0.0/8", 16, "10.0.0.0/16", "10.1.0.0/16"),
+    ],
+)
+def test_ingress_network_respects_the_pools_and_the_mask_length(given, size, ingress, first) -> None:
+    state = initial_state(replace(CLUSTER, address_pools=tuple(given.split()), subnet_size=size))
+    assert (subnets(state, "ingress")[0], *subnets(create(state))) == (ingress, first)
+
+
+@pytest.mark.parametrize("parts", [{}, ipam({})])
+def test_recreated_ingress_network_is_as_large_as_the_free_room_allows(parts) -> None:
+    state = initial_state(replace(CLUSTER, address_pools=("10.9.0.0/16",)))
+    changes, _ = network.remove(NOW, state, RemoveNetwork(network=get_network(state, "ingress").id))
+    state = state.with_changes(changes, 2, NOW)
+    for third, expected in ((200, "128.0/18"), (130, "64.0/18"), (127, "0.0/18"), (0, "224.0/19")):
+        state = create(state, f"n{third}", **ipam({"Subnet": f"10.9.{third}.0/24"}))
+        assert subnets(create(state, "mesh", Ingress=True, **parts), "mesh") == [f"10.9.{expected}"]
 
 
 def test_ingress_ula_subnet_derives_from_cluster_id() -> None:
@@ -309,8 +335,8 @@ def test_ingress_ip_range_must_be_near_subnet_start() -> None:
          "use --driver bridge for a node-local network"),
         ({"Scope": "foo"}, InvalidArgument, "invalid network scope 'foo': overlay networks must have swarm scope"),
         ({"Scope": "Swarm"}, InvalidArgument, "invalid network scope 'Swarm'"),
-        (ipam({"Subnet": "10.0.0.0/16"}), InvalidArgument,
-         "subnet 10.0.0.0/16 overlaps 10.0.0.0/24, which is in use"),
+        (ipam({"Subnet": "10.255.0.0/16"}), InvalidArgument,
+         "subnet 10.255.0.0/16 overlaps 10.255.128.0/18, which is in use"),
         (ipam({"Subnet": "10.5.0.0/24"}, {"Subnet": "10.5.0.0/25"}), InvalidArgument,
          "subnet 10.5.0.0/25 overlaps 10.5.0.0/24, which is in use"),
         (ipam({"Subnet": "fd00::/64"}), InvalidArgument, "needs IPv6 to be enabled: add --ipv6"),
@@ -371,7 +397,6 @@ def test_subnet_containing_node_address_is_rejected(subnet: str, node: str, addr
 
 def test_pool_allocation_skips_node_addresses() -> None:
     state = with_node_addresses(("10.1.2.9", ""), ("192.0.2.1", "10.0.3.1"))
-    assert subnets(state, "ingress")[0] == "10.1.0.0/24"
     assert subnets(create(state)) == ["10.2.0.0/24"]
     state = create(create(state), "b")
     assert subnets(state, "b") == ["10.2.1.0/24"]
@@ -380,11 +405,11 @@ def test_pool_allocation_skips_node_addresses() -> None:
 def test_initial_ingress_avoids_first_node_address() -> None:
     command = InitCluster(
         cluster=replace(CLUSTER, explicit_pools=True),
-        node_id="m1", address="10.0.0.1", manager_address="10.0.0.1:2377", certificate="",
-        description=NodeDescription(hostname="one"), data_address="10.0.1.1",
+        node_id="m1", address="10.255.128.1", manager_address="10.255.128.1:2377", certificate="",
+        description=NodeDescription(hostname="one"), data_address="10.255.64.1",
     )  # fmt: skip
     changes, _ = cluster.init(NOW, ClusterState(), command)
-    assert subnets(ClusterState().with_changes(changes, 1, NOW), "ingress")[0] == "10.0.2.0/24"
+    assert subnets(ClusterState().with_changes(changes, 1, NOW), "ingress")[0] == "10.255.0.0/18"
 
 
 def test_names_and_ids_are_unique() -> None:

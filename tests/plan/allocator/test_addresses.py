@@ -177,7 +177,7 @@ def test_full_network_is_scanned_once_per_plan(monkeypatch, rest):
     found = PlanHarness(
         *(make_node(f"w{number}") for number in range(rest.get("nodes", 1))), planner=planner.plan
     )
-    found.create_ingress()
+    found.create_network("ingress", Ingress=True, IPAM={"Config": [{"Subnet": "10.0.0.0/24"}]})
     found.create_network("small", IPAM={"Config": [{"Subnet": "10.9.0.0/28"}]})
     for number in range(rest.get("services", 1)):
         found.create(spec(f"web{number}", rest.get("replicas", 0), template=attached("small")))

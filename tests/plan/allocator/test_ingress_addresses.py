@@ -1,4 +1,4 @@
-"""Nodes' ingress addresses: there are only 253 by default, and any join token holder can create nodes."""
+"""Nodes' ingress addresses: older clusters have only 253, and any join token holder can create nodes."""
 
 from __future__ import annotations
 

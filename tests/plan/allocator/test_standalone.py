@@ -94,11 +94,11 @@ def test_network_references_are_resolved(called: str):
 
 def test_requested_address_is_granted_unless_in_use():
     found = make_harness()
-    assert attach(found, "g1", "front", ip=("10.0.0.77",)).networks[0].addresses == ("10.0.0.77/24",)
+    assert attach(found, "g1", "front", ip=("10.0.1.77",)).networks[0].addresses == ("10.0.1.77/24",)
     for address, kind, text in (
-        ("10.0.0.77/24", FailedPrecondition, "Address already in use"),
-        ("10.0.0.1", InvalidArgument, "it is reserved in network front"),
-        ("10.0.0.255", InvalidArgument, "it is reserved in network front"),
+        ("10.0.1.77/24", FailedPrecondition, "Address already in use"),
+        ("10.0.1.1", InvalidArgument, "it is reserved in network front"),
+        ("10.0.1.255", InvalidArgument, "it is reserved in network front"),
         ("10.5.0.1", InvalidArgument, "does not belong to any of this network's subnets"),
         ("nonsense", InvalidArgument, "does not belong to any of this network's subnets"),
     ):
@@ -160,7 +160,7 @@ def observe(**options: str) -> p.ObservedStandalone | None:
     given = {
         OPTION_PREFIX + "task": "g",
         OPTION_PREFIX + "network": "n",
-        OPTION_PREFIX + "addresses": "10.0.0.5/24",
+        OPTION_PREFIX + "addresses": "10.0.1.5/24",
     } | options
     return p.parse_standalone("c" * 64, "box", "box1", {"front": given})
 
@@ -174,7 +174,7 @@ def tables_with(*standalones: str, name: str = "box") -> dict[str, NetworkTable]
             node_id="n1",
             vtep="v",
             mac="m",
-            addresses=("10.0.0.5",),
+            addresses=("10.0.1.5",),
         )
         for standalone in standalones
     )
@@ -211,5 +211,5 @@ def test_unattached_or_renamed_container_is_reported_with_its_address():
     assert plan_attachments(tables_with(), one).register == (p.Register(one),)
     assert plan_attachments(tables_with("g", name="old"), one).register == (p.Register(one),)
     (place,) = one.attachments.values()
-    assert (place.addresses, place.aliases) == (("10.0.0.5/24",), ("a", "b"))
+    assert (place.addresses, place.aliases) == (("10.0.1.5/24",), ("a", "b"))
     assert p.parse_standalone("c", "x", "x", {"bridge": {}}) is None

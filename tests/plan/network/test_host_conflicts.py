@@ -196,32 +196,40 @@ def test_explicit_subnet_warns() -> None:
     assert doctor(harness) == [("note", "w1")]
 
 
-def test_first_ingress_network_avoids_routes() -> None:
+@pytest.mark.parametrize(
+    ("routes", "subnet"),
+    [
+        ("10.255.0.0/16", "10.254.192.0/18"),
+        ("10.0.0.0/8 10.255.130.0/24", "10.255.64.0/18"),
+        ("10.128.0.0/9 10.127.0.9/32", "10.127.192.0/18"),
+    ],
+)
+def test_first_ingress_network_avoids_routes(routes: str, subnet: str) -> None:
     command = InitCluster(
         cluster=make_cluster(), node_id="m1", address="10.0.9.1", manager_address="10.0.9.1:2377", certificate="",
-        description=NodeDescription(host=HostUsage(routes=(HostRoute("10.0.0.0/16", "eth0"),))),
+        description=NodeDescription(host=HostUsage(routes=tuple(map(HostRoute, routes.split())))),
     )  # fmt: skip
     changes, _ = admit(START, ClusterState(), command, {})
     [ingress] = ClusterState().with_changes(changes, 1, START).networks
-    assert ingress.subnets[0].subnet == "10.1.0.0/24"
+    assert ingress.subnets[0].subnet == subnet
 
 
 @pytest.mark.parametrize(
     ("advertised", "settings", "subnet"),
     [
-        ("10.0.101.7", {}, "10.1.0.0/24"),
-        ("192.0.2.1", {}, "10.1.0.0/24"),
-        ("2001:db8::1", {}, "10.1.0.0/24"),
-        ("10.1.5.5", {}, "10.2.0.0/24"),
-        ("10.0.101.7", {"address_pools": ("10.0.0.0/8", "172.30.0.0/16")}, "10.1.0.0/24"),
-        ("10.0.101.7", {"explicit_pools": True}, "10.0.0.0/24"),
-        ("10.0.101.7", {"address_pools": ("10.0.200.0/21", "10.9.0.0/16")}, "10.0.200.0/24"),
+        ("10.255.1.7", {}, "10.254.192.0/18"),
+        ("192.0.2.1", {}, "10.254.192.0/18"),
+        ("2001:db8::1", {}, "10.254.192.0/18"),
+        ("10.254.5.5", {}, "10.253.192.0/18"),
+        ("10.255.1.7", {"address_pools": ("10.0.0.0/8", "172.30.0.0/16")}, "10.254.192.0/18"),
+        ("10.255.1.7", {"explicit_pools": True}, "10.255.128.0/18"),
+        ("10.255.1.7", {"address_pools": ("10.255.200.0/21",)}, "10.255.206.0/23"),
     ],
 )
 def test_only_the_default_pool_avoids_a_clouds_other_subnets(
     advertised: str, settings: dict, subnet: str
 ) -> None:
-    host = HostUsage(addresses=(HostAddress("eth1", "10.0.101.7"),), routes=(HostRoute("10.0.101.0/24"),))
+    host = HostUsage(addresses=(HostAddress("eth1", "10.255.1.7"),), routes=(HostRoute("10.255.1.0/24"),))
     command = InitCluster(
         cluster=replace(make_cluster(), **settings), node_id="m1", address=advertised, certificate="",
         manager_address="10.0.101.7:2377", description=NodeDescription(host=host),
