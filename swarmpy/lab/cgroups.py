@@ -7,6 +7,7 @@ the root, and its Engine cannot affect another node's cgroups. Resource limits a
 from __future__ import annotations
 
 import os
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -92,6 +93,16 @@ def enter_leaf(group: str) -> None:
 def procs_files(group: str) -> list[Path]:
     """Return the cgroup.procs files to which a host process writes 0 to enter the node's cgroups."""
     return [hierarchy.process_dir(group) / "cgroup.procs" for hierarchy in list_hierarchies()]
+
+
+def thaw(group: str) -> None:
+    """Thaw the paused containers below the cgroup. On cgroup v1, SIGKILL does not end a frozen process."""
+    for hierarchy in list_hierarchies():
+        if "freezer" not in hierarchy.options.split(","):
+            continue
+        for directory, _, _ in os.walk(hierarchy.mount / group):
+            with suppress(OSError):  # the cgroup has been removed meanwhile
+                Path(directory, "freezer.state").write_text("THAWED")
 
 
 def remove(group: str) -> bool:

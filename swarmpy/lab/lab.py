@@ -137,10 +137,11 @@ def _bring_up(lab: Lab, report: ProgressCallback, *, host_link: bool) -> None:
     _run_parallel(bring_up_node, [node for node in lab.nodes if node.role not in ("switch", "router")])
     sockets = [nodes.engine_socket(lab, node) for node in lab.members]
     # Push under the plain name for users, and under library/, where Engines look up unqualified names.
+    # One at a time: the registry empties a layer's link file before it rewrites it, and a concurrent push
+    # that shares the layer then fails with "provided digest did not match uploaded content".
     for repository in ("registry:5000", "registry:5000/library"):
-        _run_parallel(
-            partial(engine_client.push_image, sockets[0], repository=repository), images.references()
-        )
+        for image in images.references():
+            engine_client.push_image(sockets[0], image, repository)
     # Pulling records the digest, so that each Engine recognizes `web:1@sha256:...` as the same image.
     _run_parallel(_pull_all, sockets)
     report(f"images loaded into every Engine and registry:5000: {' '.join(images.references())}")
@@ -190,13 +191,18 @@ def down(name: str, report: ProgressCallback) -> None:
     directory = layout.lab_dir(name)
     if not directory.is_dir():
         layout.load(name)  # raises the "not found" error
+    group = f"swarmpy-lab/{name}"
     # Two passes, since a node may still have been booting during the first.
     for _ in range(2):
         for node_dir in sorted(path for path in directory.iterdir() if path.is_dir()):
             for process in find_by_cmdline(["-m", "swarmpy.lab.pid1", str(node_dir)]):
-                process.kill()
-    group = f"swarmpy-lab/{name}"
-    wait_until(lambda: cgroups.remove(group), 20, f"the cgroups of lab {name} are still in use")
+                process.kill(partial(cgroups.thaw, f"{group}/{node_dir.name}"))
+
+    def remove_cgroups() -> bool:
+        cgroups.thaw(group)  # an init process whose earlier kill failed has no command line any more
+        return cgroups.remove(group)
+
+    wait_until(remove_cgroups, 20, f"the cgroups of lab {name} are still in use")
     cgroups.remove_parent(group)
     wait_until(
         lambda: _try_rmtree(directory), 20, f"cannot remove {directory}: a process is still writing to it"

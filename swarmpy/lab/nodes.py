@@ -135,7 +135,7 @@ def boot(lab: Lab, node: Node) -> Process:
 
 def kill(lab: Lab, node: Node) -> None:
     """Simulate power loss: SIGKILL the init process, which kills every process in the node."""
-    require_running(lab, node).kill()
+    require_running(lab, node).kill(lambda: cgroups.thaw(_cgroup(lab, node)))
 
 
 def _cgroup(lab: Lab, node: Node) -> str:

@@ -33,11 +33,16 @@ class Process:
         """Return whether the process is running. Zombies count as dead."""
         return _stat(self.pid) == (self.start_time, True)
 
-    def kill(self) -> None:
+    def kill(self, while_waiting: Callable[[], None] = lambda: None) -> None:
         """Send SIGKILL and wait for the process to exit. Does nothing if it is already dead."""
         if self.is_alive():
             os.kill(self.pid, signal.SIGKILL)
-        wait_until(lambda: not self.is_alive(), 10, f"process {self.pid} is still running after kill -9")
+
+        def has_exited() -> bool:
+            while_waiting()
+            return not self.is_alive()
+
+        wait_until(has_exited, 10, f"process {self.pid} is still running after kill -9")
 
 
 def _stat(pid: int) -> tuple[int, bool] | None:

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import os
 import subprocess
+import threading
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from swarmpy.lab import cgroups
+from swarmpy.lab import cgroups, engine_client
 from swarmpy.lab import lab as labs
 from swarmpy.lab.layout import Lab
 from swarmpy.lab.processes import wait_until
@@ -32,6 +33,12 @@ def engine(lab: Lab, node: str, *words: str) -> str:
     done = subprocess.run(["docker", "-H", host, *words], capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr
     return done.stdout
+
+
+def start_paused(lab: Lab, node: str) -> str:
+    container = engine(lab, node, "run", "-d", "registry:5000/sleeper:latest").strip()
+    engine(lab, node, "pause", container)
+    return container
 
 
 def can_ping(lab: Lab, source: str, target: str) -> bool:
@@ -96,12 +103,34 @@ def test_containers_restart_after_power_loss(two: Lab) -> None:
     engine(two, "w1", "rm", "-f", "keeper")
 
 
+def test_a_node_with_a_paused_container_loses_power_and_starts_again(two: Lab) -> None:
+    container = start_paused(two, "w1")
+    labs.kill(two, two.node("w1"), "node")
+    labs.start(two, two.node("w1"), "node")
+    engine(two, "w1", "rm", "-f", container)
+
+
+def test_up_pushes_one_image_at_a_time(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The registry occasionally fails concurrent pushes of web:1 and web:2, which share their layers."""
+    push, pushing = engine_client.push_image, threading.Lock()
+
+    def push_alone(*args: object, **options: object) -> None:
+        assert pushing.acquire(blocking=False)
+        push(*args, **options)
+        pushing.release()
+
+    monkeypatch.setattr(engine_client, "push_image", push_alone)
+    lab = labs.up(f"pushes-{os.getpid()}", print, managers=1, workers=0, with_cluster=False, owned=True)
+    labs.down(lab.name, print)
+
+
 def test_down_leaves_nothing() -> None:
     spaces, mounts = namespaces(), Path("/proc/self/mountinfo").read_text()
     name = f"brief-{os.getpid()}"
     lab = labs.up(name, print, managers=1, workers=0, with_cluster=False, owned=True)
     try:
         engine(lab, "m1", "run", "-d", "registry:5000/sleeper:latest")
+        start_paused(lab, "m1")
         assert cmdlines_mentioning(lab.folder)
         held = namespaces_of(lab)
         assert held.isdisjoint(spaces)
