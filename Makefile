@@ -1,14 +1,15 @@
-# Each target installs what it needs and is safe to repeat.
-#   make setup          system packages, .venv, locked dependencies, swarmpy itself
-#   make lint           formatting, lint, types, import layers
-#   make test-quick     lint and the fast tests; needs neither root nor a Docker Engine
+# Each target first says what it will install, installs only what it needs, and is safe to repeat.
+#   make setup          .venv with swarmpy, and the system packages for a lab, Docker among them
+#   make lint           formatting, lint, types, import layers; needs only .venv
+#   make test-quick     lint and the fast tests; needs only .venv, and neither root nor a Docker Engine
 #   make test           what CI runs: adds the docs, the kernel, the simulator and a real cluster
 #                       PARTS=lint, unit or lab runs one part of it
 #   make test-full      adds the long cases
 #   make test-engines   the Engine contracts and real-cluster cases on newer Docker Engines; newer CLIs and HAProxy
 #   make test-vagrant   `vagrant up` with three virtual machines on libvirt
 #   make test-replication  PostgreSQL and Django on replicated volumes, on three nodes with their own kernels
-#   make release-check  every suite that has not passed since the product or its own tests changed
+#   make release-check  what a release needs beyond `make test`, in under two hours; it can resume
+#                       STEPS=NAME runs one of its steps, or another named suite
 #   make dist           the source archive and the wheel in dist/, once the wheel has run a service (needs root)
 #   make docs           the manual as a site in build/site; fails on a broken link or anchor
 #   make demo           a real cluster on this machine (needs root)
@@ -16,13 +17,14 @@
 
 SHELL := /bin/bash
 BIN := .venv/bin
+SETUP = PYTHON="$(PYTHON)" tools/setup.sh
 .DEFAULT_GOAL := help
 .PHONY: help setup lint test-quick test test-full test-engines test-vagrant test-replication release-check dist docs demo clean
 
 # Decides the order of the tests and Python's string hashing.
 SEED ?= 1
 # One more than there are cores, because many tests wait for a timer or a child process.
-WORKERS ?= $(shell echo $$(($$(nproc) + 1)))
+WORKERS ?= $(shell echo $$(($$(nproc 2>/dev/null) + 1)))
 PYTEST = PYTHONHASHSEED=$(SEED) $(BIN)/python -m pytest --randomly-seed=$(SEED) $(TESTFLAGS)
 PARALLEL = --numprocesses=$(WORKERS)
 
@@ -32,56 +34,62 @@ PARTS = lint unit lab
 part_lint = $(MAKE) --no-print-directory lint || status=1; $(MAKE) --no-print-directory docs
 part_unit = $(PYTEST) $(PARALLEL) -m "not lab$(1)"
 part_lab = $(PYTEST) -m "lab$(1)"
+suite_needs = $(if $(filter lint,$(PARTS)),docs) $(if $(filter unit lab,$(PARTS)),test)
 suite = status=0; $(foreach part,$(PARTS),$(call part_$(part),$(1)) || status=1;) exit $$status
 
 help:
 	@sed -n '1,/^$$/s/^# \{0,1\}//p' Makefile
 
 setup:
-	@PYTHON="$(PYTHON)" tools/setup.sh $(EXTRAS)
+	@$(SETUP) $(EXTRAS)
 
-lint: setup
+lint:
+	@$(SETUP) python
 	@$(BIN)/ruff format --check .
 	@$(BIN)/ruff check .
 	@$(BIN)/mypy
 	@$(BIN)/lint-imports
 
-test-quick: EXTRAS = quick
-test-quick: lint
+test-quick:
+	@$(SETUP) quick
+	@$(if $(filter lint,$(PARTS)),$(MAKE) --no-print-directory lint)
 	@$(PYTEST) $(PARALLEL) -m "not (root or lab or debian13 or uml or qemu or slow or full or shellcheck or browser or prometheus or ssh)"
 
-test test-full: EXTRAS = $(if $(filter unit lab,$(PARTS)),test)
-test: setup
+test:
+	@$(SETUP) $(suite_needs)
 	@$(call suite, and not full)
 
-test-full: setup
+test-full:
+	@$(SETUP) $(suite_needs)
 	@$(call suite,)
 
-test-engines: EXTRAS = quick
-test-engines: setup
+test-engines:
+	@$(SETUP) test
 	@PYTHONHASHSEED=$(SEED) $(BIN)/python -m tests.engines --randomly-seed=$(SEED) $(TESTFLAGS)
 
-test-vagrant: EXTRAS = vagrant
-test-vagrant: setup
+test-vagrant:
+	@$(SETUP) vagrant
 	@$(BIN)/python -m tests.vagrant $(TESTFLAGS)
 
-test-replication: EXTRAS = replication
 test-replication: CASES = $(wildcard tests/replication/*_cases.py) tests/replication/cases.py
-test-replication: setup
+test-replication:
+	@$(SETUP) replication
 	@SEED=$(SEED) $(BIN)/python -m pytest $(TESTFLAGS) -p no:randomly -x -v $(CASES)
 
-release-check: setup
+release-check:
+	@$(SETUP) replication faults
 	@$(BIN)/python -m tests.release_check $(STEPS)
 
-dist: EXTRAS = dist
-dist: setup
+dist:
+	@$(SETUP) dist
 	@$(BIN)/python -m tests.dist
 
-docs: EXTRAS = docs
-docs: setup
+docs:
+	@$(SETUP) docs
 	@$(BIN)/python tools/docs_site.py
 
-demo: setup
+demo:
+	@$(SETUP) lab
 	@$(BIN)/python -m swarmpy.lab.demo
 
 clean:

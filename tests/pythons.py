@@ -21,7 +21,8 @@ from tests import debian, debian_root
 
 UNPACKAGED = "3.12"
 """Ubuntu 24.04's. No Debian release has it, and conda's lacks system calls that the daemon needs."""
-UNIT_TESTS = ("--assume-old=lint", "setup", "test-quick", "EXTRAS=quick")
+UNIT_TESTS = ("setup", "test-quick", "PARTS=unit")
+"""`setup` adds the system packages without which some of the tests are skipped."""
 WITHOUT_PURE_LAYERS = "TESTFLAGS=" + " ".join(
     f"--ignore=tests/{name}" for name in ("gotemplate", "model", "state", "plan")
 )

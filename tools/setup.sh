@@ -1,16 +1,28 @@
 #!/usr/bin/env bash
-# Makes a fresh checkout ready: system packages that the lab needs, a virtual environment in .venv with the
-# locked dependencies, and swarmpy itself (editable). Running it again when all is there takes no time.
-# With the word `qemu` it installs instead what `python -m tests.qemu` needs beside that: a virtual machine. With
-# `bench` it installs all of the above and what `python -m tests.bench` and `python -m tests.faults` need: whom we are
-# compared with, charts, and what slows disks and moves clocks. With `test` it adds Vagrant, shellcheck, Redis,
-# PostgreSQL, Traefik, Chromium, Prometheus, OpenSSH, Debian 13's Engine and the base images of tests/applications,
-# with `vagrant` libvirt and QEMU, and with `replication` what builds kernel modules.
-# With `docs` it installs only .venv, and in it what builds the documentation site. `dist` adds what builds the wheel.
-# With `quick` or `test` it adds the docker CLI that the tests compare with. With `debootstrap` it installs only that.
+# Installs what the given words need, and first says what that is. Without a word, it is `lab`.
+# Running it again when all is there takes no time.
+#
+#   python        .venv, with the locked dependencies and swarmpy itself (editable)
+#   docs          .venv, and in it what builds the documentation site
+#   quick         .venv, and in it the docker CLI that the tests compare with
+#   lab           .venv, and the system packages for a lab: Docker, HAProxy, keepalived, DRBD's tools and others
+#   dist          `lab`, and what builds the wheel
+#   test          `lab`, `quick`, and the servers, tools, Engine, kernel and images that only the tests use
+#   replication   `test`, and what builds kernel modules and a Debian disk
+#   vagrant       `lab`, the tests' system packages and S3 server, libvirt and QEMU
+#   faults        `lab`, and what slows disks and moves clocks for `python -m tests.faults`
+#   bench         `faults`, the programs that `python -m tests.bench` compares swarmpy with, and what draws charts
+#   qemu          only the system packages for `python -m tests.qemu`
+#   debootstrap   only that
+#
+# The first three never use sudo. Their only system package is Python, if it is missing and root runs them.
 #
 # What belongs here: installing. What does not: running anything of swarmpy.
 set -euo pipefail
+if [ "$(uname -s)" != Linux ]; then
+    echo "setup: swarmpy needs Linux, and this is $(uname -s). Run this in a Linux virtual machine." >&2
+    exit 1
+fi
 cd "$(dirname "$0")/.."
 # One at a time: `make demo` and `make test`, begun together in a fresh checkout, would make one .venv twice.
 if [ -z "${SWARMPY_SETUP:-}" ] && command -v flock >/dev/null; then
@@ -228,7 +240,7 @@ install_packages() {
         warn "  without them all but the lab and its tests works; as root: apt-get install $wanted"
         return 0
     fi
-    say "installing $wanted(installed, but not started: the lab runs its own)"
+    say "installing the system packages"
     # shellcheck disable=SC2086 # package names are words
     apt_install $wanted || true
     wanted=$("$1" | sort -u | tr '\n' ' ')
@@ -238,21 +250,26 @@ install_packages() {
     fi
 }
 
+missing_for_faults() {
+    has strace || echo strace
+    has faketime || echo faketime
+}
+
 missing_for_bench() {
     local pair
-    for pair in etcd:etcd-server nginx:nginx-light dnsperf:dnsperf dnsmasq:dnsmasq-base strace:strace faketime:faketime \
-        nc.openbsd:netcat-openbsd wrk:wrk wg:wireguard-tools; do
+    for pair in etcd:etcd-server nginx:nginx-light dnsperf:dnsperf dnsmasq:dnsmasq-base nc.openbsd:netcat-openbsd \
+        wrk:wrk wg:wireguard-tools; do
         has "${pair%%:*}" || echo "${pair##*:}"
     done
 }
 
-# $1: the function that names what is missing, $2: who needs it.
+# $1: the function that names what is missing.
 install_or_fail() {
     local wanted
     wanted=$("$1" | sort -u | tr '\n' ' ')
     if [ -z "$wanted" ]; then return 0; fi
     if ! can_install; then
-        warn "$2 need these packages, and they cannot be installed here (not root, or no apt-get):"
+        warn "the tests or benchmarks need these packages, and they cannot be installed here (not root, or no apt-get):"
         warn "  as root: apt-get install --no-install-recommends $wanted"
         exit 1
     fi
@@ -288,17 +305,21 @@ find_python() {
     return 1
 }
 
+may_install_python() {
+    { wants lab || [ "$(id -u)" = 0 ]; } && has apt-get
+}
+
 need_python() {
     if find_python >/dev/null; then return 0; fi
-    if can_install; then
+    if may_install_python && can_install; then
         say "installing Python with its venv module"
         apt_install python3 python3-venv || true
         find_python >/dev/null || apt_install python3.11 python3.11-venv || true
     fi
     if ! find_python >/dev/null; then
-        warn "no Python 3.11 or newer with the venv module was found (conda's will not do), and none could be installed."
+        warn "no Python 3.11 or newer with the venv module was found (conda's will not do), and none was installed."
         warn "  on Debian or Ubuntu: apt-get install python3 python3-venv (or python3.11 python3.11-venv);"
-        warn "  or name one yourself: make setup PYTHON=/path/to/python3.12"
+        warn "  or name one yourself: add PYTHON=/path/to/python3.12 to the make command"
         exit 1
     fi
 }
@@ -316,10 +337,12 @@ fingerprint() {
     cat requirements.lock pyproject.toml tools/setup.sh | sha256sum | cut -d' ' -f1
 }
 
+has_venv() {
+    [ -x .venv/bin/swarmpy ] && [ "$(cat .venv/setup-stamp 2>/dev/null)" = "$(fingerprint)" ]
+}
+
 install_python() {
-    if [ -x .venv/bin/swarmpy ] && [ "$(cat .venv/setup-stamp 2>/dev/null)" = "$(fingerprint)" ]; then
-        return 0
-    fi
+    if has_venv; then return 0; fi
     if { [ -e .venv/setup-stamp ] && [ "$(head -n 2 .venv/setup-stamp)" != "$(belongs)" ]; } ||
         ! .venv/bin/python -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null ||
         ! .venv/bin/python -m pip --version >/dev/null 2>&1; then
@@ -333,13 +356,25 @@ install_python() {
     .venv/bin/python -m pip install -qq --disable-pip-version-check --no-input \
         --require-hashes -r requirements.lock
     .venv/bin/python -m pip install -qq --disable-pip-version-check --no-input --no-deps -e .
+    rm -f .venv/requirements-*.lock # their packages may just have been replaced
     fingerprint >.venv/setup-stamp
     say "done: .venv/bin/swarmpy is ready"
 }
 
+# $1: docs, dist or bench. A copy of the lock file records that its packages are installed.
+has_locked() {
+    has_venv && cmp -s "requirements-$1.lock" ".venv/requirements-$1.lock"
+}
+
+install_locked() {
+    .venv/bin/python -m pip install -qq --disable-pip-version-check --no-input \
+        --require-hashes -r "requirements-$1.lock"
+    cp "requirements-$1.lock" .venv/
+}
+
 # Debian does not package Traefik. Without it one test is skipped.
 install_traefik() {
-    if [ -x .venv/traefik/bin/traefik ] || ! has micromamba; then return 0; fi
+    if [ -x .venv/traefik/bin/traefik ]; then return 0; fi
     say "installing Traefik from conda-forge"
     micromamba create --quiet --yes --prefix "$PWD/.venv/traefik" --channel conda-forge 'traefik>=3.6,<4' \
         >/dev/null || warn "Traefik could not be installed: its test will be skipped"
@@ -347,7 +382,7 @@ install_traefik() {
 
 # Debian packages no S3 server. Snapshots are tested with its restic and rclone, and with recent ones.
 install_s3() {
-    if [ -x .venv/restic/bin/rclone ] || ! has micromamba; then return 0; fi
+    if [ -x .venv/restic/bin/rclone ]; then return 0; fi
     say "installing SeaweedFS, restic and rclone from conda-forge"
     micromamba create --quiet --yes --prefix "$PWD/.venv/restic" --channel conda-forge 'seaweedfs>=4.18,<5' 'restic>=0.18' \
         'rclone>=1.70' >/dev/null || warn "SeaweedFS could not be installed: the tests with S3 will be skipped"
@@ -356,7 +391,7 @@ install_s3() {
 # Only unpacked: installed, it would restart this machine's services.
 fetch_needrestart() {
     local download
-    if [ -d .venv/needrestart ] || ! has apt-get; then return 0; fi
+    if [ -d .venv/needrestart ]; then return 0; fi
     download=$(mktemp -d)
     { (cd "$download" && { apt-get download -qq needrestart 2>/dev/null || { refresh_lists && apt-get download -qq needrestart; }; }) &&
         dpkg-deb --extract "$download"/*.deb .venv/needrestart; } || warn "the test with needrestart will be skipped"
@@ -383,44 +418,102 @@ fetch_stock_kernel() {
         warn "the tests on Debian's kernel will be skipped"
 }
 
-if [ "${1:-}" = qemu ]; then
-    install_or_fail missing_for_qemu "virtual machines"
-    exit 0
-fi
-if [ "${1:-}" = debootstrap ]; then
-    install_or_fail missing_for_root "roots of other Debian releases"
-    exit 0
-fi
-if [ "${1:-}" = docs ]; then
-    install_python
-    .venv/bin/python -m pip install -qq --disable-pip-version-check --no-input \
-        --require-hashes -r requirements-docs.lock
-    exit 0
-fi
-case "${1:-}" in
-test | vagrant | replication) install_packages missing_for_test ;;
-*) install_packages missing_packages ;;
-esac
-if [ "${1:-}" = vagrant ]; then install_or_fail missing_for_vagrant "the Vagrant tests"; fi
-if [ "${1:-}" = replication ] || [ "${1:-}" = bench ]; then install_or_fail missing_for_replication "whole nodes"; fi
-install_python
-if [ "${1:-}" = test ] || [ "${1:-}" = vagrant ]; then install_s3; fi
-if [ "${1:-}" = test ] || [ "${1:-}" = bench ]; then install_traefik; fi
-if [ "${1:-}" = test ] || [ "${1:-}" = quick ]; then fetch_docker_cli; fi
-if [ "${1:-}" = test ]; then fetch_debian13_engine; fi
-if [ "${1:-}" = test ]; then fetch_needrestart; fi
-if [ "${1:-}" = test ]; then fetch_stock_kernel; fi
-if [ "${1:-}" = test ]; then build_application_images; fi
+build_swarmkit() {
+    tools/swarmkit.sh || warn "SwarmKit was not built (it takes Debian 12's packages): our scheduler is measured alone"
+}
+
+# ---------------------------------------------------------------- what the words need
+
+wants() { [[ " $WORDS " == *" $1 "* ]]; }
+
+# Without these, the rest is still installed.
+optional_packages() {
+    if wants test || wants vagrant; then
+        missing_for_test
+    elif wants lab; then
+        missing_packages
+    fi
+}
+
+required_packages() {
+    if wants qemu; then missing_for_qemu; fi
+    if wants debootstrap; then missing_for_root; fi
+    if wants vagrant; then missing_for_vagrant; fi
+    if wants replication || wants bench; then missing_for_replication; fi
+    if wants faults; then missing_for_faults; fi
+    if wants bench; then missing_for_bench; fi
+}
+
+# $1: what is installed, $2: the command that does it, once everything has been announced.
+plan() {
+    if [ "${#STEPS[@]}" = 0 ]; then say "this will install:"; fi
+    say "  $1"
+    STEPS+=("$2")
+}
+
+plan_packages() {
+    local wanted how="with apt-get"
+    if [ "$(id -u)" != 0 ]; then how="with sudo and apt-get"; fi
+    wanted=$(optional_packages | sort -u | xargs)
+    if [ -n "$wanted" ]; then
+        plan "$how, without starting their services: $wanted" "install_packages optional_packages"
+    fi
+    wanted=$(required_packages | sort -u | xargs)
+    if [ -n "$wanted" ]; then plan "$how: $wanted" "install_or_fail required_packages"; fi
+    if wants python && ! has_venv && ! find_python >/dev/null && may_install_python; then
+        plan "$how: python3 python3-venv" need_python
+    fi
+}
+
+# A .venv that is made again loses what it held.
+venv_lacks() { ! has_venv || [ ! -e ".venv/$1" ]; }
+
+plan_venv() {
+    local name
+    if ! has_venv; then plan "in .venv: swarmpy and the packages of requirements.lock" install_python; fi
+    for name in docs dist bench; do
+        if wants "$name" && ! has_locked "$name"; then
+            plan "in .venv: the packages of requirements-$name.lock" "install_locked $name"
+        fi
+    done
+    if { wants test || wants vagrant; } && has micromamba && venv_lacks restic/bin/rclone; then
+        plan "in .venv: SeaweedFS, restic and rclone, from conda-forge" install_s3
+    fi
+    if { wants test || wants bench; } && has micromamba && venv_lacks traefik/bin/traefik; then
+        plan "in .venv: Traefik, from conda-forge" install_traefik
+    fi
+    if wants test && has apt-get && venv_lacks needrestart; then plan "in .venv: needrestart" fetch_needrestart; fi
+    if wants quick && venv_lacks docker-cli/bin/docker; then
+        plan "in .venv, unless this machine has the right version: the docker CLI" fetch_docker_cli
+    fi
+}
+
+plan_caches() {
+    local where="in ~/.cache, unless it is there"
+    if wants test; then
+        plan "$where: Debian 13's Engine" fetch_debian13_engine
+        plan "$where: Debian's kernel" fetch_stock_kernel
+        plan "$where: each base image of tests/applications" build_application_images
+    fi
+    if wants bench; then plan "unless it is built: SwarmKit's scheduler" build_swarmkit; fi
+}
+
+WORDS="" STEPS=()
+for word in "${@:-lab}"; do
+    case "$word" in
+    qemu | debootstrap | python) WORDS+=" $word" ;;
+    docs | quick | lab) WORDS+=" $word python" ;;
+    dist | vagrant | faults) WORDS+=" $word lab python" ;;
+    bench) WORDS+=" bench faults lab python" ;;
+    test) WORDS+=" test quick lab python" ;;
+    replication) WORDS+=" replication debootstrap test quick lab python" ;;
+    *) warn "unknown word $word: the top of tools/setup.sh lists them" && exit 2 ;;
+    esac
+done
+plan_packages
+if wants python; then plan_venv; fi
+plan_caches
+for step in "${STEPS[@]}"; do $step; done
 # Where Python may not write bytecode itself (PYTHONDONTWRITEBYTECODE), each start would compile everything again. Without
 # it everything works, so a folder of somebody else or a file that is being edited is no reason to stop.
-.venv/bin/python -m compileall -qq swarmpy || true
-if [ "${1:-}" = dist ]; then
-    .venv/bin/python -m pip install -qq --disable-pip-version-check --no-input \
-        --require-hashes -r requirements-dist.lock
-fi
-if [ "${1:-}" = bench ]; then
-    install_or_fail missing_for_bench benches
-    .venv/bin/python -m pip install -qq --disable-pip-version-check --no-input \
-        --require-hashes -r requirements-bench.lock
-    tools/swarmkit.sh || warn "SwarmKit was not built (it takes Debian 12's packages): our scheduler is measured alone"
-fi
+if wants python; then .venv/bin/python -m compileall -qq swarmpy || true; fi
