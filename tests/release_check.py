@@ -1,6 +1,7 @@
-"""`make release-check`: run every suite that has not passed since its inputs changed, and print one table.
+"""`make release-check`: run each step that has not passed since its inputs changed, and print one table.
 
-python -m tests.release_check [STEP...]     the named steps, or all; exits with 0 only if all have passed
+python -m tests.release_check [STEP...]     the release's steps, or the named ones; exits with 0 if all have passed
+python -m tests.release_check --list        every step, with its expected minutes and its command
 python -m tests.release_check --carry-over REASON STEP...     keeps results that a change cannot affect
 """
 
@@ -9,6 +10,7 @@ from __future__ import annotations
 import argparse
 import json
 import os
+import shlex
 import subprocess
 import sys
 import time
@@ -19,6 +21,7 @@ from typing import NamedTuple
 from tests.conventions import ROOT
 from tests.pythons import WITHOUT_PURE_LAYERS
 from tests.release_inputs import Tree
+from tests.upgrade.release import LATEST
 
 
 class Step(NamedTuple):
@@ -36,13 +39,38 @@ class Step(NamedTuple):
 MAKE = ("make", "--no-print-directory")
 PYTHON = (sys.executable, "-m")
 SUITE = ("tests/test_*.py", "tests/*/test_*.py")
+RESUME = "--resume={passed_tests}"
+FAULTS = (
+    "node-leader",
+    "daemon-restarts",
+    "stop-database",
+    "engine-slow",
+    "vxlan-blocked-database",
+    "replica-errors",
+)
+
+
+def _pytest(file: str, *options: str) -> Step:
+    return Step((*PYTHON, "pytest", "-p", "no:randomly", RESUME, file, *options), (file,))
+
+
+def _faults(*options: str) -> Step:
+    """Not with `--remaining`, which would leave out a case that has failed."""
+    return Step((*PYTHON, "tests.faults", "--rounds", "1", *options), ("tests/faults/__main__.py",))
+
+
 STEPS = {
-    "test-full": Step(
-        (*MAKE, "test-full", "TESTFLAGS=--resume={passed_tests}"), ("*",), checks_documentation=True
+    "seeds": Step((*PYTHON, "tests.sim.campaign", "--seeds", "10..309"), ("tests/sim/campaign.py",)),
+    "upgrade": _pytest("tests/upgrade/test_live_features.py", "-k", LATEST),
+    "restore": _pytest("tests/e2e/test_snapshot_restore.py", "-k", "advice"),
+    "faults": _faults("--only", *FAULTS),
+    "newest-engine": Step(
+        (*MAKE, "test-engines", "SWARMPY_ENGINE_SUITES=sid", f"TESTFLAGS={RESUME}"),
+        (*SUITE, "tests/engines.py"),
     ),
-    "test-engines": Step(
-        (*MAKE, "test-engines", "TESTFLAGS=--resume={passed_tests}"), (*SUITE, "tests/engines.py")
-    ),
+    "faults-all": _faults(),
+    "test-full": Step((*MAKE, "test-full", f"TESTFLAGS={RESUME}"), ("*",), checks_documentation=True),
+    "test-engines": Step((*MAKE, "test-engines", f"TESTFLAGS={RESUME}"), (*SUITE, "tests/engines.py")),
     "pythons": Step((*PYTHON, "tests.pythons"), (*SUITE, "tests/pythons.py")),
     "debian13": Step((*PYTHON, "tests.debian_root", "trixie", "test", WITHOUT_PURE_LAYERS), SUITE),
     "keepalived": Step(
@@ -63,22 +91,37 @@ for _name in ("lab", "production", "maintenance"):
         ("tests/vagrant/__main__.py", f"tests/vagrant/cases_{_name}.py"),
     )
 
+RELEASE = {
+    "seeds": 7,
+    "upgrade": 4,
+    "restore": 6,
+    "replication-storage": 6,
+    "replication-upgrade": 10,
+    "faults": 15,
+    "replication-readme": 20,
+    "newest-engine": 25,
+}
+"""The steps that every release passes, with their expected minutes on two cores. The short ones come first."""
+
 RESULTS = ".release-check"
 """Has a directory for each step, with its result and the tests that have passed."""
 READS_EVERY_FILE = "tests/test_conventions.py"
 
 
-def run(root: Path, steps: Mapping[str, Step], only: Collection[str] = ()) -> int:
+def run(root: Path, steps: Mapping[str, Step]) -> int:
     """Run the steps, and record each result at once, so that an interrupted check can be resumed."""
     tree = Tree(root)
-    for name in only or steps:
+    for name in steps:
         result = _result(root, name, steps[name].fingerprint(tree))
         if result["outcome"] == "passed":
             continue
         directory = root / RESULTS / name
         directory.mkdir(parents=True, exist_ok=True)
         _forget_changed_tests(directory, tree)
-        result.update(outcome="interrupted", runs=result["runs"] + 1, commit=_commit(root), carried=[])
+        resumes = any(passed.stat().st_size for passed in directory.glob("passed-tests*"))
+        commits = result["commit"].split() if resumes else []
+        commit = " ".join(dict.fromkeys([*commits, _commit(root)]))
+        result.update(outcome="interrupted", runs=result["runs"] + 1, commit=commit, carried=[])
         (directory / "result.json").write_text(json.dumps(result))
         print(f"release-check: running {name}", flush=True)
         started = time.monotonic()
@@ -129,7 +172,30 @@ def _report(root: Path, steps: Mapping[str, Step]) -> int:
         print(
             f"| {name} | {row['outcome']} | {row['runs']} | {row['minutes']} | {row['commit']} | {carried} |"
         )
-    return int(any(row["outcome"] != "passed" for row in rows.values()))
+    if left := [name for name, row in rows.items() if row["outcome"] != "passed"]:
+        print(f"\nNot passed: {', '.join(left)}.")
+        return 1
+    print(f"\n{_describe_commits(rows.values(), _commit(root))}")
+    return 0
+
+
+def _describe_commits(results: Collection[dict], head: str) -> str:
+    """Say whether steps that have all passed did so on one commit."""
+    commits = sorted({commit for result in results for commit in result["commit"].split()})
+    if len(commits) > 1 or any(commit.endswith("-dirty") for commit in commits):
+        return f"All steps passed, but not on one commit: {', '.join(commits)}."
+    if commits != [head]:
+        return f"All steps passed on one commit, {' '.join(commits)}, but the tree is now at {head}."
+    return f"All steps passed on one commit, {head}."
+
+
+def _list_steps() -> None:
+    for name in dict.fromkeys([*RELEASE, *STEPS]):
+        minutes = f"{RELEASE[name]} min" if name in RELEASE else ""
+        print(f"{name:24} {minutes:>6}  {shlex.join(STEPS[name].command)}")
+    print(
+        f"The steps with a time make up the release check, which takes about {sum(RELEASE.values())} minutes."
+    )
 
 
 def _result(root: Path, name: str, inputs: str) -> dict:
@@ -166,12 +232,16 @@ if __name__ == "__main__":
     )
     parser.add_argument("steps", nargs="*", metavar="STEP", help=", ".join(STEPS))
     parser.add_argument("--carry-over", metavar="REASON", help="why the changes cannot affect these steps")
+    parser.add_argument("--list", action="store_true", help="show the steps, and run none")
     args = parser.parse_args()
+    if args.list:
+        _list_steps()
+        sys.exit(0)
     chosen = args.steps
     if unknown := set(chosen) - set(STEPS):
         parser.error(f"unknown step {min(unknown)}: choose from {', '.join(STEPS)}")
     if args.carry_over is None:
-        sys.exit(run(ROOT, STEPS, chosen))
+        sys.exit(run(ROOT, {name: STEPS[name] for name in chosen or RELEASE}))
     if not (chosen and args.carry_over):
         parser.error("--carry-over needs a reason and at least one step")
-    sys.exit(carry_over(ROOT, STEPS, chosen, args.carry_over))
+    sys.exit(carry_over(ROOT, {name: STEPS[name] for name in (*RELEASE, *chosen)}, chosen, args.carry_over))

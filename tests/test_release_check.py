@@ -1,10 +1,12 @@
-"""What `make release-check` remembers."""
+"""What `make release-check` runs, remembers and reports."""
 
 import subprocess
 
 import pytest
 
-from tests.release_check import RESULTS, Step, carry_over, run
+from tests.conventions import ROOT
+from tests.faults.campaign import CASES
+from tests.release_check import FAULTS, RELEASE, RESULTS, STEPS, Step, carry_over, run
 
 FILES = {
     "README.md": "",
@@ -32,12 +34,57 @@ def shell(script, *tests, **options):
     return Step(("sh", "-c", script), tests, **options)
 
 
+def commit(root):
+    git = ["git", "-C", root, "-c", "user.name=Test", "-c", "user.email=test@example.com"]
+    subprocess.run([*git, "add", "--all"], check=True)
+    subprocess.run([*git, "commit", "-q", "--allow-empty", "-m", "A change"], check=True)
+    return subprocess.check_output([*git, "describe", "--always"], text=True).strip()
+
+
+def test_the_release_fits_two_hours_with_a_margin_and_names_what_exists():
+    assert sum(RELEASE.values()) <= 100
+    assert RELEASE.keys() <= STEPS.keys()
+    assert set(FAULTS) <= CASES.keys()
+    assert [path for step in STEPS.values() for path in step.tests if not any(ROOT.glob(path))] == []
+
+
+def test_the_manual_names_every_step_and_has_the_same_minutes():
+    page = (ROOT / "docs/reference/testing.md").read_text()
+    assert [name for name in STEPS if f"`{name}`" not in page] == []
+    assert [name for name, minutes in RELEASE.items() if f"| `{name}` | {minutes}" not in page] == []
+
+
+def test_the_last_line_says_whether_all_passed_on_one_commit(root, capsys):
+    def verdict(names):
+        assert run(root, {name: shell("true") for name in names}) == 0
+        return capsys.readouterr().out.splitlines()[-1]
+
+    first = commit(root)
+    assert verdict("ab") == f"All steps passed on one commit, {first}."
+    second = commit(root)
+    assert verdict("ab") == f"All steps passed on one commit, {first}, but the tree is now at {second}."
+    assert verdict("abc").startswith("All steps passed, but not on one commit")
+    (root / "README.md").write_text("uncommitted")
+    assert verdict("d") == f"All steps passed, but not on one commit: {second}-dirty."
+
+
+@pytest.mark.parametrize(("changed", "on_one_commit"), [("README.md", False), ("source.py", True)])
+def test_a_resumed_step_also_counts_the_commit_of_its_earlier_tests(root, capsys, changed, on_one_commit):
+    steps = {"a": shell("echo tests/test_a.py::test >{passed_tests}; test -e fixed")}
+    commit(root)
+    run(root, steps)
+    (root / "fixed").touch()
+    (root / changed).write_text("changed")
+    commit(root)
+    assert run(root, steps) == 0
+    assert ("passed on one commit" in capsys.readouterr().out) == on_one_commit
+
+
 def test_only_steps_that_have_not_passed_run(root, capsys):
     steps = {"a": shell("printf a >>ran"), "b": shell("printf b >>ran; test -e fixed")}
-    assert run(root, steps, ["a"]) == 1
-    assert "| b | not run |" in capsys.readouterr().out
+    assert run(root, {"a": steps["a"]}) == 0
     assert run(root, steps) == 1
-    assert "| b | FAILED |" in capsys.readouterr().out
+    assert capsys.readouterr().out.endswith("Not passed: b.\n")
     (root / "fixed").touch()
     assert (run(root, steps), run(root, steps), (root / "ran").read_text()) == (0, 0, "abb")
     assert "| b | passed | 2 |" in capsys.readouterr().out
