@@ -111,6 +111,24 @@ def test_the_only_task_serves_through_deployments_while_its_daemon_is_away(clust
     shown(cluster, "stack", "history", "shop")
 
 
+def test_an_only_replica_without_its_daemon_serves_while_its_replacement_starts(cluster):
+    slow = ("--health-cmd", "test $(cut -d. -f1 /proc/uptime) -gt $(($(cat /born) + 15))")
+    checks = ("--health-interval", "1s", "--health-start-period", "60s", "--entrypoint", "sh")
+    placed = ("--route", "news.test,port=80,tls=off,hold-timeout=0", "--constraint", "node.role==worker")
+    command = ("-c", "cut -d. -f1 /proc/uptime > /born; exec httpd -f -p 80 -h /www")
+    cluster.create("news", *slow, *checks, *placed, "--stop-grace-period", "1s", command=command)
+    [old] = cluster.wait_running("news", 1, seconds=90)
+    wait_until(lambda: page(cluster, "news.test"), 60, "the site serves")
+    with traffic(cluster, "m1:80", rate=5, host="news.test") as sent, without_daemon(cluster, old["Node"]):
+        wait_until(lambda: cluster.tasks("news", state="Starting"), 90, "the replacement starts")
+        [new] = cluster.wait_running("news", 1, seconds=90)
+    print(sent.result)
+    sent.assert_no_failures(min_requests=50)
+    assert new["Node"] != old["Node"]
+    wait_until(lambda: not cluster.container_ids("news", old["Node"]), 60, "the old task stops")
+    cluster.swarmpy("service", "rm", "news")
+
+
 def test_a_pause_withholds_repairs_until_it_ends(cluster):
     def task_ids(service: str) -> set[str]:
         return {task["ID"] for task in cluster.tasks(service)}

@@ -5,6 +5,8 @@ services count as unavailable. A running one is also labelled as resumable, and 
 it. It loses the label for good once anything else takes its place or its data. If it still has the label when
 the node returns, its pending replacement is deleted and it is desired to run again. An update or a drain that
 came in the meantime then replaces it like any other task.
+
+A replacement takes its place as soon as it has a node, or, if the service depends on the task, once it runs.
 """
 
 from __future__ import annotations
@@ -70,14 +72,14 @@ def review(state: ClusterState, candidates: Candidates) -> Plan:
     for task, slot in candidates:
         if (
             reason := _node_obstacle(state, task)
-            or _slot_obstacle(slot, task)
+            or _slot_obstacle(state, slot, task)
             or _volume_obstacle(state, task)
         ):
             changes.append(_give_up(task, reason))
         elif is_reachable(state.nodes[task.node_id]):
             cause = f"task {task.name} resumed: its node returned before it was replaced"
-            # The deletion comes first, so that no prefix of the plan leaves the slot with two live tasks.
-            changes += [Delete("task", pending.id, cause) for pending in slot.live]
+            # The removal comes first, so that no prefix of the plan leaves the slot with two live tasks.
+            changes += [_withdraw(state, replacement, cause) for replacement in slot.live]
             resumed = replace(_without_label(task), desired=TaskState.RUNNING, withheld_repair="")
             changes.append(Put(resumed, cause))
         elif task.withheld_repair and not may_stay(state, task):
@@ -85,12 +87,36 @@ def review(state: ClusterState, candidates: Candidates) -> Plan:
     return Plan(tuple(changes))
 
 
-def give_up_replaced(slot_of: Callable[[Task], Slot | None], scheduled: Iterable[Change]) -> Iterator[Change]:
+def _withdraw(state: ClusterState, replacement: Task, cause: str) -> Change:
+    if replacement.status.state < TaskState.ASSIGNED:
+        return Delete("task", replacement.id, cause)
+    return Put(retire(replacement, state.at, TaskState.REMOVE), cause)
+
+
+def _serves_until_replaced(state: ClusterState, task: Task) -> bool:
+    """Return whether the task stays while its replacement starts: it probably still serves, no other task of
+    its service does, and it writes to no mount.
+    """
+    node = state.nodes.get(task.node_id)
+    if task.job or not task.slot or not (lacks_only_daemon(node) or is_reachable(node)):
+        return False
+    mounts = task.view.container.mounts
+    if not all(mount.type == "tmpfs" or (mount.type == "bind" and mount.read_only) for mount in mounts):
+        return False
+    others = (state.task_map_of(task.service_id) or {}).values()
+    return not any(other.is_healthy and not other.is_canary for other in others)
+
+
+def give_up_replaced(
+    state: ClusterState, slot_of: Callable[[Task], Slot | None], scheduled: Iterable[Change]
+) -> Iterator[Change]:
     """Give up the tasks in whose slots another gets a node by the scheduler's changes."""
     for change in scheduled:
         task = change.item if isinstance(change, Put) else None
         if isinstance(task, Task) and task.status.state is TaskState.ASSIGNED and (slot := slot_of(task)):
-            yield from (_give_up(old, "it has been replaced") for old in slot.tasks if old.is_resumable)
+            for old in slot.tasks:
+                if old.is_resumable and not _serves_until_replaced(state, old):
+                    yield _give_up(old, "it has been replaced")
 
 
 def _give_up(task: Task, reason: str) -> Put:
@@ -120,9 +146,10 @@ def _is_welcome(task: Task, node: Node) -> bool:
     return not is_drained and node_matches(task.view.placement.constraints, node)
 
 
-def _slot_obstacle(slot: Slot, task: Task) -> str:
+def _slot_obstacle(state: ClusterState, slot: Slot, task: Task) -> str:
     """Return why the service no longer needs the task, or ""."""
-    if any(other.status.state >= TaskState.ASSIGNED for other in slot.live):
+    placed = {other.status.state for other in slot.live if other.status.state >= TaskState.ASSIGNED}
+    if TaskState.RUNNING in placed or (placed and not _serves_until_replaced(state, task)):
         return "it has been replaced"
     if task.job and not slot.live:
         return "its job has given it up"

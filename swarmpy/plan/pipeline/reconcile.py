@@ -119,7 +119,7 @@ class Step:
     removed_node: RemovedNodePlanFunc | None = None
     independent: bool = False
     """Whether later steps do not depend on this step's changes, so that no new draft is needed."""
-    entails: Callable[[PlannerCache, Iterable[Change]], Iterable[Change]] | None = None
+    entails: Callable[[ClusterState, PlannerCache, Iterable[Change]], Iterable[Change]] | None = None
     """Returns what must change along with an independent step's changes, which no later step sees."""
 
 
@@ -254,12 +254,14 @@ def _review_resumable(_now: int, state: ClusterState, cached: ServiceCache, _lim
     return resumption.review(state, candidates) if cached.service else EMPTY_PLAN
 
 
-def _give_up_replaced(cache: PlannerCache, scheduled: Iterable[Change]) -> Iterable[Change]:
+def _give_up_replaced(
+    state: ClusterState, cache: PlannerCache, scheduled: Iterable[Change]
+) -> Iterable[Change]:
     def slot_of(task: Task) -> Slot | None:
         cached = cache.services.get(task.service_id)
         return cached.slot_index.slots.get(task.slot_key) if cached and _has_resumable(cached) else None
 
-    return resumption.give_up_replaced(slot_of, scheduled)
+    return resumption.give_up_replaced(state, slot_of, scheduled)
 
 
 def _has_resumable(cached: ServiceCache) -> bool:
@@ -398,7 +400,7 @@ def _run_steps(now: int, state: ClusterState, cache: PlannerCache, limit: int) -
         wake_times.append(result.wake_at)
         if result.changes:
             if step.entails is not None:
-                changes += step.entails(cache, result.changes)
+                changes += step.entails(draft, cache, result.changes)
             changes += result.changes
             if not step.independent:
                 draft = draft.with_changes(cache.stage_new_tasks(result.changes), at=now)

@@ -3,7 +3,8 @@
 At most one container runs per slot (per node, for global services). This is checked whenever a container
 starts on any Engine. The exceptions are:
 
-- `overlapping`: a start-first update or move created one task to run alongside the other.
+- `overlapping`: a start-first update or move created one task to run alongside the other, or a task that
+  writes to no mount was resumed while its replacement was starting.
 - `abandoned`: the leader gave up the task while its node was down or removed, so it cannot know whether the
   container still runs. The exemption lasts unless the task is resumed.
 - `overdue`: the task took longer to stop than `plan.orchestrator.promotion` waits.
@@ -71,6 +72,9 @@ class SlotChecker(Checker):
             self.tasks[key] = task
             if task.desired is TaskState.RUNNING:
                 self.abandoned.discard(key)
+                writes = any(one.type != "tmpfs" and not one.read_only for one in task.view.container.mounts)
+                if before is not None and before.is_resumable and not writes:
+                    self._allow_overlap(new, task)
             if before is None:
                 new_tasks.append(task)
                 yield from self._check_new_task(new, task)

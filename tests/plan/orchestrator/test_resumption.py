@@ -18,6 +18,7 @@ from tests.plan.harness import spec
 from tests.plan.nodes.outages import Outages
 from tests.plan.volumes.harness import other_than, stateful, web
 
+AFFINITY_LABEL = "io.swarmpy.volume-affinity"
 ON_W1 = {"Placement": {"Constraints": ["node.hostname==w1"]}}
 STAYING = {
     "volume": stateful(),
@@ -83,6 +84,76 @@ def test_a_task_that_can_move_is_replaced_at_once_and_stops():
     h, task, home = deployed(spec("db"))
     h.lose(home)
     assert [one.status.state for one in h.slots()] == [TaskState.ASSIGNED]
+    assert not serves(h, task)
+    h.connect(home)
+    assert not is_told_to_run(h, task)
+
+
+def mounting(**mount):
+    return {"ContainerSpec": {"Image": "app:1", "Mounts": [{"Target": "/data", **mount}]}}
+
+
+def being_replaced(text=None):
+    """Return what `deployed` does, once the node's daemon is away and the replacement has another node."""
+    h, task, home = deployed(text or spec("db"))
+    h.lose(home, answering=[home])
+    assert any(one.status.state is TaskState.ASSIGNED for one in h.slots())
+    return h, task, home
+
+
+@pytest.mark.parametrize(
+    "template", [{}, mounting(Type="tmpfs"), mounting(Type="bind", Source="/etc", ReadOnly=True)]
+)
+def test_an_only_replica_without_its_daemon_serves_until_its_replacement_runs(template):
+    h, task, home = being_replaced(spec("db", template=template))
+    h.report(h.slots()[0], TaskState.STARTING)
+    h.advance(60)
+    assert serves(h, task)
+    h.report(h.slots()[0], TaskState.RUNNING)
+    assert serving_tasks(h.state, h.tasks()) == {h.slots()[0].id}
+    h.connect(home)
+    assert not is_told_to_run(h, task)
+
+
+def test_it_outlasts_a_replacement_that_fails_to_start():
+    h, task, _ = being_replaced()
+    h.report(h.slots()[0], TaskState.REJECTED, "no such image")
+    h.advance(60)
+    assert serves(h, task)
+
+
+@pytest.mark.parametrize("image", ["app:1", "app:2"])
+def test_it_is_resumed_if_the_daemon_returns_before_its_replacement_runs(image):
+    h, task, home = being_replaced()
+    service = h.service("db")
+    h.submit(c.UpdateService(service=service.id, version=service.version, spec=spec("db", image=image)))
+    replacement = h.slots()[0]
+    h.connect(home)
+    assert serves(h, task)
+    assert not is_told_to_run(h, replacement)
+    h.settle()
+    h.settle()
+    [running] = h.running(task.service_id)
+    assert (running.view.container.image, running.id == task.id) == (image, image == "app:1")
+
+
+def test_it_loses_its_traffic_at_once_if_its_machine_dies_meanwhile():
+    h, task, _ = being_replaced()
+    h.submit(c.ObserveHostAlive(node=task.node_id, answered=False))
+    assert not serves(h, task)
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        spec("db", 2),
+        spec("db", template=mounting(Type="bind", Source="/srv")),
+        spec("db", template=mounting(Type="volume", Source="data"), Labels={AFFINITY_LABEL: "none"}),
+        spec("db", Mode={"ReplicatedJob": {}}),
+    ],
+)
+def test_a_writer_a_job_or_one_of_several_is_given_up_once_its_replacement_has_a_node(text):
+    h, task, home = being_replaced(text)
     assert not serves(h, task)
     h.connect(home)
     assert not is_told_to_run(h, task)
