@@ -292,12 +292,16 @@ def test_host_ports_are_reported_while_it_runs(house: EngineHarness) -> None:
         second = await engine.create("c2", house.body("serve", **config))
         with pytest.raises(EngineError, match="already allocated"):
             await engine.start(second)
-        assert (await engine.inspect(second)).ports == ()
+        refused = await engine.inspect(second)
+        assert (refused.state, refused.ports) == ("created", ())
+        assert "already allocated" in refused.error
         await asyncio.sleep(0.2)
         await engine.stop(key, 5)
         assert (await engine.inspect(key)).ports == ()
-        await engine.start(second)
-        assert len((await engine.inspect(second)).ports) == 2
+        # Engine 29 would start the second again, but without its networks.
+        third = await engine.create("c3", house.body("serve", **config))
+        await engine.start(third)
+        assert len((await engine.inspect(third)).ports) == 2
 
     house.run(scenario)
 

@@ -84,6 +84,8 @@ class TaskExecutor:
         self._hooks = hooks
         self._creates = ConcurrencyLimiter(MAX_CONCURRENT_CREATES, CREATE_MAX_HOLD)
         self._starts = ConcurrencyLimiter(MAX_CONCURRENT_STARTS)
+        self._untried: set[str] = set()
+        """IDs of the containers that this process has created, and has not yet tried to start."""
         self.stalled_creates: set[str] = set()
         """IDs of tasks whose create is slow. It can hang indefinitely if a volume's server is down."""
 
@@ -104,6 +106,7 @@ class TaskExecutor:
                             pass  # no earlier start is still queued
                     return await self._create(action)
             case Start():
+                await self._refuse_second_start(action.container_id)
                 await self._mark_volumes(action.marks)
                 async with self._starts.acquire():
                     if action.mounts is not None:
@@ -131,7 +134,17 @@ class TaskExecutor:
             logger.warning("cannot inspect an image's volumes: image=%s error=%s", action.image, error)
             return frozenset()
 
+    async def _refuse_second_start(self, container_id: str) -> None:
+        """Raise a conflict, which has the container recreated, if a start of it has failed unnoticed: its
+        reply was lost, or went to an earlier daemon. Engine 29 would run it without its networks.
+        """
+        if container_id in self._untried:
+            self._untried.remove(container_id)
+        elif error := (await self._engine.inspect(container_id)).error:
+            raise EngineError(error, conflict=True)
+
     async def _remove(self, action: Remove) -> None:
+        self._untried.discard(action.container_id)
         for hook in self._hooks:
             await hook.before_removal(action)
         if not action.kept:
@@ -189,6 +202,7 @@ class TaskExecutor:
         except EngineError:
             await self._engine.remove(container_id)
             raise
+        self._untried.add(container_id)
         return container_id
 
     async def _check_volumes(self, names: tuple[str, ...]) -> None:

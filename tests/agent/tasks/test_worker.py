@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from swarmpy.agent import journal
 from swarmpy.model.lifecycle import TERMINAL, TaskState
-from swarmpy.ports import EngineError, NameConflictError
+from swarmpy.ports import EngineError, EngineUnavailableError, NameConflictError
 from swarmpy.sim.fakes.containers import Behaviour
 from swarmpy.sim.fakes.disk import SimDisk
 from tests.agent.rig import AgentRig, make_task, run_tasks
@@ -568,6 +568,36 @@ def test_unstartable_container_is_recreated_once(times: int, state: str) -> None
         await rig.wait_for_state("t1", state)
         assert (rig.engine_calls.count("create"), len(rig.containers_of("t1"))) == (2, 1)
         assert "failed" not in rig.leader.history["t1"][:-1]
+
+    rig.run(scenario)
+
+
+@pytest.mark.parametrize("is_restarted", [False, True])
+def test_container_whose_failed_start_went_unnoticed_is_not_started_again(is_restarted: bool) -> None:
+    """Engine 29 would run it without its networks."""
+    rig = AgentRig()
+
+    async def scenario() -> None:
+        failed = []
+
+        def before(name: str) -> Exception | None:
+            if name != "start" or failed:
+                return None
+            failed.extend(rig.containers_of("t1"))
+            failed[0].error = "port is already allocated"
+            return EngineUnavailableError("the connection was lost")
+
+        rig.before_call = before
+        await rig.leader.assign(make_task("t1"))
+        await rig.boot()
+        await rig.wait_until(lambda: failed)
+        if is_restarted:
+            rig.crash()
+            await rig.boot()
+        await rig.wait_for_state("t1", "running")
+        [running] = rig.containers_of("t1")
+        assert running.id != failed[0].id
+        assert "failed" not in rig.leader.history["t1"]
 
     rig.run(scenario)
 

@@ -87,7 +87,7 @@ def after_error(
 
     Until a container runs, `docker system prune` can remove it and its image, networks and volumes. That is
     not the task's failure, so it is prepared again from the pull and uses no restart attempt. A container
-    that conflicts with itself, because the Engine died while starting it, is recreated once.
+    that conflicts with itself, because an earlier start was cut short or failed, is recreated once.
     """
     unstartable_id = action.container_id if isinstance(action, Start) else local.unstartable_id
     if missing and not isinstance(action, Pull) and local.repairs < MAX_REPAIRS:
