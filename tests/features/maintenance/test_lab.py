@@ -106,7 +106,7 @@ def test_upgrade_and_reboot_under_load(machines, tmp_path):
         leader = cluster.leader()
         machines.events.clear()
         code, output = node(cluster, "upgrade", "--all")
-        assert (code, "--ingress-isolation on" in output) == (0, True)
+        assert (code, "--ingress-isolation on" in output, "--health-grace on" in output) == (0, True, True)
     assert (machines.events[0], machines.events[-1]) == ("restart w1", f"restart {leader}")
     assert versions(cluster) == {(__version__, "Ready", "Active")}
     assert containers() == before
