@@ -121,6 +121,7 @@ from swarmpy.ports import (
     StateMachine,
     TransportError,
 )
+from swarmpy.streams import lateness
 
 if TYPE_CHECKING:
     from swarmpy.features.wireguard.port import Tunnels
@@ -410,8 +411,9 @@ async def serve(
     logger.info("daemon starting: version=%s socket=%s engine=%s", __version__, socket, engine_url)
     heap = GcTuner()
     heap.install()
-    gc_task = asyncio.create_task(heap.run())
-    thaw_task = asyncio.create_task(deps.snapshots.thaw_abandoned())
+    background = list(
+        map(asyncio.create_task, (heap.run(), deps.snapshots.thaw_abandoned(), lateness.measure()))
+    )
     loop.call_later(READY_TIMEOUT, readiness.notify_ready)
     await node.start()
     readiness.notify_ready()
@@ -421,8 +423,8 @@ async def serve(
         logger.info("daemon stopping: host_shutdown=%s", host_shutdown)
         tasks_stopped = host_shutdown and await node.stop_tasks()
     finally:
-        gc_task.cancel()
-        thaw_task.cancel()
+        for task in background:
+            task.cancel()
         await metrics.stop()
         await api.stop()
         await node.stop(host_shutdown=tasks_stopped)

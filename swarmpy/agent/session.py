@@ -18,6 +18,7 @@ from swarmpy.model import messages as m
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import NodeDescription, TaskStatus
 from swarmpy.ports import Channel, Entropy, RemoteError, RpcTransport, TransportError
+from swarmpy.streams.lateness import slowdown
 from swarmpy.streams.timers import coalesced
 
 logger = logging.getLogger(__name__)
@@ -36,8 +37,10 @@ reading this node's other messages.
 """
 MIN_RECONNECT_DELAY, MAX_RECONNECT_DELAY = 0.1, 2.0
 """Bounds in seconds of the reconnect delay, which doubles and has jitter."""
-MAX_MISSED_HEARTBEATS = 3.0
-"""Heartbeat periods without a message from the leader before the session is abandoned."""
+MAX_MISSED_HEARTBEATS = 30.0
+"""Heartbeat periods without a message from the leader before the session is abandoned. The transport finds a
+dead connection much sooner, and `LeaderWatch` a new leader.
+"""
 LATE_REPLY = 1.0
 """Seconds after which the reply to a heartbeat is overdue."""
 DIAL_TIMEOUT = 2.0
@@ -167,7 +170,7 @@ class Session:
     def is_responsive(self) -> bool:
         """Whether a leader answers heartbeats. In a partition, this turns false long before `connected`."""
         silence = asyncio.get_running_loop().time() - self._last_received
-        return self.connected and silence <= self._heartbeat_period + LATE_REPLY
+        return self.connected and silence <= (self._heartbeat_period + LATE_REPLY) * slowdown()
 
     def report_applied(
         self, seq: int, busy: tuple[str, ...] = (), *, transferring: tuple[str, ...] = ()
@@ -211,7 +214,7 @@ class Session:
                 if await self._try_manager(address):
                     self._reconnect_delay = MIN_RECONNECT_DELAY
                     break
-            await asyncio.sleep(self._reconnect_delay * self._entropy.uniform(0.5, 1.0))
+            await asyncio.sleep(self._reconnect_delay * slowdown() * self._entropy.uniform(0.5, 1.0))
             self._reconnect_delay = min(2 * self._reconnect_delay, MAX_RECONNECT_DELAY)
 
     def dial_address(self, advertised: str) -> str:
@@ -391,10 +394,8 @@ class Session:
                     async with asyncio.timeout(coalesced(self._heartbeat_period)):
                         await self._period_changed.wait()
                 self._period_changed.clear()
-                if (
-                    loop.time() - self._last_received > MAX_MISSED_HEARTBEATS * self._heartbeat_period
-                    and not channel.has_partial_message
-                ):
+                timeout = MAX_MISSED_HEARTBEATS * self._heartbeat_period
+                if loop.time() - self._last_received > timeout and not channel.has_partial_message:
                     logger.info("leader is unresponsive, reconnecting")
                     break
                 watch.on_heartbeat()

@@ -57,6 +57,8 @@ class Rule:
     - `max_body`, `max_reply`: size limits in bytes; for a channel, per message in each direction.
     - `new_connection`: use a new connection, because the call tests whether one can be opened.
     - `max_pings`: a channel is dropped after this many unanswered pings, which are a second apart.
+    - `slow_server`: seconds for which a client waits for a server whose kernel answers, both to open the
+      channel and for its pings. To start again would only add to that server's load.
     """
 
     method: str
@@ -67,6 +69,7 @@ class Rule:
     max_reply: int = 1 * MIB
     new_connection: bool = False
     max_pings: int = 1
+    slow_server: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,7 +105,7 @@ _ALL_RULES = (
     Rule("node.ends", "call", _NODES, own_node=True, max_body=4 * KIB),
     # `max_body` fits 1,000 statuses (agent/session.MAX_BATCH_SIZE) with 4,000-byte errors. It is no larger
     # because decoding a message blocks the leader.
-    Rule("session", "channel", _NODES, own_node=True, max_body=4 * MIB, max_reply=16 * MIB),
+    Rule("session", "channel", _NODES, own_node=True, max_body=4 * MIB, max_reply=16 * MIB, slow_server=30),
     Rule("logs.publish", "channel", _NODES, own_node=True, max_body=1 * MIB),
     # A session reconnects, but a stream's work is lost with it, so it outlasts 15 s of silence.
     Rule("stream.attach", "channel", _NODES, own_node=True, max_pings=13),

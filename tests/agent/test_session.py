@@ -63,7 +63,7 @@ def test_redirect_loop_backs_off() -> None:
     rig.run(scenario)
 
 
-def test_unresponsive_leader_is_abandoned() -> None:
+def test_unresponsive_leader_is_abandoned_even_if_no_successor_answers_queries() -> None:
     rig = AgentRig()
 
     async def scenario() -> None:
@@ -74,7 +74,7 @@ def test_unresponsive_leader_is_abandoned() -> None:
         await settled(rig)
         rig.leader.unresponsive = True
         await rig.second_manager.assign(make_task("t1"))
-        await rig.wait_until(lambda: rig.second_manager.state("t1") == "running", 30)
+        await rig.wait_until(lambda: rig.second_manager.state("t1") == "running", 200)
         assert len(rig.dockerd.starts) == 1
 
     rig.run(scenario)

@@ -32,6 +32,7 @@ from swarmpy.adapters.raft.storage.store import LogStore
 from swarmpy.adapters.raft.timer import DeadlineTimer
 from swarmpy.adapters.raft.transport import PeerTransport
 from swarmpy.ports import Disk, SnapshotData
+from swarmpy.streams.lateness import slowdown
 
 logger = logging.getLogger(__name__)
 
@@ -214,6 +215,7 @@ class Driver:
         core = self.core
         durable_term = core.term
         durable_index = core.last_index
+        core.slowdown = slowdown()
         with core.env:
             while self._events:
                 self._events.popleft()()

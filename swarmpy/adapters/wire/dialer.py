@@ -7,10 +7,13 @@ from __future__ import annotations
 
 import asyncio
 import base64
+import errno
 import io
 import os
+import socket
 import ssl
 from collections.abc import Callable
+from contextlib import suppress
 from ipaddress import ip_address
 from typing import Any
 
@@ -79,13 +82,35 @@ async def tcp_probe(host: str, port: int, timeout: float) -> bool:
     """Return whether `host` accepts or refuses a TCP connection within `timeout`."""
     try:
         address = ip_address(host)  # no DNS lookup, and "" must not mean localhost
-        async with asyncio.timeout(timeout):
-            loop = asyncio.get_running_loop()
-            transport, _ = await loop.create_connection(asyncio.Protocol, str(address), port)
-    except (OSError, ValueError) as error:
-        return isinstance(error, ConnectionRefusedError)
-    transport.abort()
-    return True
+        with socket.socket(socket.AF_INET6 if address.version == 6 else socket.AF_INET) as sock:
+            sock.setblocking(False)
+            result = sock.connect_ex((str(address), port))
+            if result == errno.EINPROGRESS:
+                await _wait_writable(sock, timeout)
+                result = sock.connect_ex((str(address), port))  # the kernel knows, however late the loop is
+    except (OSError, ValueError):
+        return False
+    return result in (0, errno.EISCONN, errno.ECONNREFUSED, errno.ECONNRESET)
+
+
+async def _wait_writable(sock: socket.socket, timeout: float) -> None:
+    loop = asyncio.get_running_loop()
+    writable = asyncio.Event()
+    loop.add_writer(sock.fileno(), writable.set)
+    try:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(timeout):
+                await writable.wait()
+    finally:
+        loop.remove_writer(sock.fileno())
+
+
+async def extend_if_host_answers(deadline: asyncio.Timeout, address: str, timeout: float, extra: int) -> None:
+    """Halfway through `timeout`, probe the host. If it answers, add `extra` seconds to the deadline."""
+    if extra:
+        await asyncio.sleep(timeout / 2)
+        if await tcp_probe(*parse_address(address), timeout / 2) and not deadline.expired():
+            deadline.reschedule(asyncio.get_running_loop().time() + extra)
 
 
 async def post(
@@ -170,6 +195,7 @@ async def connect(
         client=True,
         max_pings=rule.max_pings,
     )
+    frames.max_acknowledged_pings = rule.slow_server
     assert connection.protocol is not None  # implied by having a transport
     connection.protocol.set_parser(frames, None)  # a REJECT may have arrived with the response
     return frames, response.close

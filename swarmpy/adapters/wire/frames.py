@@ -9,10 +9,14 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import socket
+import struct
 from collections import deque
 from collections.abc import Callable
+from contextlib import suppress
 
 from swarmpy.adapters.wire.codec import FrameError
+from swarmpy.streams.lateness import slowdown
 
 BINARY, CLOSE, PING, PONG = 0x82, 0x88, 0x89, 0x8A
 """First bytes of frames (FIN plus opcode). Nodes never send fragmented messages."""
@@ -22,6 +26,8 @@ _NO_MASK = bytes(4)
 _MAX_SHORT_LENGTH, _LENGTH_16, _LENGTH_64 = 125, 126, 127
 _TIMER_RESOLUTION = 0.001
 """Resolution of uvloop's timers, in seconds."""
+_LAST_ACK_RECEIVED = struct.Struct("=56xI")
+"""`tcpi_last_ack_recv` in linux/tcp.h."""
 
 
 def abort_transport(transport: asyncio.Transport) -> None:
@@ -47,6 +53,8 @@ class WebSocketProtocol(asyncio.Protocol):
         self._limit = limit
         self._heartbeat = heartbeat
         self._max_pings = max_pings
+        self.max_acknowledged_pings = 0
+        """Applies instead of `max_pings` while the peer's kernel acknowledges them."""
         self._mask = _NO_MASK if client else b""
         self._buffer = bytearray()
         self._pending: deque[bytes] = deque()
@@ -245,7 +253,10 @@ class WebSocketProtocol(asyncio.Protocol):
             self._write_frame(CLOSE, b"")
 
     def _check_keepalive(self) -> None:
-        if self._pings >= self._max_pings:
+        limit = self._max_pings + int(3 * (slowdown() - 1))  # the first ping takes three intervals
+        if self._pings >= limit and not (
+            self._pings < self.max_acknowledged_pings and self._kernel_answers()
+        ):
             self._mark_closed("stopped responding")
             abort_transport(self.transport)  # a TLS shutdown would wait for the dead peer
             return
@@ -255,6 +266,14 @@ class WebSocketProtocol(asyncio.Protocol):
             remaining = self._heartbeat / 2
             self._write_frame(PING, b"")
         self._timer = self._loop.call_later(remaining, self._check_keepalive)
+
+    def _kernel_answers(self) -> bool:
+        """Return whether the peer's kernel has acknowledged data since the last ping was due."""
+        with suppress(OSError, AttributeError):  # the socket may be closed
+            info = self.transport.get_extra_info("socket").getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 64)
+            since_ack_ms: int = _LAST_ACK_RECEIVED.unpack_from(info)[0]
+            return since_ack_ms < 750 * self._heartbeat
+        return False
 
     def _mark_closed(self, reason: str) -> None:
         if self._close_reason is None:

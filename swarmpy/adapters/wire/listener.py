@@ -17,6 +17,7 @@ from collections.abc import Callable
 from swarmpy.adapters.wire.errors import listen_error, parse_address
 from swarmpy.adapters.wire.settings import TransportSettings
 from swarmpy.pki.rate_limit import source_key
+from swarmpy.streams.lateness import slowdown
 
 log = logging.getLogger(__name__)
 
@@ -100,7 +101,7 @@ class TlsListener:
                 self._factory,
                 accepted,
                 ssl=self._context(),
-                ssl_handshake_timeout=self._settings.handshake_seconds,
+                ssl_handshake_timeout=self._settings.handshake_seconds * slowdown(),
                 ssl_shutdown_timeout=self._settings.close_seconds,
             )
         except (OSError, ssl.SSLError) as error:

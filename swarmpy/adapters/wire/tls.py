@@ -32,6 +32,7 @@ from swarmpy.ports import (
     RemoteError,
     TransportError,
 )
+from swarmpy.streams.lateness import slowdown
 
 log = logging.getLogger(__name__)
 
@@ -147,7 +148,7 @@ class TlsTransport:
         """Call a method on the manager at HOST:PORT. Raise `TransportError` or `RemoteError`."""
         context = self._identity.client_context()
         session = self._get_session(fresh=dialer.require_rule(method, "call").new_connection)
-        return await dialer.post(session, context, address, method, body, timeout)
+        return await dialer.post(session, context, address, method, body, timeout * slowdown())
 
     async def open(self, address: str, method: str, hello: Body, *, timeout: float = 5.0) -> Channel:
         """Open a channel to the manager at HOST:PORT. Raise `TransportError` or `RemoteError`.
@@ -158,13 +159,20 @@ class TlsTransport:
         session = self._get_session(fresh=True)
         rule = dialer.require_rule(method, "channel")
         context = self._identity.client_context()
+        timeout *= slowdown()
         frames: WebSocketProtocol | None = None
         release: Callable[[], None]
         try:
-            async with asyncio.timeout(timeout):
-                frames, release = await dialer.connect(session, context, address, method, self._settings)
-                peer, not_after = self._authenticator.authenticate(frames.transport)
-                credit = await dialer.send_hello(frames, hello, self._settings.window)
+            async with asyncio.timeout(timeout) as deadline:
+                probe = asyncio.create_task(
+                    dialer.extend_if_host_answers(deadline, address, timeout, rule.slow_server)
+                )
+                try:
+                    frames, release = await dialer.connect(session, context, address, method, self._settings)
+                    peer, not_after = self._authenticator.authenticate(frames.transport)
+                    credit = await dialer.send_hello(frames, hello, self._settings.window)
+                finally:
+                    probe.cancel()
                 self._authenticator.authenticate(frames.transport)  # trust may have changed meanwhile
         except BaseException as error:
             if frames is not None:

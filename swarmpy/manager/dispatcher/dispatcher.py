@@ -38,6 +38,7 @@ from swarmpy.plan.volumes import checkpoints
 from swarmpy.ports import Body, Channel, Clock, RemoteError, ReplicatedLog, TransportError
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.state.table import changed_ids
+from swarmpy.streams.lateness import slowdown
 from swarmpy.streams.task_group import TaskGroup
 
 logger = logging.getLogger(__name__)
@@ -51,6 +52,8 @@ MAX_SENDS_PER_TICK = 25
 """Maximum session updates and table builds per event loop iteration. Iterations are long while the leader
 plans, so a waiting session gets several plans in one message, which is much cheaper than one message each.
 """
+SLOW_UPDATE_INTERVAL = 0.25
+"""Seconds between a session's updates per step of the leader's slowdown. Changes then share an update."""
 MAX_LOGGED_PEERS = 20
 """Maximum number of unreachable peers listed in one log line."""
 
@@ -228,8 +231,8 @@ class Dispatcher:
                 session.networks.busy_tasks = frozenset(message.busy)
                 session.networks.transferring_tasks = frozenset(message.transferring)
                 self._gaps.update(self._state())
-                if self._drains:
-                    self._wake_all()
+                for node_id in sorted(self._drains.nodes(self._state()) & self._sessions.keys()):
+                    self._sessions[node_id].dirty.set()
             case m.RunningTask() if session.running_tasks is not None and not session.running_tasks.full():
                 session.running_tasks.put_nowait(message)
             case m.StatusBatch() | m.DescriptionUpdate():
@@ -314,6 +317,8 @@ class Dispatcher:
                 await self._send_networks(session, full=first)
                 delay = await self._send_tasks(session, full=first)
                 first = False
+                if (factor := slowdown()) > 1:
+                    await asyncio.sleep(SLOW_UPDATE_INTERVAL * (factor - 1))
 
     def _welcome_message(self, session: Session) -> m.Welcome:
         state = self._state()

@@ -161,6 +161,11 @@ class DrainTracker:
             self._down_since |= dict.fromkeys(down_now - down_before, self._clock.monotonic())
             self._down_since = {key: since for key, since in self._down_since.items() if key in down_now}
 
+    def nodes(self, state: ClusterState) -> set[str]:
+        """Return the IDs of the nodes whose tasks wait for other nodes' acknowledgements."""
+        tasks = map(state.tasks.get, (*self._draining_tasks, *self._finishing_since))
+        return {task.node_id for task in tasks if task is not None}
+
     def __bool__(self) -> bool:
         return bool(self._draining_tasks or self._finishing_since)
 

@@ -18,6 +18,7 @@ from swarmpy.model.lifecycle import NodeState
 from swarmpy.plan.nodes import liveness
 from swarmpy.ports import Clock, ReplicatedLog
 from swarmpy.state.cluster_state import ClusterState
+from swarmpy.streams.lateness import slowdown
 from swarmpy.streams.task_group import TaskGroup
 from swarmpy.streams.timers import coalesced
 
@@ -83,7 +84,7 @@ class HeartbeatMonitor:
 
     async def check_nodes(self) -> None:
         """Mark unresponsive nodes as disconnected and responsive nodes as ready."""
-        threshold = SUSPECT_FRACTION * self.period
+        threshold = SUSPECT_FRACTION * self.period * slowdown()
         now = self._clock.monotonic()
         nodes = self._state().nodes
         # Submit concurrently, so that nodes that fail together do not wait for each other's commits.

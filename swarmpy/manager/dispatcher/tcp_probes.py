@@ -10,8 +10,7 @@ from swarmpy.model.commands import AnyCommand, ObserveHostAlive, Result
 from swarmpy.model.errors import ClusterError
 from swarmpy.model.lifecycle import NodeState
 from swarmpy.model.objects import Node
-from swarmpy.model.specs import SECOND
-from swarmpy.plan.nodes.liveness import LEADER_STALL, should_probe
+from swarmpy.plan.nodes.liveness import should_probe
 from swarmpy.ports import RpcTransport
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.streams.timers import coalesced
@@ -80,10 +79,7 @@ class TcpProber:
         node = self._state().nodes.get(node_id)
         if node is None:
             return  # removed while rate-limited
-        due = self._now() + int(PROBE_TIMEOUT * SECOND)
         answered = await self.is_host_up(node, timeout=PROBE_TIMEOUT)
-        if not answered and self._now() - due > LEADER_STALL:
-            return  # the leader itself was stalled, and may have missed the answer
         extends_timeout = answered and node.status.state is not NodeState.DOWN
         if node.liveness.host_answers is answered and not extends_timeout:
             return

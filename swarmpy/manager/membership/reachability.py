@@ -22,6 +22,7 @@ from swarmpy.ports import (
     RpcTransport,
     TransportError,
 )
+from swarmpy.streams.lateness import slowdown
 
 logger = logging.getLogger(__name__)
 
@@ -93,7 +94,7 @@ class ReachabilityChecker:
             others = self._other_voters()
             probers = others if reason or not others else [others[number % len(others)]]
             witnesses, reason = await self._find_witnesses(own_address, probers)
-            failures = failures + 1 if witnesses else 0
+            failures = failures + 1 if witnesses and slowdown() == 1 else 0  # a slow leader is not cut off
             if failures >= MAX_FAILED_CHECKS:
                 try:
                     await self.transfer_leadership(witnesses, reason)

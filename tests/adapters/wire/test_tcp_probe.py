@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
 import socket
+import time
 
 import pytest
 
@@ -25,6 +27,13 @@ async def test_probe_fails_when_packets_are_dropped(town: NodeFactory) -> None:
         socket.create_connection(door.getsockname()),
     ):
         assert not await town.transport("m1", "manager").tcp_probe(*door.getsockname(), timeout=0.2)
+
+
+async def test_an_answer_counts_even_if_the_process_stalls_beyond_the_timeout(town: NodeFactory) -> None:
+    transport = town.transport("m1", "manager")
+    with socket.create_server(("127.0.0.1", 0)) as door:
+        asyncio.get_running_loop().call_soon(time.sleep, 0.2)
+        assert await transport.tcp_probe(*door.getsockname(), timeout=0.05)
 
 
 @pytest.mark.parametrize("host", ["", "localhost"])

@@ -129,6 +129,7 @@ class Core(ReadIndexing):
             self._reject_proposals()  # otherwise they would hang and keep the driver spinning
             return
         old_commit = self.commit_index
+        self.conf.leaderFallbackTimeout = self.settings.election_max * self.slowdown
         self.doTick(0.0)
         if self.raft_state == LEADER:
             if self.commit_index > max(old_commit, self.announced_commit):

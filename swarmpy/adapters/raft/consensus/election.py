@@ -130,6 +130,13 @@ class Election(CoreState):
             self.prevote_won = False
             self.prevotes = set()
             return True
+        waited = self.now - max(self.leader_contact_at, self.voted_at)
+        if (
+            self.slowdown > 1
+            and waited < self.settings.election_max * self.slowdown - self.settings.election_min
+        ):
+            self.reset_election_timer()  # this member is late itself, and would be no better a leader
+            return False
         self.force_election = False
         self.transfer_pending = False
         self.reset_election_timer()

@@ -178,6 +178,8 @@ class CoreState(SyncObj):  # type: ignore[misc]  # pysyncobj has no types
         self.env = env
         self.outbox: list[Outgoing] = []
         self.force_election = False
+        self.slowdown = 1.0
+        """The factor by which this member waits longer for the others, because it is late itself."""
         self.progress: dict[str, Progress] = {}
         start = (0, Membership())
         if snapshot is not None:
