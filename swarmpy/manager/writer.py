@@ -34,6 +34,7 @@ from swarmpy.ports import Clock, NotLeaderError, ReplicatedLog
 from swarmpy.ports.metrics import LeaderCounters
 from swarmpy.state.changes import Batch, Change, RequestRecord
 from swarmpy.state.cluster_state import ClusterState
+from swarmpy.streams.lateness import slowdown
 
 logger = logging.getLogger(__name__)
 
@@ -233,8 +234,8 @@ class Writer:
         started = self._clock.monotonic()
         aligned = align(now, self._clock.now() - self.now(), self._store.state, state)
         corrections = list(aligned.changes)
-        if is_late:
-            corrections += extend_after_stall(now, state)
+        if (is_slow := slowdown() > 1) or is_late:
+            corrections += extend_after_stall(now, state, is_slow=is_slow)
         if corrections:
             state = state.with_changes(corrections, at=now)
         plan = await self._run_in_slices(planner.plan_steps(now, state))

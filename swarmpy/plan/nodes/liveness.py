@@ -20,7 +20,9 @@ MAX_EXTENDED_TIMEOUT = 10 * SECOND
 that is longer. The node's tasks are unsupervised in the meantime.
 """
 SHARED_CAUSE_TIMEOUT = 60 * SECOND
-"""Maximum timeout (ns) while the cause is more likely the leader's, or one that many nodes share."""
+"""Maximum timeout (ns) while the cause is more likely the leader's, or one that several nodes share. Those
+nodes are then marked down one at a time, this far apart.
+"""
 LEADER_STALL = SECOND // 5
 """How late (ns) the leader may be for a node's deadline before it doubts its own observations."""
 STALL_EXTENSION = 3 * SECOND
@@ -86,31 +88,39 @@ def extended_timeout(now: int, state: ClusterState, node: Node) -> int:
         return 0
     wanted = now - node.status.since + timeout
     limit = max(2 * timeout, MAX_EXTENDED_TIMEOUT)
-    if wanted > limit and _many_are_silent(state):
-        limit = max(limit, SHARED_CAUSE_TIMEOUT)
+    if wanted > limit:
+        limit = max(limit, _shared_cause_timeout(state, node))
     return min(wanted, limit)
 
 
-def _many_are_silent(state: ClusterState) -> bool:
-    """Return whether several nodes, and at least half of those not down, are silent on hosts that answer."""
-    up = [node for node in state.nodes.rows.values() if node.status.state is not NodeState.DOWN]
-    silent = sum(node.liveness.host_answers is True for node in up)
-    return silent > 1 and 2 * silent >= len(up)
+def _shared_cause_timeout(state: ClusterState, node: Node) -> int:
+    """Return the timeout (ns) that a silent node has on account of other silent nodes whose hosts answer.
+
+    Each replacement adds load to the rest, so such nodes take turns, as Kubernetes limits its evictions.
+    """
+    others = [one for one in state.nodes.rows.values() if one.liveness.host_answers and one.id != node.id]
+    waiting = [(one.status.since, one.id) for one in others if one.status.state is not NodeState.DOWN]
+    given_up = [one.status.since for one in others if one.status.state is NodeState.DOWN]
+    since = node.status.since
+    starts = [since, *given_up] if waiting else given_up
+    turn = 1 + sum(key < (since, node.id) for key in waiting)
+    return max(starts) + turn * SHARED_CAUSE_TIMEOUT - since if starts else 0
 
 
-def extend_after_stall(now: int, state: ClusterState) -> list[Change]:
-    """Extend the timeouts that ran out while the leader was stalled or waiting for a commit.
+def extend_after_stall(now: int, state: ClusterState, *, is_slow: bool = False) -> list[Change]:
+    """Extend the timeouts that ran out while the leader was stalled or waiting for a commit, or all that have
+    run out if it `is_slow` in general.
 
     It could not register those nodes meanwhile. A host that has failed a probe gets no more time.
     """
     changes: list[Change] = []
     for node in state.nodes:
         deadline = down_deadline(state, node)
-        if deadline is None or now - deadline <= LEADER_STALL:
+        if deadline is None or now < deadline or (now - deadline <= LEADER_STALL and not is_slow):
             continue
-        timeout = now - node.status.since + STALL_EXTENSION
-        is_bounded = deadline - node.status.since < SHARED_CAUSE_TIMEOUT
-        if is_bounded and node.liveness.host_answers is not False:
+        limit = max(SHARED_CAUSE_TIMEOUT, _shared_cause_timeout(state, node))
+        if deadline - node.status.since < limit and node.liveness.host_answers is not False:
+            timeout = now - node.status.since + STALL_EXTENSION
             status = msgspec.structs.replace(node.status, extended_timeout=timeout)
             changes.append(Put(msgspec.structs.replace(node, status=status), "the leader was stalled"))
     return changes

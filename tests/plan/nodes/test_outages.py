@@ -3,18 +3,35 @@
 from swarmpy.model import commands as c
 from swarmpy.model.conditions import MEMORY_PRESSURE, Condition
 from swarmpy.model.lifecycle import NodeState
-from swarmpy.plan.nodes.liveness import extend_after_stall
+from swarmpy.plan.nodes.liveness import down_deadline, extend_after_stall
 from swarmpy.plan.nodes.status import is_reachable
 from tests.plan.harness import SECOND, make_node, spec
 from tests.plan.nodes.outages import Outages
 
 
-def test_half_of_the_nodes_on_hosts_that_answer_get_a_minute():
-    assert Outages(make_node("w4")).lose("w1", "w2", answering=("w1", "w2")) == 60
+def test_several_silent_nodes_on_hosts_that_answer_are_given_up_one_a_minute():
+    h, silent = Outages(*(make_node(f"w{n}") for n in range(4, 20))), ("w1", "w2", "w3")
+    for turn in range(3):
+        assert h.lose(*silent[turn:], answering=silent) == 60
+        assert {node.hostname for node in h.state.nodes if not is_reachable(node)} == set(silent[: turn + 1])
 
 
-def test_fewer_than_half_get_the_usual_time():
-    assert Outages(make_node("w4"), make_node("w5")).lose("w1", "w2", answering=("w1", "w2")) == 10
+def test_a_lone_silent_node_gets_the_usual_time_unless_another_was_just_given_up():
+    h = Outages(make_node("w4"))
+    assert h.lose("w1", answering=("w1",)) == 10
+    assert h.lose("w2", answering=("w2",)) == 60
+    h.advance(60)
+    assert h.lose("w3", answering=("w3",)) == 10
+    assert h.lose("w4") == 4.5
+
+
+def test_a_slow_leader_waits_even_if_it_is_in_time_for_the_deadline():
+    h = Outages()
+    h.submit(c.ObserveNode(node="node-w1", state=NodeState.DISCONNECTED))
+    deadline = down_deadline(h.state, h.node("w1"))
+    assert extend_after_stall(deadline, h.state) == []
+    assert extend_after_stall(deadline - 1, h.state, is_slow=True) == []
+    assert len(extend_after_stall(deadline, h.state, is_slow=True)) == 1
 
 
 def test_a_dead_machine_among_slow_ones_is_down_as_fast_as_ever():
