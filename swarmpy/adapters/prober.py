@@ -41,7 +41,9 @@ _ECHO = struct.Struct("!Q")
 _TAKEOVER = 1
 """A flag of a hello, in the field that holds a probe's size."""
 _HELLO_WINDOW = 1.0
-"""Seconds after a peer's last probe or hello during which it is expected to send another hello."""
+"""Seconds after a peer's last probe or hello during which it is expected to send another hello, or two of
+this node's intervals if that is longer.
+"""
 _READ_BATCH_SIZE, _READ_BATCH_DELAY = 500, 0.02
 """Hellos read per batch, and seconds until the next batch if more are queued.
 
@@ -118,10 +120,11 @@ class UdpProber:
         if self._endpoint is not None:
             self._endpoint.send_request(peer, number, size)
 
-    def send_keepalive(self, peer: str, number: int) -> None:
+    def send_keepalive(self, peer: str, number: int, interval: float = 0.0) -> None:
         """Send a probe that the peer may acknowledge in its next keepalive instead of replying."""
         if self._endpoint is not None:
-            self._endpoint.send_hello(peer, number, _TAKEOVER if peer in self._offered_to else 0)
+            flags = _TAKEOVER if peer in self._offered_to else 0
+            self._endpoint.send_hello(peer, number, flags, max(_HELLO_WINDOW, 2 * interval))
 
     def take_keepalive_replies(self) -> Sequence[tuple[str, int, float]]:
         """Return (peer, number, age in seconds) for each keepalive acknowledgement since the last call."""
@@ -217,10 +220,10 @@ class _ProbeEndpoint:
         header = _HEADER.pack(_MAGIC, _REQUEST, size, number, self._local, raw)
         self._send(header + _mac(self._key, header) + bytes(size - MIN_FRAME_SIZE), (peer, self._port))
 
-    def send_hello(self, peer: str, number: int, flags: int) -> None:
+    def send_hello(self, peer: str, number: int, flags: int, window: float) -> None:
         raw = _packed(peer)
         echo, received_at = self._last_received.get(raw, (0, -inf))
-        if time.monotonic() - received_at > _HELLO_WINDOW:
+        if time.monotonic() - received_at > window:
             self.send_request(peer, number, 0)
             return
         self._peers[raw] = peer

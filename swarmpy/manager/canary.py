@@ -11,11 +11,12 @@ from swarmpy.model.commands import DecideCanary
 from swarmpy.model.errors import ClusterError
 from swarmpy.model.streams.traffic import TaskTraffic, Versions
 from swarmpy.plan.canary import judge, progression, status
+from swarmpy.streams.fan_out import poll_interval
 
 logger = logging.getLogger(__name__)
 
 SAMPLE_INTERVAL = 1.0
-"""Seconds between samples."""
+"""Minimum seconds between samples."""
 
 
 async def drive(leader: LeaderContext) -> None:
@@ -42,7 +43,7 @@ async def drive(leader: LeaderContext) -> None:
             sent = progression.sent_since(state, service, canary, first, sampler.tasks)
             commands.append(progression.decide(leader.now(), state, service, canary, window, sent))
         await asyncio.gather(*(_submit(leader, command) for command in commands if command))
-        await asyncio.sleep(SAMPLE_INTERVAL)
+        await asyncio.sleep(poll_interval(state, SAMPLE_INTERVAL))
 
 
 async def _submit(leader: LeaderContext, command: DecideCanary) -> None:

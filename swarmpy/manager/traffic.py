@@ -13,7 +13,7 @@ from swarmpy.model.objects import Node
 from swarmpy.model.streams.traffic import READ, Query, TaskTraffic, Totals, Traffic, Versions
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.streams.calls import OpenStream, call_node, supports
-from swarmpy.streams.fan_out import ask_each
+from swarmpy.streams.fan_out import ask_each, poll_interval
 
 MIN_PERIOD = 1.0
 MAX_PERIOD = 30.0
@@ -70,7 +70,7 @@ def _has_proxy(node: Node) -> bool:
 
 
 class TrafficMeter:
-    """Recent traffic for any number of callers, who together cause at most one sample per MIN_PERIOD."""
+    """Recent traffic for any number of callers, who together cause one sample per `poll_interval` at most."""
 
     def __init__(self, open_stream: OpenStream) -> None:
         self._sampler = TrafficSampler(open_stream)
@@ -86,7 +86,7 @@ class TrafficMeter:
                 self._samples.clear()
                 await self._sampler.sample(state)
                 await asyncio.sleep(MIN_PERIOD)
-            if not self._samples or loop.time() - self._sampled_at >= MIN_PERIOD:
+            if not self._samples or loop.time() - self._sampled_at >= poll_interval(state, MIN_PERIOD):
                 self._samples.append(await self._sampler.sample(state))
                 self._sampled_at = loop.time()
             while len(self._samples) > 1 and sum(one.seconds for one in self._samples) > MAX_PERIOD:

@@ -11,11 +11,12 @@ from swarmpy.model.commands import JudgeUpdate
 from swarmpy.model.errors import ClusterError
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.traffic.updates import UpdateJudge, due, is_updating
+from swarmpy.streams.fan_out import poll_interval
 
 logger = logging.getLogger(__name__)
 
 INTERVAL = SECOND
-"""The time between samples during an update."""
+"""The time between samples during an update. In a large cluster, both are longer."""
 INTERVAL_AFTERWARDS = 5 * SECOND
 
 
@@ -30,10 +31,15 @@ async def _judge_while_due(leader: LeaderContext, sampler: TrafficSampler) -> No
     judges: dict[tuple[str, int, int], UpdateJudge] = {}
     sampled_at = 0
     while services := [service for service, _ in due(leader.now(), leader.state)]:
-        if any(map(is_updating, services)) or leader.now() >= sampled_at + INTERVAL_AFTERWARDS:
-            sampled_at = leader.now()
+        updating = {(service.id, service.spec_version) for service in services if is_updating(service)}
+        interval = poll_interval(leader.state) * (INTERVAL if updating else INTERVAL_AFTERWARDS)
+        is_urgent = not updating <= {key[:2] for key in judges} or any(
+            sampled_at < (judge.ends_at or 0) <= leader.now() for judge in judges.values()
+        )
+        if is_urgent or leader.now() >= sampled_at + interval - INTERVAL / 10:
             tasks = [task.id for service in services for task in leader.state.tasks_of(service.id)]
             missing = (await sampler.sample(leader.state, tasks)).missing
+            sampled_at = leader.now()
             state = leader.state
             previous = judges
             judges = {}

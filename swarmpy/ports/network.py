@@ -267,11 +267,11 @@ class Prober(Protocol):
     def send_probe(self, peer: str, number: int, size: int = 0) -> None:
         """Send one unfragmented probe of at least `size` bytes. Send errors are not reported."""
 
-    def send_keepalive(self, peer: str, number: int) -> None:
+    def send_keepalive(self, peer: str, number: int, interval: float = 0.0) -> None:
         """Send a small probe whose reply is piggybacked on the peer's next keepalive.
 
         This halves the packet count and wakes neither process. A peer that sends no keepalives is probed as
-        by `send_probe`.
+        by `send_probe`. `interval` is the seconds between this node's keepalives.
         """
 
     def take_keepalive_replies(self) -> Sequence[tuple[str, int, float]]:

@@ -11,12 +11,23 @@ from swarmpy.model.errors import ClusterError
 from swarmpy.model.objects import Node, Task
 from swarmpy.ports import RemoteError
 from swarmpy.state.cluster_state import ClusterState
+from swarmpy.streams.lateness import slowdown
 
 MAX_ERROR_LENGTH = 500
 """Characters of a node's error message that are kept."""
 
+POLLED_NODES_PER_SECOND = 10
+"""Each request costs both ends a TLS handshake."""
+MAX_POLL_INTERVAL = 25.0
+"""Seconds."""
+
 Ask = Callable[[Node, tuple[str, ...]], Awaitable[str]]
 """Asks a node about its tasks, given by ID, and returns the problem that it reports, or ""."""
+
+
+def poll_interval(state: ClusterState, minimum: float = 1.0) -> float:
+    """Return the seconds to wait before asking all nodes again."""
+    return max(minimum, min(slowdown() * len(state.nodes) / POLLED_NODES_PER_SECOND, MAX_POLL_INTERVAL))
 
 
 async def ask_nodes(state: ClusterState, tasks: Iterable[Task], ask: Ask) -> dict[str, str]:

@@ -13,10 +13,12 @@ from dataclasses import dataclass, field
 
 import pytest
 
-from swarmpy.model.commands import CreateService, RemoveService
+from swarmpy.agent.network.probes import PeerMonitor
+from swarmpy.model.commands import CreateService, RemoveService, UpdateService
 from swarmpy.model.ids import derive_id
 from swarmpy.model.labels import ROUTES_LABEL
 from swarmpy.sim.fakes.dockerd import Dockerd
+from swarmpy.sim.fakes.prober import Underlay
 from swarmpy.sim.workloads.clients import service_spec
 from tests.bench.accounted import loop_name
 from tests.node.cluster_harness import ClusterHarness
@@ -33,6 +35,7 @@ class Work:
     steps: Counter[str] = field(default_factory=Counter)
     features: set[str] = field(default_factory=set)
     engine_calls: int = 0
+    probes: int = 0
 
     def add_step(self, now: float, coroutine) -> None:
         self.wake_ups.add(round(now, 6))
@@ -42,7 +45,7 @@ class Work:
             coroutine = coroutine.cr_await
 
 
-async def idle_minute(cluster: ClusterHarness) -> dict[str, Work]:
+async def idle_minute(cluster: ClusterHarness, begin=lambda: asyncio.sleep(0)) -> dict[str, Work]:
     await asyncio.sleep(20)
     work, run, request = defaultdict(Work), asyncio.Handle._run, Dockerd.request
 
@@ -56,10 +59,15 @@ async def idle_minute(cluster: ClusterHarness) -> dict[str, Work]:
         work[asyncio.current_task().process.name].engine_calls += 1
         return request(*args, **options)
 
+    def count_probe(*args, expect=PeerMonitor._expect_reply):
+        work[asyncio.current_task().process.name].probes += 1
+        return expect(*args)
+
     with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(PeerMonitor, "_expect_reply", count_probe)
         patch.setattr(asyncio.Handle, "_run", count_step)
         patch.setattr(Dockerd, "request", count_call)
-        await asyncio.sleep(60)
+        await asyncio.gather(begin(), asyncio.sleep(60))
     return dict(work)
 
 
@@ -92,3 +100,43 @@ def test_an_idle_minute_stays_in_its_budget_and_unused_features_do_nothing() -> 
         check(await idle_minute(cluster), ALWAYS_IN_USE, plain)
 
     cluster.run(scenario)
+
+
+def uninvolved_worker(size: int) -> list[Work]:
+    """Return a worker's idle minute, and one in which a routed service on the manager is updated."""
+    cluster, minutes, underlay = ClusterHarness(workers=size - 1), [], Underlay()
+    for machine in cluster.stage.machines.values():
+        machine.kernel.underlay = underlay
+    site = derive_id("sim service", "site")
+
+    def spec(mark: str) -> str:
+        found = json.loads(service_spec("site", replicas=1, mark=mark, image="web:1"))
+        found["Labels"][ROUTES_LABEL] = "site.test,port=80,tls=off"
+        found["TaskTemplate"]["Placement"] = {"Constraints": ["node.role==manager"]}
+        found["TaskTemplate"]["ForceUpdate"] = int(mark)
+        return json.dumps(found)
+
+    async def update() -> None:
+        control = cluster.control(LEADER)
+        version = (await control.read_state()).services[site].version
+        await control.submit(UpdateService(service=site, version=version, spec=spec("2")))
+
+    async def scenario() -> None:
+        await cluster.on(
+            LEADER, lambda: cluster.control(LEADER).submit(CreateService(id=site, spec=spec("1")))
+        )
+        minutes.append((await idle_minute(cluster))[WORKER])
+        before = cluster.running()
+        minutes.append((await idle_minute(cluster, lambda: cluster.on(LEADER, update)))[WORKER])
+        assert len(cluster.running().keys() - before.keys()) == 1
+
+    cluster.run(scenario)
+    return minutes
+
+
+@pytest.mark.slow
+def test_an_uninvolved_node_does_no_more_in_a_larger_cluster() -> None:
+    for small, large in zip(uninvolved_worker(5), uninvolved_worker(20), strict=True):
+        assert 0 < large.probes <= 1.4 * small.probes
+        assert large.steps.total() <= small.steps.total(), (small.steps, large.steps)
+        assert large.engine_calls <= small.engine_calls

@@ -11,11 +11,15 @@ from swarmpy.agent.network.reconciler import NetworkReconciler
 from swarmpy.model.network.paths import BrokenPath, bounded
 from swarmpy.plan.agent.network import paths as p
 from swarmpy.ports import NetworkError
+from swarmpy.streams.lateness import slowdown
 
 logger = logging.getLogger(__name__)
 
 SWEEP_INTERVAL = 5.0
 """Seconds between rounds for all paths. In between, only those whose verdict is pending are probed."""
+MAX_SWEEP_INTERVAL = 20.0
+PATHS_PER_SECOND = 3.0
+"""With more paths than that allows, the interval grows up to its maximum."""
 ROUND_TIME = 0.9
 """Seconds that a round takes, in which an unanswered probe is sent three times."""
 LEADERLESS_TIME = 10.0
@@ -58,14 +62,15 @@ class PathMonitor:
             checks = self._plan()
             self._states = {key: self._states.get(key, p.PathState()) for key in checks}
             if started + ROUND_TIME >= sweep_at:
-                sweep_at = started + SWEEP_INTERVAL
+                interval = max(SWEEP_INTERVAL, len(checks) / PATHS_PER_SECOND)
+                sweep_at = started + min(interval, MAX_SWEEP_INTERVAL)
             else:
                 checks = {key: one for key, one in checks.items() if self._states[key].is_pending}
             if checks:
                 await self._probe(checks)
             self._publish(is_leaderless=started - leader_seen_at >= LEADERLESS_TIME)
             is_pending = any(state.is_pending for state in self._states.values())
-            await asyncio.sleep((started + ROUND_TIME if is_pending else sweep_at) - clock())
+            await asyncio.sleep((started + ROUND_TIME * slowdown() if is_pending else sweep_at) - clock())
 
     def _plan(self) -> dict[p.PathKey, p.Check]:
         network = self._network

@@ -16,12 +16,13 @@ from swarmpy.model.network.diagnostics import UnderlayPath, mtu_error_message
 from swarmpy.model.network.tables import PROBE_PORT, NetworkTable
 from swarmpy.plan.agent.network import probes as p
 from swarmpy.ports import Entropy, NetworkError, Prober
+from swarmpy.streams.lateness import slowdown
 from swarmpy.streams.timers import coalesced
 
 logger = logging.getLogger(__name__)
 
 REPLY_TIMEOUT = 2.0
-"""Seconds after which a reply is ignored."""
+"""Seconds, beyond the probe interval, after which a reply is ignored."""
 PATH_PROBE_INTERVAL = 0.25
 """Seconds between the packets of a path probe."""
 PATH_PROBE_TIMEOUT = 2.0
@@ -73,6 +74,7 @@ class PeerMonitor:
         self._replies: list[tuple[str, float]] = []
         self._path_waiters: dict[int, asyncio.Future[None]] = {}
         self._checked: dict[str, tuple[int, float]] = {}
+        self._sizes: tuple[Mapping[str, NetworkTable], Mapping[str, int]] = {}, {}
         self._key = b""
         self._bound: tuple[str, bytes] | None = None
         self._bind_attempted_at = -inf
@@ -126,11 +128,7 @@ class PeerMonitor:
                 if self._wake.is_set() or clock() >= due:
                     self._wake.clear()
                     await self._bind()
-                    self._peers = (
-                        p.select_peers(self._local_address(), p.peer_addresses(self._tables()))
-                        if self._bound
-                        else ()
-                    )
+                    self._peers = p.select_peers(self._local_address(), self._probe_sizes())
                     due = clock() + PEER_REFRESH_INTERVAL
                 wake_at = self._tick()
                 with suppress(TimeoutError):
@@ -140,6 +138,13 @@ class PeerMonitor:
         finally:
             path_checker.cancel()
             await asyncio.gather(path_checker, return_exceptions=True)
+
+    def _probe_sizes(self) -> Mapping[str, int]:
+        """Return the full packet size by the address of each node in the tables."""
+        tables = self._tables()
+        if tables != self._sizes[0]:
+            self._sizes = dict(tables), p.probe_sizes(tables)
+        return self._sizes[1] if self._bound else {}
 
     # ------------------------------------------------------------ liveness probes
 
@@ -170,7 +175,7 @@ class PeerMonitor:
         replies = self._replies
         self._replies = []
         previously_lost = self._detector.lost
-        result = p.tick(self._detector, now, self._peers, replies)
+        result = p.tick(self._detector, now, self._peers, replies, is_slow=slowdown() > 1)
         self._detector = result.state
         self._send(result, now)
         lost = result.state.lost
@@ -190,18 +195,20 @@ class PeerMonitor:
         )
 
     def _send(self, result: p.TickResult, now: float) -> None:
-        for seq in [key for key, (_, at) in self._sent.items() if at < now - REPLY_TIMEOUT]:
+        interval = p.timing(len(self._peers)).interval
+        for seq in [key for key, (_, at) in self._sent.items() if at < now - interval - REPLY_TIMEOUT]:
             del self._sent[seq]
             self._awaited.discard(seq)
-        for peers, send in (
-            (result.probe, self._prober.send_probe),
-            (result.keepalive, self._prober.send_keepalive),
-        ):
-            for peer in peers:
-                seq = self._next_seq()
-                self._sent[seq] = (peer, now)
-                self._awaited.add(seq)
-                send(peer, seq)
+        for peer in result.probe:
+            self._prober.send_probe(peer, self._expect_reply(peer, now))
+        for peer in result.keepalive:
+            self._prober.send_keepalive(peer, self._expect_reply(peer, now), interval)
+
+    def _expect_reply(self, peer: str, now: float) -> int:
+        seq = self._next_seq()
+        self._sent[seq] = (peer, now)
+        self._awaited.add(seq)
+        return seq
 
     def _next_seq(self) -> int:
         self._seq = (self._seq + 1) % _SEQ_MODULUS
@@ -261,7 +268,7 @@ class PeerMonitor:
         loop = asyncio.get_running_loop()
         while True:
             await asyncio.sleep(coalesced(1.0))
-            sizes = p.probe_sizes(self._tables()) if self._bound else {}
+            sizes = dict(self._probe_sizes())
             sizes.pop(self._local_address(), None)
             self._checked = {key: one for key, one in self._checked.items() if sizes.get(key) == one[0]}
             for stale_key in [key for key in self.problems if key not in {"probes", *map(_path_key, sizes)}]:

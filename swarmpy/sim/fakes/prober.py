@@ -77,10 +77,11 @@ class SimProber:
             local, peer, packet_size, lambda: self._receive_probe(peer, port, local, key, number, packet_size)
         )
 
-    def send_keepalive(self, peer: str, number: int) -> None:
+    def send_keepalive(self, peer: str, number: int, interval: float = 0.0) -> None:
         """Send a probe whose reply may be piggybacked on the peer's next keepalive."""
         echo, when = self._last_received.get(peer, (0, -inf))
-        if self._binding is None or asyncio.get_running_loop().time() - when > KEEPALIVE_WINDOW:
+        window = max(KEEPALIVE_WINDOW, 2 * interval)
+        if self._binding is None or asyncio.get_running_loop().time() - when > window:
             self.send_probe(peer, number)
             return
         local, port, key = self._binding

@@ -5,7 +5,7 @@ from msgspec.structs import replace
 
 from swarmpy.model.network.tables import Endpoint, NetworkTable
 from swarmpy.plan.agent.network.dead_tasks import judge
-from swarmpy.plan.agent.network.probes import SILENCE_TIMEOUT, DetectorState, Peer
+from swarmpy.plan.agent.network.probes import DetectorState, Peer
 
 
 def task(name, node, *, serving=True, service="db", address=None):
@@ -58,4 +58,4 @@ def test_dead_addresses(steps, dead):
 
 def test_only_a_peer_that_has_replied_is_silent_and_stalls_do_not_count():
     state = DetectorState({"a": Peer(last_reply=0), "b": Peer(last_reply=1), "never": Peer()}, skew=10)
-    assert state.silent(10 + SILENCE_TIMEOUT) == {"a"}
+    assert state.silent(10 + 3) == {"a"}

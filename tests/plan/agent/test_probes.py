@@ -14,11 +14,8 @@ from swarmpy.model.network.diagnostics import mtu_error_message
 from swarmpy.model.network.tables import NetworkTable
 from swarmpy.plan.agent.network import dns, local_tables, probes
 from swarmpy.plan.agent.network.probes import (
-    FAST_PROBE_INTERVAL,
-    LOSS_TIMEOUT,
     MIN_MISSED_PROBES,
     PROBE_INTERVAL,
-    WITNESS_WINDOW,
     DetectorState,
     Peer,
     tick,
@@ -44,7 +41,9 @@ class SimulatedPeers:
         self.on_the_way: list[tuple[float, str]] = []
         self.got: dict[str, float] = {}
         """Send time of the last packet that each peer received."""
-        self.greets = {key: 100.0 + self.random.random() * probes.probe_interval(len(peers)) for key in peers}
+        self.greets = {
+            key: 100.0 + self.random.random() * probes.timing(len(peers)).interval for key in peers
+        }
         self.losses: list[tuple[float, str]] = []
         self.asked = 0
         self.stall: tuple[float, float] | None = None
@@ -75,7 +74,7 @@ class SimulatedPeers:
             while (came := self.greets[key] + self.delay / 2) <= self.now:
                 if key in self.got and self.passes(key, self.greets[key], self.random):
                     yield key, probes.alive_until(self.got[key], came, len(self.peers))
-                self.greets[key] += probes.probe_interval(len(self.peers))
+                self.greets[key] += probes.timing(len(self.peers)).interval
 
     @property
     def lost(self) -> set[str]:
@@ -92,7 +91,7 @@ def test_only_dead_peer_is_lost_within_a_second(since: float, delay: float) -> N
     transport = SimulatedPeers(dead(PEERS[1], since=since), delay=delay)
     transport.until(since + 10, lambda: bool(transport.lost))
     assert transport.losses
-    assert LOSS_TIMEOUT - PROBE_INTERVAL <= transport.losses[0][0] - since <= 1.0
+    assert 0.5 <= transport.losses[0][0] - since <= 1.0
     transport.until(since + 5)
     assert transport.lost == {PEERS[1]}
 
@@ -194,14 +193,53 @@ def test_dead_peer_is_detected_on_lossy_network() -> None:
 # ---------------------------------------------------------------- cost
 
 
-@pytest.mark.parametrize(("count", "within"), [(3, 1.0), (32, 1.0), (100, 1.3), (250, 2.3)])
+def addresses(count: int) -> tuple[str, ...]:
+    return tuple(f"10.0.{item // 250}.{item % 250 + 1}" for item in range(count))
+
+
+@pytest.mark.parametrize(("count", "within"), [(2, 1.0), (4, 1.0), (19, 2.0), (49, 5.0), (250, 22.0)])
 def test_many_peers_stay_within_probe_rate_and_are_detected(count: int, within: float) -> None:
-    peers = tuple(f"10.0.{item // 250}.{item % 250 + 1}" for item in range(count))
-    transport = SimulatedPeers(dead(peers[1], since=110), peers=peers)
+    peers = addresses(count)
+    transport = SimulatedPeers(dead(peers[1], since=150), peers=peers)
+    transport.until(120)
+    transport.asked = 0
+    transport.until(150)
+    assert transport.asked <= min(count / PROBE_INTERVAL, probes.MAX_PROBE_RATE) * 30 * 1.1 + count
+    transport.until(180, lambda: bool(transport.lost))
+    assert transport.losses[0][0] - 150 <= within
+    assert transport.lost == {peers[1]}
+
+
+@pytest.mark.parametrize(("late", "rate"), [(1, 35), (24, 50), (48, 50), (49, 30)])
+def test_late_peers_hardly_raise_the_packet_rate(late: int, rate: int) -> None:
+    peers = addresses(49)
+    transport = SimulatedPeers(dead(*peers[:late], since=110), peers=peers)
     transport.until(110)
-    assert transport.asked <= min(count / PROBE_INTERVAL, probes.MAX_PROBE_RATE) * 10 * 1.1 + count
-    transport.until(120, lambda: bool(transport.lost))
-    assert transport.losses[0][0] - 110 <= within
+    transport.asked = 0
+    transport.until(140)
+    assert transport.asked <= 30 * rate
+    assert transport.lost == set(peers[:late] if late < 49 else ())
+
+
+def test_a_node_that_is_always_late_blames_and_hurries_nobody() -> None:
+    transport = SimulatedPeers(dead(PEERS[0], since=101))
+    transport.until(101)
+    transport.asked = 0
+    for _ in range(100):
+        transport.stall = (transport.now, 0.15)
+        transport.until(transport.now + 0.001)
+    assert transport.losses == []
+    assert transport.asked <= 100 * len(PEERS)
+    transport.until(transport.now + 1)
+    assert transport.lost == {PEERS[0]}
+
+
+@pytest.mark.parametrize("count", [2, 49])
+def test_the_first_reply_after_isolation_is_no_witness_against_the_others(count: int) -> None:
+    peers = addresses(count)
+    transport = SimulatedPeers(lambda key, now, _: not 110 < now < 130 + 0.2 * (key != peers[0]), peers=peers)
+    transport.until(150)
+    assert transport.losses == []
 
 
 def test_early_timer_needs_no_second_tick() -> None:
@@ -267,9 +305,10 @@ def test_invariants(watch: DetectorState, answers: list[tuple[str, float]], chan
     )
 
 
-def test_constants_are_consistent() -> None:
-    assert WITNESS_WINDOW < MIN_MISSED_PROBES * FAST_PROBE_INTERVAL
-    assert MIN_MISSED_PROBES * FAST_PROBE_INTERVAL + PROBE_INTERVAL + probes.LATE_THRESHOLD <= LOSS_TIMEOUT
+@pytest.mark.parametrize("count", [1, 5, 20, probes.MAX_PEERS])
+def test_constants_are_consistent(count: int) -> None:
+    times = probes.timing(count)
+    assert times.witness < MIN_MISSED_PROBES * times.fast_interval <= times.loss - times.late
     assert tick(DetectorState(), 1.0, ()).wake_at is None
 
 

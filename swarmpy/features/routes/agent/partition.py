@@ -42,7 +42,7 @@ class PartitionDetector:
     async def check(self, proxy: Proxy, ingress: NetworkTable | None) -> None:
         """Update the result, and take the tasks of unreachable peers out of the node's load balancers."""
         unreachable = frozenset[str]()
-        if ingress is not None:
+        if ingress is not None and not self._agent.session.is_responsive:
             with suppress(ProxyError):  # a probe that could not be sent proves nothing
                 unreachable = await self._find_unreachable(proxy, ingress)
         if unreachable == self._unreachable:

@@ -42,6 +42,8 @@ logger = logging.getLogger(__name__)
 
 CHECK_INTERVAL = 0.5
 """Seconds between checks that the proxy is running, and of the requests to draining tasks."""
+QUERY_INTERVAL = 2.5
+"""Seconds between checks that it also answers, while nothing changes."""
 MAX_RETRY_INTERVAL = 10.0
 """Seconds between attempts after repeated failures."""
 COUNT_TIMEOUT = 2.0
@@ -66,6 +68,7 @@ class RouteProxy(AgentPart):
         self._cache = CertificateCache()
         self._certificates: Certificates | None = None
         self._planned: tuple[NetworkTable, frozenset[str], ProxyConfig] | None = None
+        self._settled: tuple[float, ProxyConfig] | None = None
         self._counted: Mapping[str, traffic.Versions] = {}
         self._history = TaskHistory()
         self._configured = asyncio.Event()
@@ -141,7 +144,7 @@ class RouteProxy(AgentPart):
             started = clock()
             waiters = self._waiters
             self._waiters = []
-            if self.proxy is not None:
+            if self.proxy is not None and not (is_check and self._is_settled(self.proxy, started)):
                 await self._reconcile(self.proxy)
             for waiter in waiters:
                 waiter.set()
@@ -158,7 +161,15 @@ class RouteProxy(AgentPart):
                     await self._wake.wait()
                     is_check = False
 
+    def _is_settled(self, proxy: Proxy, now: float) -> bool:
+        """Return whether a recent pass has applied the present configuration and left nothing to follow."""
+        table = self._table()
+        if table is None or self._settled is None or now - self._settled[0] >= QUERY_INTERVAL:
+            return False
+        return self._config(table) is self._settled[1] and proxy.is_running()
+
     async def _reconcile(self, proxy: Proxy) -> None:
+        self._settled = None
         seq = self._seq
         session = self._session_number
         table = self._table()
@@ -183,6 +194,8 @@ class RouteProxy(AgentPart):
                     transferring = busy & await proxy.transferring_tasks()
                 if gaps:
                     busy |= holds.awaited_tasks(now, config, gaps, await proxy.busy_pools())
+                elif not busy:
+                    self._settled = now, config
                 self._configured.set()
             elif self._network.complete:
                 await self._partition.check(proxy, None)

@@ -1,11 +1,12 @@
 """Failure detector for overlay peers.
 
-Until the leader marks a dead node down, other nodes would keep sending it requests. So nodes probe each other
-several times a second, and immediately remove an unresponsive peer from their own load balancers and DNS.
-Rescheduling its tasks is left to the leader.
+Until the leader marks a dead node down, other nodes would keep sending it requests. So nodes probe each
+other, and immediately remove an unresponsive peer from their own load balancers and DNS. Rescheduling its
+tasks is left to the leader.
 
 Healthy peers exchange keepalives, each of which acknowledges the last one received. A late peer is sent
-probes instead, which it answers immediately.
+probes instead, which it answers immediately. The packet rate is bounded however many peers there are, and
+however many of them are late: with more peers, all times are longer.
 
 Rules against false positives:
 
@@ -13,12 +14,14 @@ Rules against false positives:
 - A late peer is probed faster, so a loss is decided on many probes.
 - A peer is lost only while another one replies. If all are unresponsive, this node is the isolated one.
 - Time during which this process was stalled does not count.
+- A node that is isolated or late itself starts its counts again, and probes no peer faster.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from math import ceil, inf
+from math import inf
+from typing import NamedTuple
 
 from msgspec import Struct, field
 from msgspec.structs import replace
@@ -26,35 +29,52 @@ from msgspec.structs import replace
 from swarmpy.model.network.tables import ESP_OVERHEAD, Endpoint, NetworkTable
 
 PROBE_INTERVAL = 0.2
-"""Seconds between probes of a healthy peer."""
-MAX_PROBE_RATE = 160.0
-"""Probes per second across all peers. With more than 32 peers, each is probed less often."""
+"""Seconds between probes of a healthy peer in a small cluster."""
+MAX_PROBE_RATE = 25.0
+"""Keepalives per second across all peers. With more than 5 peers, each is probed less often."""
 MAX_PEERS = 256
 """Maximum peers probed by one node. Beyond that, it probes those that follow it in address order."""
 FAST_PROBE_INTERVAL = 0.03
-"""Seconds between probes of a late peer."""
+"""Minimum seconds between probes of a late peer."""
+MAX_FAST_PEERS = 2
+"""Late peers that are probed at that interval. More of them share the same packet rate."""
 LATE_THRESHOLD = 0.1
-"""Seconds after which a reply is late. A tick that is later than this counts as a local stall."""
-LOSS_TIMEOUT = 0.7
-"""Seconds without a reply before a peer is lost."""
-SILENCE_TIMEOUT = 3.0
-"""Seconds without a reply before a peer is silent. Unlike a loss, that needs no witness."""
+"""Minimum seconds after which a reply is late. A tick that is later than this counts as a local stall."""
+SILENCE_DELAY = 2.3
+"""Seconds after the loss timeout at which a peer is silent. Unlike a loss, that needs no witness."""
 MIN_MISSED_PROBES = 11
 """Unanswered probes that are also required before a peer is lost."""
-WITNESS_WINDOW = 0.3
-"""Seconds within which another peer must have replied. Less than MIN_MISSED_PROBES * FAST_PROBE_INTERVAL, so
-that the last reply before a local link failure is no witness.
-"""
 RECOVERY_REPLIES = 5
 """Consecutive replies after which a lost peer has recovered."""
-MAX_BURST = 32
-"""Maximum probes sent per tick."""
-BURST_INTERVAL = 0.01
-"""Seconds before the rest of a burst is sent."""
+MIN_TICK_INTERVAL, MAX_TICK_INTERVAL = 0.01, 1.0
+"""Bounds of the seconds between ticks. Keepalives are read only in a tick."""
 TIMER_SLACK = 0.002
 """Seconds by which a timer may fire early."""
-COALESCE_WINDOW = 0.05
-"""Seconds by which a keepalive may be sent early, together with others, to save wake-ups."""
+
+
+class Timing(NamedTuple):
+    """The detector's times for a number of peers, in seconds."""
+
+    interval: float
+    """Between the probes of a healthy peer."""
+    fast_interval: float
+    """Between the probes of a late peer."""
+    late: float
+    """Without a reply, before a peer is late."""
+    loss: float
+    """Without a reply, before a peer is lost."""
+    witness: float
+    """Within which another peer must have replied. It is less than MIN_MISSED_PROBES take, so that the last
+    reply before a local link failure is no witness.
+    """
+
+
+def timing(count: int) -> Timing:
+    """Return the times for `count` peers. A loss takes 0.7 s with up to 5 peers, and 3.9 s with 49."""
+    interval = max(PROBE_INTERVAL, count / MAX_PROBE_RATE)
+    slack = max(LATE_THRESHOLD, interval / 5)
+    fast_interval = FAST_PROBE_INTERVAL * slack / LATE_THRESHOLD
+    return Timing(interval, fast_interval, interval + slack, interval + 5 * slack, 3 * slack)
 
 
 class Peer(Struct, frozen=True, gc=False):
@@ -83,8 +103,8 @@ class DetectorState(Struct, frozen=True):
         return frozenset(key for key, peer in self.peers.items() if peer.lost)
 
     def silent(self, now: float) -> frozenset[str]:
-        """Return the addresses of the peers that have replied before, but not for SILENCE_TIMEOUT."""
-        cutoff = now - self.skew - SILENCE_TIMEOUT
+        """Return the addresses of the peers that have replied before, but not for some seconds."""
+        cutoff = now - self.skew - timing(len(self.peers)).loss - SILENCE_DELAY
         return frozenset(key for key, peer in self.peers.items() if -inf < peer.last_reply <= cutoff)
 
 
@@ -107,63 +127,64 @@ def select_peers(local_address: str, addresses: Iterable[str]) -> tuple[str, ...
     return tuple(sorted([*after, *others][:MAX_PEERS]))
 
 
-def probe_interval(count: int) -> float:
-    """Return the seconds between probes of each of `count` peers."""
-    return max(PROBE_INTERVAL, count / MAX_PROBE_RATE)
-
-
 def alive_until(sent_at: float, received_at: float, count: int) -> float:
     """Return the time until which an acknowledgement in a keepalive shows the peer to be alive.
 
     It is capped relative to `sent_at`, because a peer that no longer receives our packets keeps acknowledging
     an old sequence number.
     """
-    return min(received_at, sent_at + probe_interval(count))
+    return min(received_at, sent_at + timing(count).interval)
 
 
 def tick(
-    state: DetectorState, now: float, peers: Iterable[str], replies: Iterable[tuple[str, float]] = ()
+    state: DetectorState,
+    now: float,
+    peers: Iterable[str],
+    replies: Iterable[tuple[str, float]] = (),
+    *,
+    is_slow: bool = False,
 ) -> TickResult:
-    """Advance the detector to `now`. `replies` holds (peer, time) for each reply since the last tick."""
-    skew = state.skew
-    if now - state.wake_at > LATE_THRESHOLD:
-        skew += now - state.wake_at
+    """Advance the detector to `now`. `replies` holds (peer, time) for each reply since the last tick.
+
+    `is_slow` means that this process has been late often.
+    """
+    was_stalled = now - state.wake_at > LATE_THRESHOLD
+    skew = state.skew + now - state.wake_at if was_stalled else state.skew
     at = now - skew
-    addresses = sorted(set(peers))
-    interval = probe_interval(len(addresses))
-    # Stagger many peers in groups so that there is always a recent witness. Probe a few together to save
-    # wake-ups.
-    groups = ceil(round(interval / PROBE_INTERVAL, 6))
-    states = {
-        key: state.peers.get(key) or Peer(last_probe=at - interval + index % groups * PROBE_INTERVAL)
-        for index, key in enumerate(addresses)
-    }
+    states = {key: state.peers.get(key) or Peer() for key in sorted(set(peers))}
+    if not states:
+        return TickResult(DetectorState(skew=skew), (), (), None)
+    times = timing(len(states))
     for key, when in sorted(replies, key=lambda item: item[1]):
         if key in states:
             states[key] = _record_reply(states[key], when - skew)
-    states = _detect_losses(states, at)
-    due = sorted((peer.last_probe + _next_interval(peer, interval, at), key) for key, peer in states.items())
-    horizon = at + (COALESCE_WINDOW if due and due[0][0] <= at + TIMER_SLACK else TIMER_SLACK)
-    healthy = {key for key, peer in states.items() if _is_healthy(peer, interval, at)}
-    if groups == 1 and any(when <= at + TIMER_SLACK for when, key in due if key in healthy):
-        horizon = inf  # a peer that was late once would otherwise keep a wake-up of its own
-    now_due = [key for when, key in due if when <= (horizon if key in healthy else at + TIMER_SLACK)][
-        :MAX_BURST
-    ]
-    for key in now_due:
+    quiet_for = at - max(peer.last_reply for peer in states.values())
+    doubts_itself = was_stalled or is_slow or quiet_for >= times.loss
+    states = _detect_losses(states, at, times, is_witnessed=quiet_for <= times.witness and not doubts_itself)
+    healthy = {
+        key for key, peer in states.items() if not peer.lost and at - peer.last_reply < times.late - 1e-9
+    }
+    known = {key for key, peer in states.items() if peer.last_reply > -inf and not peer.lost}
+    suspects = set() if doubts_itself else known - healthy
+    fast_interval = max(times.fast_interval, FAST_PROBE_INTERVAL * len(suspects) / MAX_FAST_PEERS)
+    intervals = {key: fast_interval if key in suspects else times.interval for key in states}
+    due = {key for key, peer in states.items() if peer.last_probe + intervals[key] <= at + TIMER_SLACK}
+    if any(states[key].last_probe > -inf for key in due - suspects):
+        due |= states.keys() - suspects  # a peer that was late once would otherwise keep a wake-up of its own
+    for key in due:
         states[key] = replace(states[key], last_probe=at, missed=states[key].missed + 1)
-    wakes = [peer.last_probe + _next_interval(peer, interval, at) for peer in states.values()]
+    if doubts_itself:
+        states = {key: replace(peer, missed=0) for key, peer in states.items()}
+    wakes = [peer.last_probe + intervals[key] for key, peer in states.items()]
     # A peer whose reply is due may become late before its next probe.
     wakes += [
-        peer.last_reply + interval + LATE_THRESHOLD
-        for peer in states.values()
-        if interval < at - peer.last_reply < interval + LATE_THRESHOLD
+        states[key].last_reply + times.late for key in healthy if at - states[key].last_reply > times.interval
     ]
-    wake = max(now + BURST_INTERVAL, min(wakes) + skew) if wakes else None
+    wake = min(max(now + MIN_TICK_INTERVAL, min(wakes) + skew), now + MAX_TICK_INTERVAL)
     return TickResult(
-        state=DetectorState(states, skew, inf if wake is None else wake),
-        probe=tuple(key for key in now_due if key not in healthy),
-        keepalive=tuple(key for key in now_due if key in healthy),
+        state=DetectorState(states, skew, wake),
+        probe=tuple(sorted(due - healthy)),
+        keepalive=tuple(sorted(due & healthy)),
         wake_at=wake,
     )
 
@@ -180,37 +201,23 @@ def _record_reply(peer: Peer, when: float) -> Peer:
     )
 
 
-def _detect_losses(states: Mapping[str, Peer], at: float) -> dict[str, Peer]:
-    witnessed = any(at - peer.last_reply <= WITNESS_WINDOW for peer in states.values())
-    updated: dict[str, Peer] = {}
+def _detect_losses(
+    states: Mapping[str, Peer], at: float, times: Timing, *, is_witnessed: bool
+) -> dict[str, Peer]:
+    updated = dict(states)
     for key, peer in states.items():
-        silence = at - peer.last_reply
+        if at - peer.last_reply < times.loss:
+            continue
         if peer.lost:
-            updated[key] = replace(peer, streak=0) if silence > LOSS_TIMEOUT else peer
-        elif (
-            witnessed
-            and peer.last_reply > -inf
-            and silence >= LOSS_TIMEOUT
-            and _missed_probes(peer, at) >= MIN_MISSED_PROBES
-        ):
+            updated[key] = replace(peer, streak=0)
+        elif is_witnessed and peer.last_reply > -inf and _missed_probes(peer, at, times) >= MIN_MISSED_PROBES:
             updated[key] = replace(peer, lost=True, streak=0)
-        else:
-            updated[key] = peer
     return updated
 
 
-def _missed_probes(peer: Peer, at: float) -> int:
+def _missed_probes(peer: Peer, at: float, times: Timing) -> int:
     """Return the number of unanswered probes, excluding one that was only just sent."""
-    return peer.missed if at - peer.last_probe >= FAST_PROBE_INTERVAL - 1e-9 else peer.missed - 1
-
-
-def _next_interval(peer: Peer, interval: float, at: float) -> float:
-    suspect = peer.last_reply > -inf and not peer.lost and not _is_healthy(peer, interval, at)
-    return FAST_PROBE_INTERVAL if suspect else interval
-
-
-def _is_healthy(peer: Peer, interval: float, at: float) -> bool:
-    return not peer.lost and at - peer.last_reply < interval + LATE_THRESHOLD - 1e-9
+    return peer.missed if at - peer.last_probe >= times.fast_interval - 1e-9 else peer.missed - 1
 
 
 # ---------------------------------------------------------------- effect on network tables

@@ -35,7 +35,13 @@ from swarmpy.features.routes.adapter.proxy.counters import RequestTotals
 from swarmpy.features.routes.adapter.proxy.lost_tasks import abort_connections
 from swarmpy.features.routes.adapter.proxy.process import MasterProcess
 from swarmpy.features.routes.adapter.proxy.refusal import Refusal
-from swarmpy.features.routes.adapter.proxy.servers import ServerReading, Waits, parse_pools, read_servers
+from swarmpy.features.routes.adapter.proxy.servers import (
+    ServerReading,
+    Waits,
+    is_idle,
+    parse_pools,
+    read_servers,
+)
 from swarmpy.features.routes.adapter.proxy.sessions import Sessions
 from swarmpy.features.routes.adapter.proxy.syntax import word
 from swarmpy.features.routes.port.proxy import ProxyError
@@ -87,6 +93,7 @@ class HAProxy:
         self._next_update_check = 0.0
         self._next_retirement = 0.0
         self._waits = Waits()
+        self._idle_pools: tuple[object, Mapping[str, PoolTraffic]] = None, {}
         self._certified: tuple[Mapping[str, str], int] | None = None
         """The certificates that the current worker has, and its PID."""
 
@@ -439,11 +446,17 @@ class HAProxy:
     async def pool_counters(self) -> Mapping[str, PoolTraffic]:
         """See `Proxy.pool_counters`."""
         async with self._lock:
-            pools = parse_pools(await runtime.ask(self._worker_socket, _SHOW_BACKENDS))
+            listing = await runtime.ask(self._worker_socket, _SHOW_BACKENDS)
+            pools = parse_pools(listing)
+            # Listing the servers costs in proportion to their number, and shows nothing new without requests.
+            inputs = (self._synced, parse_pools(listing)) if self._synced and is_idle(listing) else None
+            if inputs is not None and inputs == self._idle_pools[0]:
+                return self._idle_pools[1]
             for reading in await self._count_tasks():
                 pool = pools.get(reading.pool) or PoolTraffic()
                 pool.tasks[reading.task_id] = TaskTraffic(self._totals.servers[reading.key], reading.waiting)
                 pools[reading.pool] = replace(pool, streams=pool.streams + reading.streams)
+            self._idle_pools = inputs, pools
             return pools
 
     async def ask_task(self, probe: Probe) -> Answer:

@@ -141,6 +141,11 @@ def parse_pools(lines: Sequence[str]) -> dict[str, PoolTraffic]:
     }
 
 
+def is_idle(lines: Sequence[str]) -> bool:
+    """Return whether the backends' rows of `show stat` have no request in progress."""
+    return not any(_sum(row, "scur") for row in csv.DictReader(lines, quoting=csv.QUOTE_NONE))
+
+
 def _sum(row: dict[str, str], *columns: str) -> int:
     values = (row.get(column) or "" for column in columns)
     return sum(int(value) for value in values if re.fullmatch(r"[0-9]{1,18}", value))
