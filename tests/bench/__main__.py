@@ -62,6 +62,8 @@ BENCHES = (
     Bench("overhead", 3, "CLI startup, log throughput and a worker's memory, compared with Docker Swarm",
           trial=("--lines", "1000", *ONCE)),
     Bench("beside_swarm", 42, "startup, scaling, updates, failover and idle cost, compared with Docker Swarm"),
+    Bench("fifty_nodes", 18, "50 nodes, compared with Docker Swarm, and a node's cost by cluster size",
+          trial=("--sizes", "5", "--only", "routed")),
     Bench("idle", 5, "idle CPU with and without routes, compared with Docker Swarm",
           trial=("--containers", "1", "--seconds", "2", *ONCE)),
     Bench("stacks", 10, "deploying 50 services, compared with Docker Swarm", trial=("--services", "3", *ONCE)),
