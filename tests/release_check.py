@@ -50,8 +50,8 @@ FAULTS = (
 )
 
 
-def _pytest(file: str, *options: str) -> Step:
-    return Step((*PYTHON, "pytest", "-p", "no:randomly", RESUME, file, *options), (file,))
+def _pytest(*files: str, keyword: str) -> Step:
+    return Step((*PYTHON, "pytest", "-p", "no:randomly", RESUME, *files, "-k", keyword), files)
 
 
 def _faults(*options: str) -> Step:
@@ -61,8 +61,10 @@ def _faults(*options: str) -> Step:
 
 STEPS = {
     "seeds": Step((*PYTHON, "tests.sim.campaign", "--seeds", "10..309"), ("tests/sim/campaign.py",)),
-    "upgrade": _pytest("tests/upgrade/test_live_features.py", "-k", LATEST),
-    "restore": _pytest("tests/e2e/test_snapshot_restore.py", "-k", "advice"),
+    "upgrade": _pytest(
+        "tests/upgrade/test_live_features.py", "tests/upgrade/test_live_followed.py", keyword=LATEST
+    ),
+    "restore": _pytest("tests/e2e/test_snapshot_restore.py", keyword="advice"),
     "faults": _faults("--only", *FAULTS),
     "newest-engine": Step(
         (*MAKE, "test-engines", "SWARMPY_ENGINE_SUITES=sid", f"TESTFLAGS={RESUME}"),

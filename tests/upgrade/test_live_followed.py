@@ -1,4 +1,4 @@
-"""A followed stack and its preview keep serving, and keep deploying, while their cluster of 0.4.0 is upgraded."""
+"""A followed stack and its preview keep serving, and keep deploying, while their cluster is upgraded."""
 
 import os
 
@@ -18,11 +18,11 @@ PATHS = ["/swarmpy/v1/follows", "/swarmpy/v1/stacks/blog/builds", "/swarmpy/v1/s
 LISTS = ["stack ls", "stack builds blog", "stack history blog"]
 
 
-@pytest.fixture
-def site():
+@pytest.fixture(params=["0.4.0", release.LATEST])
+def site(request):
     lab = labs.up(f"followed-{os.getpid()}", print, managers=1, workers=1, with_cluster=False, owned=True)
     try:
-        old = release.check_out(lab.folder / "release", "0.4.0")
+        old = release.check_out(lab.folder / "release", request.param)
         release.form(lab, old).swarmpy("swarm", "update", "--dispatcher-heartbeat", "60s")
         with followed.blog(Cluster(lab, old)) as made:
             yield made
@@ -76,7 +76,7 @@ def test_commits_are_deployed_during_an_upgrade_and_after_it(site):
             lost += outputs.lost(cli, outputs.of_cli(client, LISTS))
     production.assert_no_failures(min_requests=20)
     preview.assert_no_failures(min_requests=20)
-    # The preview's is replaced once, because its first commit after the upgrade gives it the alias blog_db.
+    # From 0.4.0, the preview's is replaced once, because its next commit gives it the alias blog_db.
     assert databases(new)["blog"] == before["blog"]
     assert '"blog_db"' in new.swarmpy("service", "inspect", f"{PREVIEW}_db").stdout
     for stack, password in PASSWORDS.items():
