@@ -23,7 +23,7 @@ from swarmpy.model.errors import PermissionDenied
 from swarmpy.model.images import parse_config
 from swarmpy.model.objects import Blob, Image, Node
 from swarmpy.plan.template import NodeContext
-from swarmpy.ports import Body, EngineError, Peer
+from swarmpy.ports import Body, EngineError, Peer, TransportError
 from swarmpy.state.changes import Put
 from tests.features.images.exports import LAYERS, export
 from tests.features.images.plan_harness import Cluster
@@ -52,11 +52,21 @@ class Rig:
         self.present: list[Sequence[str]] = []
         self.loads: list[list[bytes]] = []
         self.needs_all_layers = False
+        self.silent: set[str] = set()
+        self.late: set[str] = set()
+        self.waited = 0.0
 
     async def fetch(self) -> None:
         await self.fetcher.fetch(self.image.id, lambda _: None)
 
-    async def call(self, address: str, _method: str, body: Body, *, timeout: float) -> Body:
+    async def call(self, address: str, method: str, body: Body, *, timeout: float) -> Body:
+        if address in self.silent:
+            self.waited += timeout
+            raise TransportError("timed out")
+        if method == "cluster.managers":
+            if address in self.late:
+                raise TransportError("timed out")
+            return {}
         return await self.replicas[address].serve_request(WORKER, body)
 
     async def read_state(self) -> Any:
@@ -116,6 +126,20 @@ async def test_present_layers_travel_only_if_needed(rig: Rig, needs_all: bool, l
 @pytest.mark.parametrize("manager", ["m1", "m2"])
 async def test_another_manager_serves_if_a_copy_is_corrupt(rig: Rig, manager: str) -> None:
     rig.stores[manager].path(rig.image.layers[1].digest).write_bytes(b"something else")
+    await rig.fetch()
+    assert rig.loads == [list(LAYERS)]
+
+
+@pytest.mark.parametrize("manager", ["m1", "m2"])
+async def test_a_dead_manager_hardly_delays_a_fetch(rig: Rig, manager: str) -> None:
+    rig.silent = {manager}
+    await rig.fetch()
+    assert rig.loads == [list(LAYERS)]
+    assert rig.waited <= 2
+
+
+async def test_slow_managers_still_serve(rig: Rig) -> None:
+    rig.late = {"m1", "m2"}
     await rig.fetch()
     assert rig.loads == [list(LAYERS)]
 

@@ -10,7 +10,7 @@ import asyncio
 import logging
 import zlib
 from collections.abc import AsyncGenerator, AsyncIterator, Callable
-from contextlib import aclosing, asynccontextmanager
+from contextlib import aclosing, asynccontextmanager, suppress
 from dataclasses import dataclass, field
 
 import msgspec
@@ -41,6 +41,8 @@ logger = logging.getLogger(__name__)
 MAX_CONCURRENT_FETCHES = 2
 REQUEST_TIMEOUT = 15.0
 """Seconds for a manager to accept a request and open the stream. It covers an election."""
+PROBE_TIMEOUT = 1.5
+"""Seconds for a manager to show that it is alive, or else to be asked last."""
 RETRY_DELAYS = (0.0, 1.0, 2.0, 4.0, 8.0, 15.0)
 """Seconds before each round over all managers. The task is rejected after the last."""
 PROGRESS_INTERVAL = 3.0
@@ -109,7 +111,7 @@ class ImageFetcher:
         """
         fetch = _Fetch(listeners=[progress])
         problem = ""
-        addresses = self._addresses()
+        addresses = await self._addresses()
         while addresses:
             reused_layers = fetch.reuse_layers
             try:
@@ -145,7 +147,7 @@ class ImageFetcher:
         errors: dict[str, str] = {}
         for delay in RETRY_DELAYS:
             await asyncio.sleep(delay)
-            for address in self._addresses():
+            for address in await self._addresses():
                 try:
                     async with self._open(address, image_id, {"image": image_id}) as (channel, params):
                         return await self._load(channel, _checked(params.image, image_id), fetch)
@@ -159,14 +161,22 @@ class ImageFetcher:
             "ls' shows no copies, push it again"
         )
 
-    def _addresses(self) -> list[str]:
-        """Return this node's own manager first, and the others in an order that differs between nodes."""
+    async def _addresses(self) -> list[str]:
+        """Return this node's own manager first, and the others in an order that differs between nodes.
+
+        Those that are silent come last, because a replacement may fetch just after a manager has died.
+        """
         own = self._facts().id
 
         def rank(manager: tuple[str, str]) -> tuple[bool, int]:
             return manager[0] != own, zlib.crc32(f"{manager[0]}{own}".encode())
 
-        return [address for _, address in sorted(self._managers(), key=rank) if address]
+        addresses = [address for _, address in sorted(self._managers(), key=rank) if address]
+        for index, address in enumerate(addresses):
+            with suppress(RemoteError, TransportError):
+                await self._transport.call(address, "cluster.managers", {}, timeout=PROBE_TIMEOUT)
+                return addresses[index:] + addresses[:index]
+        return addresses
 
     @asynccontextmanager
     async def _open(self, address: str, key: str, body: Body) -> AsyncIterator[_Opened]:
