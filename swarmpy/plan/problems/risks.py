@@ -202,7 +202,7 @@ def scarce_addresses(facts: Facts) -> Iterator[Problem]:
             severity="warning",
             label="Few free addresses",
             detail=f"{free} of the network's {size} addresses are free, and {event} needs {needed}",
-            fix=f"run fewer tasks on it, or {larger}",
+            fix=f"run fewer tasks on it, until a release fits. For more room, then {larger}",
             link="nodes",
         )
 

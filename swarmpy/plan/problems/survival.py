@@ -17,6 +17,7 @@ from swarmpy.plan.problem_types import Facts, Problem, Severity
 from swarmpy.plan.problems.memory import MemoryUse, shortages
 from swarmpy.plan.problems.nodes import majority, manager_role, managers_of
 from swarmpy.plan.releases.history import stack_of
+from swarmpy.plan.scheduler.pending import pending_reason
 from swarmpy.plan.volume_lifecycle.notes import left_behind
 from swarmpy.plan.volumes import replicas
 from swarmpy.plan.volumes.affinity import protects_data
@@ -235,5 +236,7 @@ def _explain(service: Service, pending: Sequence[Task], *, has_quorum: bool) -> 
     if reason in status_text.VOLUME_REASONS:
         fix = "replicate its volumes with 'swarmpy volume replicate' or x-replicated, and keep snapshots"
         return _VOLUME_CAUSE, status_text.without_remedy(error), fix
+    if pending[0].status.err and pending_reason(pending[0]) is None:  # the allocator has refused it
+        return "no free address", error, "run fewer tasks on that network"
     cause, fix = _CAUSES[reason]
     return cause, error, fix

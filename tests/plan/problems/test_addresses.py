@@ -5,7 +5,9 @@ import pytest
 from swarmpy.model.lifecycle import NodeState
 from swarmpy.plan.allocator import pools
 from swarmpy.plan.problem_types import Facts
+from swarmpy.plan.problems import survival
 from swarmpy.plan.problems.risks import scarce_addresses
+from swarmpy.plan.types import run_to_completion
 from tests.plan.harness import PlanHarness, make_node, spec
 
 PUBLISHED = {"Ports": [{"TargetPort": 80}]}
@@ -17,8 +19,12 @@ def cluster(nodes=3):
     return PlanHarness(*(make_node(f"w{number}") for number in range(nodes)))
 
 
+def facts(harness):
+    return Facts(harness.now, harness.now, harness.state, "", frozenset(), {})
+
+
 def risks(harness):
-    return list(scarce_addresses(Facts(harness.now, harness.now, harness.state, "", frozenset(), {})))
+    return list(scarce_addresses(facts(harness)))
 
 
 def test_a_new_cluster_has_room_for_4000_tasks_during_a_release_after_losing_half_its_nodes():
@@ -62,6 +68,18 @@ def test_the_services_of_a_stack_are_released_together(parallelism, needed):
     harness.run_agents()
     detail = f"3 of the network's 13 addresses are free, and a release of stack shop needs {needed}"
     assert [risk.detail for risk in risks(harness)] == ([detail] if needed else [])
+
+
+def test_the_advice_for_a_full_network_begins_with_fewer_tasks_and_is_never_another_node():
+    harness = cluster()
+    template = {"Networks": [{"Target": harness.create_network("back", IPAM=SMALL)}]}
+    harness.create(spec("web", 11, template=template))
+    harness.run_agents()
+    [risk] = risks(harness)
+    assert risk.fix.startswith("run fewer tasks on it, until a release fits. For more room, then add ")
+    [loss] = run_to_completion(survival.each_node(facts(harness)))
+    assert loss.label == "Would be degraded: no free address"
+    assert loss.fix.startswith("run fewer tasks")
 
 
 def test_global_tasks_are_not_replaced_elsewhere_and_local_networks_have_no_addresses():
