@@ -132,6 +132,7 @@ def test_hung_create_does_not_block_starts() -> None:
 
     async def scene() -> None:
         executor = executor_for(Hanging())
+        await executor.execute(Create("ready", "ready", {}, ()))
         making = [asyncio.ensure_future(executor.execute(Create(name, name, {}, ()))) for name in "abcd"]
         await asyncio.sleep(1)
         await executor.execute(Start("ready", "ready"))

@@ -186,8 +186,9 @@ async def test_unresponsive_peer_is_detected_by_both_ends(town: NodeFactory, rel
         finally:
             ended.set()
 
-    server.on_channel("session", session)
-    channel = await town.transport("w1", "worker", settings=QUICK).open(address, "session", {})
+    # Not a session, whose client would wait as long as the relay's kernel acknowledges its pings.
+    server.on_channel("logs.publish", session)
+    channel = await town.transport("w1", "worker", settings=QUICK).open(address, "logs.publish", {})
     started = await cut_off_working_channel(channel, relay)
     await asyncio.wait_for(ended.wait(), 2)
     assert virtual_now() - started < 1.0

@@ -75,7 +75,7 @@ async def test_dead_manager_costs_one_dial(town: NodeFactory, hole: str) -> None
         await asyncio.gather(running, return_exceptions=True)
 
 
-async def test_agent_leaves_unresponsive_manager(town: NodeFactory, relays) -> None:
+async def test_agent_leaves_unresponsive_manager_for_its_successor(town: NodeFactory, relays) -> None:
     first, second = asyncio.Event(), asyncio.Event()
     await start_leader(town, "m1", first)
     relay, address = await relays(town.wires[0])
@@ -83,11 +83,10 @@ async def test_agent_leaves_unresponsive_manager(town: NodeFactory, relays) -> N
     running = asyncio.create_task(session.run())
     await asyncio.wait_for(first.wait(), 5)
     session.managers = [("m1", address), ("m2", await start_leader(town, "m2", second))]
-    relay.deafen()
-    # Three missed heartbeats, at most one dial to the unresponsive manager, and the delay between.
-    await asyncio.wait_for(
-        second.wait(), 3 * 0.2 + 1.0 + agent_session.DIAL_TIMEOUT + agent_session.MAX_RECONNECT_DELAY + 2
-    )
+    elected = {"leader": "m2", "responder": "m2", "member": True}
+    town.wires[-1].on_call("cluster.managers", lambda peer, body: asyncio.sleep(0, elected))
+    relay.deafen()  # its kernel still answers, so only the successor ends the session this soon
+    await asyncio.wait_for(second.wait(), 5)
     running.cancel()
     await asyncio.gather(running, return_exceptions=True)
 

@@ -18,8 +18,8 @@ from swarmpy.sim.workloads.replica_drills import secondary_loses_power
 class Cluster(ReplicationScenario):
     """With `workers`, the copies are on those. `service` is `db` (labelled, two volumes) or `notes` (plain)."""
 
-    def __init__(self, story, *, workers=3, service="db", volumes=("data",)):
-        super().__init__(1, managers=1 if workers else 3, workers=workers, duration=900)
+    def __init__(self, story, *, workers=3, service="db", volumes=("data",), seed=1):
+        super().__init__(seed, managers=1 if workers else 3, workers=workers, duration=900)
         self.volumes = {service: volumes}
         self._story = story
 

@@ -9,14 +9,14 @@ from swarmpy.sim.workloads import replica_drills as drills
 from tests.features.replication.harness import outcome_of
 
 
-def outcome(drill):
+def outcome(drill, seed=1):
     async def story(cluster):
         await drill(cluster.stage)
         cluster.sim.heal()
         await cluster.settle()
         await cluster.stage.expect_writes()
 
-    return outcome_of(story, workers=0)
+    return outcome_of(story, workers=0, seed=seed)
 
 
 @pytest.mark.parametrize("drill", drills.DRILLS)
@@ -42,7 +42,8 @@ def test_drill(drill):
 )
 def test_planted_bug(bug, drill, rules):
     with planted(bug):
-        violation = outcome(drill).violation
+        # Some bugs show only if the fault falls in a certain part of the heartbeat's period.
+        violation = next(filter(None, (outcome(drill, seed).violation for seed in (1, 2, 3))), None)
     assert violation is not None
     assert violation.rule in rules.split()
 

@@ -52,7 +52,7 @@ def test_hold_survives_failover_and_repairs_use_the_old_version(seed):
             version = (await context.on(via, context.control(via).read_state)).services[name].version
             await submit(UpdateService(service=name, version=version, spec=spec(name, 2)))
         context.box(leader).kill()
-        context.box("w2").kill()
+        context.box("w2").kill(power=True)
         images, repaired = await running_after(70)
         assert images == ["app:1"] * 2
         assert repaired != first
