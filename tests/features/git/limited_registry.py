@@ -13,6 +13,9 @@ REFUSAL = {"errors": [{"code": "TOOMANYREQUESTS", "message": "You have reached y
 
 
 class Handler(http.server.BaseHTTPRequestHandler):
+    # containerd falls back to plain HTTP only if the reply to its TLS handshake has a status line.
+    default_request_version = "HTTP/1.0"
+
     def do_GET(self):
         if self.command == "GET" and "/manifests/" in self.path and Path(sys.argv[4]).exists():
             self.send_response(429)
