@@ -94,14 +94,14 @@ for _name in ("lab", "production", "maintenance"):
     )
 
 RELEASE = {
-    "seeds": 7,
-    "upgrade": 4,
-    "restore": 6,
-    "replication-storage": 6,
-    "replication-upgrade": 10,
-    "faults": 15,
-    "replication-readme": 20,
-    "newest-engine": 25,
+    "seeds": 3,
+    "upgrade": 3,
+    "restore": 2,
+    "faults": 6,
+    "replication-upgrade": 11,
+    "replication-storage": 12,
+    "newest-engine": 27,
+    "replication-readme": 41,
 }
 """The steps that every release passes, with their expected minutes on two cores. The short ones come first."""
 
