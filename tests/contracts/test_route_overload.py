@@ -31,7 +31,7 @@ async def test_a_visitor_who_gives_up_while_held_is_an_error_only_in_the_history
     await site.apply({"a.test": ""}, certificates)
     for seconds in (LONG, "0.5", LONG):
         await site.curl("https://a.test", protocol, "-m", seconds)
-    entries = await until_logged(site, 2)
+    entries = await until_logged(site, 3)
     assert [one for one in entries if not one.is_abandoned] == []
     gave_up = sum(one.duration_ms > GIVE_UP_MS for one in entries)
     await site.apply({"a.test;b.test,tls=off": "t1"}, certificates)  # the count outlasts a reload

@@ -9,6 +9,7 @@ local MAX_UPLOADS = tonumber(os.getenv("MAX_UPLOADS"))
 local HOLDS = Map.new(os.getenv("HOLDS_FILE"), Map._str)
 local STICKY = Map.new(os.getenv("STICKY_FILE"), Map._str)
 local MAX_SOCKET_LIST = 4000000 -- bytes, or about 25,000 sockets
+local WATCH_MS, WATCH_BYTES_PER_MS = 250, 1000
 local ENOENT = 2
 local PAGE = "<!doctype html><title>%s</title><h1>%s</h1><p>%s</p>"
 
@@ -56,20 +57,21 @@ local function count(counts, backend)
   counts[backend] = (counts[backend] or 0) + 1
 end
 
--- Adds the remote ends of the kernel's established connections to `peers`. Returns false if there are too
--- many to read. HAProxy serves nothing meanwhile, so only the end of a wait may call this.
-local function read_peers(peers)
+-- Adds the remote ends of the kernel's established connections to `list`. Returns false if there are too
+-- many to read. HAProxy serves nothing meanwhile, so only requests that wait may call this.
+local function read_peers(list)
   for _, name in ipairs({ "tcp", "tcp6" }) do
     local file, _, errno = io.open("/proc/self/net/" .. name)
     if file then
       local text = file:read(MAX_SOCKET_LIST)
       file:close()
+      list.bytes = list.bytes + (text or ""):len()
       if not text or text:len() == MAX_SOCKET_LIST then
         return false
       end
       text:gsub("\n *%d+: %x+:%x+ (%x%x%x%x%x%x%x%x)%x*:(%x+) 01 ", function(word, port)
         local address = string.unpack(">I4", string.pack("=I4", tonumber(word, 16)))
-        peers[("%08X:%d"):format(address, tonumber(port, 16))] = true
+        list.peers[("%08X:%d"):format(address, tonumber(port, 16))] = true
       end)
     elseif name == "tcp" or errno ~= ENOENT then -- a kernel may lack IPv6
       return false
@@ -81,22 +83,29 @@ end
 -- HAProxy stops reading when a request fills its buffer, and then misses a close that the kernel has seen.
 -- Requests that are released together share one list of connections, which must be newer than `since`.
 -- The kernel may skip a connection while others close, so only one that is absent twice has ended.
-local open = { at = 0 }
+local open = { at = 0, bytes = 0 }
 
 local function has_left(txn, since)
-  local peer, method = txn:get_var("sess.peer"), txn.sf:method()
-  if method == "GET" or method == "HEAD" or not (peer and peer:find("^%x+:%d+$")) then
+  local peer = txn:get_var("sess.peer")
+  if not (peer and peer:find("^%x+:%d+$")) then
     return false
   end
   if open.at <= since or open.at > now_ms(txn) then
-    open = { at = now_ms(txn), peers = {}, reads = 0 }
+    open = { at = now_ms(txn), peers = {}, reads = 0, bytes = 0 }
   end
   local list = open
   while not list.peers[peer] and list.reads < 2 and not list.is_partial do
-    list.is_partial = not read_peers(list.peers) or list.is_partial
+    list.is_partial = not read_peers(list) or list.is_partial
     list.reads = list.reads + 1
   end
   return not list.peers[peer] and not list.is_partial
+end
+
+-- HAProxy 3 does not watch an HTTP/1 connection until its request goes to a server, so held requests ask the
+-- kernel. The longer its list is, the less often it is read. It must be newer than the request.
+local function has_left_meanwhile(txn)
+  local since = now_ms(txn) - WATCH_MS - open.bytes // WATCH_BYTES_PER_MS
+  return txn.f:fc_http_major() == 1 and since > txn:get_var("txn.start") and has_left(txn, since)
 end
 
 local function is_vacant(txn)
@@ -214,6 +223,9 @@ core.register_action("hold", { "http-req" }, function(txn, seconds)
       txn:set_var("txn.server", "resume")
       break
     end
+    if in_gap and has_left_meanwhile(txn) then
+      return
+    end
     if now_ms(txn) >= deadline and is_vacant(txn) then
       return unavailable(txn, "hold-timeout")
     end
@@ -229,7 +241,8 @@ core.register_action("hold", { "http-req" }, function(txn, seconds)
     -- The fewer wait for a slot, the more often each looks, so that none stays free for long.
     core.msleep(in_gap and POLL_MS or math.random(5, math.min(10 + held(backend), 2 * POLL_MS)))
   end
-  if not (slept_at and has_left(txn, slept_at)) then
+  local method = txn.sf:method()
+  if method == "GET" or method == "HEAD" or not (slept_at and has_left(txn, slept_at)) then
     txn:unset_var("txn.reason")
   end
 end, 1)
