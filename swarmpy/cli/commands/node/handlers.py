@@ -12,10 +12,10 @@ from swarmpy.cli.format.human import capitalize, escape_control, natural_sort_ke
 from swarmpy.cli.format.output import echo, print_inspect, print_list, remove_each, warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.cli.parser.values import parse_key_values
-from swarmpy.client.api import ApiError, Client, filter_query, path_segment
+from swarmpy.client.api import Client, filter_query, path_segment
+from swarmpy.client.conflicts import retry_conflicts
 from swarmpy.model import status_text
 
-_WRITE_ATTEMPTS = 5
 _HEADERS = {
     "ID": "ID",
     "_SHOWN": "ID",
@@ -163,18 +163,16 @@ def _update_node(client: Client, edit: Callable[[], Any]) -> Any:
     The write is conditional on the version that was read. A node's own reports change that version too, so
     a conflict is retried with a fresh read.
     """
-    for retries_left in reversed(range(_WRITE_ATTEMPTS)):
+
+    def read_and_write() -> Any:
         node = edit()
         query = {"version": str(node["Version"]["Index"]), "warnings": "true"}
-        try:
-            response = client.call("POST", f"/nodes/{node['ID']}/update", node["Spec"], query=query)
-            break
-        except ApiError as error:
-            if not retries_left or error.reason != "stale-version":
-                raise
-    for warning in (response or {}).get("Warnings") or []:
-        warn(escape_control(f"Warning: {warning}"))
-    return node
+        response = client.call("POST", f"/nodes/{node['ID']}/update", node["Spec"], query=query)
+        for warning in (response or {}).get("Warnings") or []:
+            warn(escape_control(f"Warning: {warning}"))
+        return node
+
+    return retry_conflicts(read_and_write)
 
 
 def _updated_node(client: Client, parsed: ParsedArgs) -> Any:

@@ -15,6 +15,7 @@ from swarmpy.cli.format.output import echo, warn
 from swarmpy.cli.format.progress import POLL_INTERVAL, ProgressWriter
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.client.api import ApiError, Client
+from swarmpy.client.conflicts import update_cluster
 from swarmpy.client.outage import outlast_outage
 
 PHASES = {
@@ -71,16 +72,17 @@ def _start(client: Client, parsed: ParsedArgs) -> None:
         for flag, field in (("ca-cert", "SigningCACert"), ("ca-key", "SigningCAKey"))
         if parsed.has(flag)
     }
-    cluster = client.get("/swarm")
     if _is_older_daemon(client):
         raise CommandError(
             "this daemon cannot rotate the root CA: upgrade every node to swarmpy 0.2.0 or later"
         )
-    spec = cluster["Spec"]
-    apply_fields(spec, (CERT_EXPIRY,), parsed)
-    config = spec["CAConfig"]
-    config.update(supplied or {"ForceRotate": config.get("ForceRotate", 0) + 1})
-    client.call("POST", "/swarm/update", spec, query={"version": str(cluster["Version"]["Index"])})
+
+    def edit(spec: dict[str, Any]) -> None:
+        apply_fields(spec, (CERT_EXPIRY,), parsed)
+        config = spec["CAConfig"]
+        config.update(supplied or {"ForceRotate": config.get("ForceRotate", 0) + 1})
+
+    update_cluster(client, edit)
 
 
 def _is_older_daemon(client: Client) -> bool:

@@ -15,6 +15,7 @@ from swarmpy.cli.format.output import echo, warn
 from swarmpy.cli.parser.definitions import ParsedArgs
 from swarmpy.cli.token_file import read_token_file
 from swarmpy.client.api import Client, is_remote, is_tcp
+from swarmpy.client.conflicts import update_cluster
 from swarmpy.client.errors import (
     CommandError,
     ConnectionLostError,
@@ -208,10 +209,7 @@ def join_token(parsed: ParsedArgs) -> int:
         raise CommandError(f"unknown role {role}")
     client = Client(parsed.host)
     if parsed.get_bool("rotate"):
-        cluster = client.get("/swarm")
-        query = update_query(cluster)
-        query[f"rotate{role.capitalize()}Token"] = "true"
-        client.call("POST", "/swarm/update", cluster["Spec"], query=query)
+        update_cluster(client, rotate=f"rotate{role.capitalize()}Token")
         if not parsed.get_bool("quiet"):
             echo(f"Successfully rotated {role} join token.\n")
     if parsed.get_bool("quiet"):
@@ -221,14 +219,9 @@ def join_token(parsed: ParsedArgs) -> int:
     return 0
 
 
-def update_query(cluster: dict[str, Any]) -> dict[str, str]:
-    """Return the query of a POST /swarm/update that rotates nothing."""
-    return {
-        "version": str(cluster["Version"]["Index"]),
-        "rotateWorkerToken": "false",
-        "rotateManagerToken": "false",
-        "rotateManagerUnlockKey": "false",
-    }
+def has_autolock(client: Client) -> bool:
+    """Return whether a manager needs the unlock key when it starts."""
+    return bool((client.get("/swarm")["Spec"].get("EncryptionConfig") or {}).get("AutoLockManagers"))
 
 
 def leave(parsed: ParsedArgs) -> int:
@@ -275,18 +268,18 @@ def update(parsed: ParsedArgs) -> int:
         listener.apply(client, parsed)
         echo("Swarm updated.")
         return 0
-    cluster = client.get("/swarm")
-    spec = cluster["Spec"]
-    locked = bool((spec.get("EncryptionConfig") or {}).get("AutoLockManagers"))
-    apply_fields(spec, command.flags, parsed)
-    apply_volume_affinity(spec, parsed)
-    apply_disk_settings(spec, parsed)
-    _apply_switches(spec, parsed)
-    apply_route_settings(spec, parsed)
-    if parsed.has("release-history-limit"):
-        ensure_section(spec, "Labels")[releases.LABEL] = str(parsed.values["release-history-limit"])
-    client.call("POST", "/swarm/update", spec, query=update_query(cluster))
-    enabled = parsed.get_bool("autolock") and not locked
+
+    def edit(spec: dict[str, Any]) -> None:
+        apply_fields(spec, command.flags, parsed)
+        apply_volume_affinity(spec, parsed)
+        apply_disk_settings(spec, parsed)
+        _apply_switches(spec, parsed)
+        apply_route_settings(spec, parsed)
+        if parsed.has("release-history-limit"):
+            ensure_section(spec, "Labels")[releases.LABEL] = str(parsed.values["release-history-limit"])
+
+    enabled = parsed.get_bool("autolock") and not has_autolock(client)
+    update_cluster(client, edit)
     unlock_key = client.get("/swarm/unlockkey")["UnlockKey"] if enabled else ""
     try:
         listener.apply(client, parsed)  # last, because it may end this client's access

@@ -5,10 +5,11 @@ from __future__ import annotations
 import getpass
 import sys
 
-from swarmpy.cli.commands.swarm.handlers import START_TIMEOUT, unlock_instructions, update_query
+from swarmpy.cli.commands.swarm.handlers import START_TIMEOUT, has_autolock, unlock_instructions
 from swarmpy.cli.format.output import echo
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.client.api import Client
+from swarmpy.client.conflicts import update_cluster
 
 MAX_LINE_BYTES = 1024
 ENABLE_HINT = "enable it with `swarmpy swarm update --autolock=true`"
@@ -43,11 +44,9 @@ def unlock_key(parsed: ParsedArgs) -> int:
     client = Client(parsed.host)
     quiet = parsed.get_bool("quiet")
     if parsed.get_bool("rotate"):
-        cluster = client.get("/swarm")
-        if not (cluster["Spec"].get("EncryptionConfig") or {}).get("AutoLockManagers"):
+        if not has_autolock(client):
             raise CommandError(f"cannot rotate because autolock is not turned on: {ENABLE_HINT}")
-        query = update_query(cluster) | {"rotateManagerUnlockKey": "true"}
-        client.call("POST", "/swarm/update", cluster["Spec"], query=query)
+        update_cluster(client, rotate="rotateManagerUnlockKey")
         if not quiet:
             echo("Successfully rotated manager unlock key.\n")
     key = client.get("/swarm/unlockkey")["UnlockKey"]
