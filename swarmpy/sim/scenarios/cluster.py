@@ -63,6 +63,8 @@ PLANNER_YIELD_RATE = 0.3
 SHORT_LOG_RATE = 0.25
 """Fraction of runs with a log so short that a manager needs a snapshot after 1 to 2 s offline."""
 CONVERGENCE_TIMEOUT = 90.0
+UNHEALTHY_ROLLBACK_TIMEOUT = 900.0
+"""A rollback may give each of its slots two minutes to pass the health check."""
 """Virtual seconds after the last fault within which the cluster must converge."""
 FEATURE_SHORTCUTS: list[Patch] = [
     (execution, "MAX_STEPS", 1),  # a release of two services then takes two Raft log entries
@@ -392,9 +394,9 @@ class ClusterScenario:
     async def wait_converged(self) -> None:
         """Wait until all convergence checks pass. Report a violation on timeout."""
         sim = self.sim
-        deadline = sim.loop.now + CONVERGENCE_TIMEOUT
+        healed_at, timeout = sim.loop.now, CONVERGENCE_TIMEOUT
         failure = ("converges", "no leader")
-        while sim.loop.now < deadline:
+        while sim.loop.now < healed_at + timeout:
             await asyncio.sleep(0.5)
             state = self.leader_state()
             if state is None:
@@ -404,7 +406,9 @@ class ClusterScenario:
                 sim.trace.emit("operator", "cluster converged")
                 return
             failure = found
-        sim.report_violation(failure[0], f"{CONVERGENCE_TIMEOUT:g} s after the last fault: {failure[1]}")
+            if found[0] == "update-ends" and any(state.unhealthy_tasks()):
+                timeout = UNHEALTHY_ROLLBACK_TIMEOUT
+        sim.report_violation(failure[0], f"{timeout:g} s after the last fault: {failure[1]}")
 
     def _check_converged(self, state: ClusterState) -> Iterator[CheckFailure]:
         lacking_addresses, failures = check_address_waits(state)
