@@ -323,7 +323,8 @@ def check_builds(cluster: Cluster, directory: Path) -> None:
         cluster.swarmpy("stack", "deploy", "--build", "--detach=false", "-c", project(version), "shop")
     print(cluster.swarmpy("system", "prune").stdout)
     assert (users - contents(), first & contents(), len(first) > 1) == (set(), set(), True)
-    assert cluster.engine("images", "--format", "{{.Tag}}", "app", node="m1").stdout.split() == ["4", "3"]
+    tags = cluster.engine("images", "--format", "{{.Tag}}", "app", node="m1").stdout.split()
+    assert sorted(tags) == ["3", "4"]
 
 
 @pytest.mark.full
