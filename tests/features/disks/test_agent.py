@@ -19,7 +19,7 @@ from swarmpy.features.disks.agent.cleanup import DiskStreams
 from swarmpy.features.disks.agent.log_rotation import LogRotation
 from swarmpy.features.disks.agent.monitor import DiskMonitor
 from swarmpy.features.disks.feature import Disks
-from swarmpy.features.disks.plan.ledger import EngineImage
+from swarmpy.features.disks.plan.ledger import CacheRecord, EngineImage, removable_cache
 from swarmpy.features.disks.port import DiskPorts
 from swarmpy.features.images.feature import Images
 from swarmpy.features.images.port import ImagePorts
@@ -100,6 +100,22 @@ async def test_a_cleanup_stops_below_the_mark_and_a_restart_forgets_nothing(host
     assert await host.prune("h:latest", dry_run=True) == "gfedcba"
     assert await host.prune("h:latest", below=80) == "gf"
     assert [report and report.level for report in host.reports] == ["filling", None]
+
+
+@pytest.mark.virtual_time
+@pytest.mark.parametrize(("listings_in_use", "removable"), [(0, 1), (3, 1), (1000, 0)])
+async def test_cache_that_is_released_after_its_build_is_recorded(host, listings_in_use, removable) -> None:
+    clock, listings = SystemClock(), []
+
+    async def build_cache() -> list[CacheRecord]:
+        if len(listings) <= listings_in_use:  # a release counts as a use
+            in_use = len(listings) < listings_in_use
+            listings.append(CacheRecord(id="a", in_use=in_use, created_at=clock.now(), used_at=clock.now()))
+        return listings[-1:]
+
+    host.build_cache = build_cache
+    await host.monitor.record_build(60.0, [], None)
+    assert len(removable_cache(host.monitor.ledger, listings[-1:])) == removable
 
 
 async def test_an_incomplete_listing_removes_no_other_image(host: Host) -> None:

@@ -18,6 +18,7 @@ from pathlib import Path
 
 from swarmpy.adapters.docker import DockerEngine
 from swarmpy.features.disks.adapter.storage import DockerStorage
+from swarmpy.features.disks.agent.monitor import wait_for_release
 from swarmpy.features.git.adapter import cgroup
 from swarmpy.features.git.adapter.builder import EngineBuilder
 from swarmpy.features.git.adapter.buildkit import TEMPORARY
@@ -86,6 +87,7 @@ class Workshop:
         self.log += text
 
     async def _record(self, _seconds, _tags, _steps):
+        await wait_for_release(DockerStorage(self.engine.client))
         self.recorded = await self.cache()
 
     async def cache(self):

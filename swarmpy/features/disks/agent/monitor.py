@@ -12,7 +12,7 @@ from swarmpy.agent.local_state import LocalState
 from swarmpy.features.disks.agent import journal
 from swarmpy.features.disks.plan import ledger, pressure
 from swarmpy.features.disks.plan.needs import image_key, image_keys
-from swarmpy.features.disks.port import DiskPorts
+from swarmpy.features.disks.port import DiskPorts, EngineStorage
 from swarmpy.model.disks import FILLING, DiskPressure
 from swarmpy.model.images import id_in_tag
 from swarmpy.model.lifecycle import TERMINAL
@@ -24,7 +24,17 @@ from swarmpy.streams.timers import coalesced
 logger = logging.getLogger(__name__)
 
 POLL_INTERVAL = 5.0
+RELEASE_TIMEOUT = 4.0
+"""Seconds to wait for BuildKit to release a build's cache, which it does after its client has ended."""
 NO_SPACE = "no space left on device"
+
+
+async def wait_for_release(storage: EngineStorage) -> None:
+    """Wait briefly until no build cache record is in use. Until then, it seems to be another build's."""
+    with suppress(EngineError, TimeoutError):
+        async with asyncio.timeout(RELEASE_TIMEOUT):
+            while any(item.in_use for item in await storage.build_cache()):  # noqa: ASYNC110  no event exists
+                await asyncio.sleep(0.25)
 
 
 class DiskMonitor:
@@ -141,8 +151,10 @@ class DiskMonitor:
 
         `steps` are the images that the classic builder named, or None if BuildKit ran the build.
         """
+        started_at = self._clock.now() - int(seconds * 1e9)
+        if steps is None:
+            await wait_for_release(self.storage)
         now = self._clock.now()
-        started_at = now - int(seconds * 1e9)
         tagged = await self._identify(tags)
         found = await self._identify(steps or ())
         created = {key for key, at in (*tagged.values(), *found.values()) if at >= started_at}

@@ -16,7 +16,6 @@ from pathlib import Path
 from weakref import WeakValueDictionary
 
 from swarmpy.adapters.docker.client import DockerClient
-from swarmpy.features.disks.adapter.storage import DockerStorage
 from swarmpy.features.git.adapter import buildx, contexts
 from swarmpy.features.git.adapter.cgroup import MAX_PROCESSES, BuildCgroup
 from swarmpy.features.git.plan import builders
@@ -31,7 +30,6 @@ TEMPORARY = "swarmpy.invalid/build"
 _NO_BUILDX = (
     "has no buildx: install the package docker-buildx, or docker-buildx-plugin with Docker's packages"
 )
-_RELEASE_TRIES = 20
 _TRIAL = Recipe(preamble="", bases=(), body='RUN ["/nothing"]', cache="trial", offline=True)
 
 
@@ -148,24 +146,10 @@ class BuildKit:
             yield
         finally:
             try:
-                await self._wait_for_release()
+                with suppress(EngineError):
+                    await self._record(time.monotonic() - self._busy_since, [tag], None)
             finally:
                 self._running -= 1
-            with suppress(EngineError):
-                await self._record(time.monotonic() - self._busy_since, [tag], None)
-
-    async def _wait_for_release(self) -> None:
-        """Wait briefly until no build cache record is in use.
-
-        BuildKit releases a build's cache after its client has ended. Until then it seems to be another
-        build's.
-        """
-        storage = DockerStorage(self._client)
-        with suppress(EngineError):
-            for _ in range(_RELEASE_TRIES):
-                if self._running > 1 or not any(record.in_use for record in await storage.build_cache()):
-                    return
-                await asyncio.sleep(0.25)
 
     def _temporary_tag(self, kept: AsyncExitStack) -> str:
         name = f"{TEMPORARY}:{secrets.token_hex(12)}"
