@@ -114,7 +114,9 @@ async def test_held_requests_go_on_a_few_at_a_time_and_outlast_the_queue_timeout
     held = [asyncio.create_task(site.get("a.test", "/slow")) for _ in range(8)]
     await until_open(site, 8)
     await site.apply({route: "t1", **(OTHER if gap == "reload" else {})})
-    await site.entered.wait()
+    while site.slow_requests < 2:  # a request that sees a free slot and then loses it gets the usual timeout
+        site.entered.clear()
+        await site.entered.wait()
     if gap != "reload":  # the new worker has seen no gap
         held.append(asyncio.create_task(site.get("a.test")))
     await asyncio.sleep(2.5)
