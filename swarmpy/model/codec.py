@@ -6,7 +6,6 @@ Informational messages between nodes are read with `decode_lenient`.
 
 from __future__ import annotations
 
-from functools import cache
 from typing import Any, TypeVar
 
 import msgspec
@@ -59,12 +58,7 @@ def decode_lenient(kind: Any, body: Any) -> Any:
     try:
         return decoding.convert(body, kind)
     except msgspec.ValidationError:
-        return decoding.convert(_drop_unknown_fields(_type_info(kind), body), kind)
-
-
-@cache
-def _type_info(kind: Any) -> inspect.Type:
-    return inspect.type_info(kind)
+        return decoding.convert(_drop_unknown_fields(decoding.type_info(kind), body), kind)
 
 
 def _drop_unknown_fields(kind: inspect.Type, value: Any) -> Any:

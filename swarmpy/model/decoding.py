@@ -12,6 +12,7 @@ from functools import cache
 from typing import Any, TypeVar, overload
 
 import msgspec
+import msgspec.inspect
 
 T = TypeVar("T")
 Buffer = bytes | bytearray | memoryview
@@ -25,6 +26,13 @@ def _compiled(kind: Any) -> msgspec.msgpack.Decoder[Any]:
     """Compile `kind` and every type in it. All formats share the result."""
     with _COMPILING:
         return msgspec.msgpack.Decoder(kind)
+
+
+@cache
+def type_info(kind: Any) -> msgspec.inspect.Type:
+    """Describe `kind`. msgspec compiles a type for this too."""
+    _compiled(kind)
+    return msgspec.inspect.type_info(kind)
 
 
 def from_msgpack(data: Buffer, kind: Any) -> Any:

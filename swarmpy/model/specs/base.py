@@ -68,7 +68,7 @@ def _normalize_keys(names: Any, raw: Any) -> Any:
 @lru_cache(maxsize=64)
 def _field_names(kind: type[msgspec.Struct]) -> Mapping[str, tuple[str, Any]]:
     """Map each lower-case field name to its canonical name and its nested fields."""
-    names: Mapping[str, tuple[str, Any]] = _field_names_of(msgspec.inspect.type_info(kind))
+    names: Mapping[str, tuple[str, Any]] = _field_names_of(decoding.type_info(kind))
     return names
 
 
