@@ -319,8 +319,9 @@ def clock(field: Harness) -> None:
             under += ["FAKETIME_CACHE_DURATION=1", "FAKETIME_DONT_FAKE_MONOTONIC=1", "NO_FAKE_STAT=1"]
             field.start([name], "daemon", under=under)
             wait_until(field.whole, WAIT_TIMEOUT, f"{name} runs with a clock of its own")
-        while field.leader() not in names:  # the restart moved leadership
-            field.restart(field.leader())
+        # The restart has moved leadership. Force an election: a handover may never choose one of these nodes.
+        while field.leader() not in names:
+            field.restart_daemon(field.leader())
             wait_until(field.whole, WAIT_TIMEOUT, "the cluster is whole")
         leader = field.leader()
         _move_clocks(field, times, field.rng.choice([-3500, -300, 300, 3600]))
