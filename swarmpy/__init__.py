@@ -1,3 +1,3 @@
 """swarmpy: a Swarm-compatible container orchestrator."""
 
-__version__ = "0.7.0"
+__version__ = "0.8.0"

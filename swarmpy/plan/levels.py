@@ -38,10 +38,32 @@ from swarmpy.plan.template import uses_full_syntax
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.cluster_state import ClusterState
 
-VERSIONS = ("0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0")
+VERSIONS = ("0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0")
 """The first version of swarmpy with each level."""
 FEATURE_LEVEL = len(VERSIONS) - 1
 """The level of this version."""
+PREVIOUS_LEVEL = FEATURE_LEVEL - 1
+"""The level of the previous release, which is the only one that this version works with."""
+
+
+def gate_is_open(state: ClusterState) -> bool:
+    """Return whether the upgrade to this version is complete, so that what is new in it may be used."""
+    return state.cluster is not None and state.cluster.feature_level >= FEATURE_LEVEL
+
+
+def require_gate(state: ClusterState, feature: str) -> None:
+    """Raise FailedPrecondition unless the gate is open. `feature` is a plural noun for the message."""
+    if gate_is_open(state):
+        return
+    older = sorted(node.hostname for node in state.nodes if node_level(node.description) < FEATURE_LEVEL)
+    advice = f"upgrade {', '.join(older)}" if older else "try again in a moment"
+    raise FailedPrecondition(f"{feature} need swarmpy {VERSIONS[FEATURE_LEVEL]} on every node: {advice}")
+
+
+def is_too_old(state: ClusterState, description: NodeDescription) -> bool:
+    """Return whether the cluster refuses the version that a node last reported."""
+    oldest = FEATURE_LEVEL if gate_is_open(state) else PREVIOUS_LEVEL
+    return bool(description.swarmpy_version) and node_level(description) < oldest
 
 
 @dataclass(frozen=True, slots=True)
