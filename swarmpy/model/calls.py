@@ -37,10 +37,9 @@ class NodeCall(Generic[Q, R]):
     kind: str
     request: type[Q]
     reply: type[R]
-    level: int
-    """The lowest feature level whose nodes all serve it. An older node answers with Unimplemented."""
     timeout: float | None
     """Seconds for the whole call, connecting included, unless the caller extends them as it progresses."""
+    level: int = 0
 
     def encode_request(self, request: Q) -> dict[str, Any]:
         """Return the stream's parameters."""

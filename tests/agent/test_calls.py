@@ -11,7 +11,7 @@ from swarmpy.model.calls import DONE, Done, Empty, NodeCall
 from swarmpy.model.streams import snapshots, traffic, volumes
 from swarmpy.streams.calls import call_node, open_call
 
-HASTY = NodeCall("hasty", Empty, Done, level=1, timeout=0.0)
+HASTY = NodeCall("hasty", Empty, Done, timeout=0.0)
 
 
 @pytest.mark.parametrize(

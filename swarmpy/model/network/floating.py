@@ -107,4 +107,4 @@ class Survey(msgspec.Struct, frozen=True, kw_only=True):
     has_keepalived: bool = True
 
 
-SURVEY = NodeCall("address.survey", SurveyRequest, Survey, level=4, timeout=15.0)
+SURVEY = NodeCall("address.survey", SurveyRequest, Survey, timeout=15.0)

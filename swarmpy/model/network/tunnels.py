@@ -140,7 +140,7 @@ class TunnelReport(msgspec.Struct, frozen=True, kw_only=True, tag="tunnel-report
     peers: tuple[PeerReport, ...] = ()
 
 
-REPORT = NodeCall("tunnel.report", Empty, TunnelReport, level=2, timeout=5.0)
+REPORT = NodeCall("tunnel.report", Empty, TunnelReport, timeout=5.0)
 """The node replies once the manager has sent an empty message."""
 
 

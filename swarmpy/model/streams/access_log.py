@@ -88,4 +88,4 @@ class AccessLogReply(msgspec.Struct, frozen=True, kw_only=True):
     live: bool = False
 
 
-READ = NodeCall("routes.log", AccessLogRequest, AccessLogReply, level=2, timeout=None)
+READ = NodeCall("routes.log", AccessLogRequest, AccessLogReply, timeout=None)

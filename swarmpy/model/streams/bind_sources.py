@@ -38,5 +38,5 @@ class Reply(msgspec.Struct, frozen=True, kw_only=True):
     problem: str = ""
 
 
-INSPECT = NodeCall("bind.inspect", Request, Reply, level=2, timeout=20.0)
-CREATE = NodeCall("bind.create", Request, Reply, level=2, timeout=20.0)
+INSPECT = NodeCall("bind.inspect", Request, Reply, timeout=20.0)
+CREATE = NodeCall("bind.create", Request, Reply, timeout=20.0)

@@ -68,6 +68,6 @@ class BuildKitStatus(msgspec.Struct, frozen=True, kw_only=True):
     problem: str = ""
 
 
-BUILD = NodeCall("git.build", Empty, Event, level=3, timeout=None)
-CHECK_BUILDKIT = NodeCall("git.check-buildkit", Empty, BuildKitStatus, level=4, timeout=120.0)
+BUILD = NodeCall("git.build", Empty, Event, timeout=None)
+CHECK_BUILDKIT = NodeCall("git.check-buildkit", Empty, BuildKitStatus, timeout=120.0)
 """The node tries whether its BuildKit obeys limits and a source policy. Only then is it sent a `cache`."""

@@ -33,4 +33,4 @@ class Outcome(msgspec.Struct, frozen=True, kw_only=True):
     refusal: str = ""
 
 
-STEP = NodeCall("checkpoint.step", Step, Outcome, level=4, timeout=60.0)
+STEP = NodeCall("checkpoint.step", Step, Outcome, timeout=60.0)

@@ -99,6 +99,6 @@ class PruneEvent(msgspec.Struct, frozen=True, kw_only=True):
     summary: PruneSummary | None = None
 
 
-USAGE = NodeCall("disk.usage", Empty, NodeUsage, level=2, timeout=2.0)
-PRUNE = NodeCall("disk.prune", PruneParams, PruneEvent, level=2, timeout=10.0)
+USAGE = NodeCall("disk.usage", Empty, NodeUsage, timeout=2.0)
+PRUNE = NodeCall("disk.prune", PruneParams, PruneEvent, timeout=10.0)
 """The timeout is for the node to begin. The manager extends it for each removal."""

@@ -35,4 +35,4 @@ class Report(msgspec.Struct, frozen=True):
     findings: Annotated[tuple[HostFinding, ...], msgspec.Meta(max_length=200)]
 
 
-EXAMINE = NodeCall("doctor", Empty, Report, level=2, timeout=20.0)
+EXAMINE = NodeCall("doctor", Empty, Report, timeout=20.0)

@@ -29,5 +29,5 @@ class Request(msgspec.Struct, frozen=True, kw_only=True):
     release: str
 
 
-KEEP = NodeCall("failure-logs.keep", FailureLogs, Done, level=4, timeout=3.0)
-READ = NodeCall("failure-logs.read", Request, FailureLogs, level=4, timeout=5.0)
+KEEP = NodeCall("failure-logs.keep", FailureLogs, Done, timeout=3.0)
+READ = NodeCall("failure-logs.read", Request, FailureLogs, timeout=5.0)

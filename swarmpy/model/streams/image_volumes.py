@@ -20,7 +20,7 @@ class Reply(msgspec.Struct, frozen=True, kw_only=True):
     problem: str = ""
 
 
-LIST = NodeCall("task.image-volumes", Request, Reply, level=1, timeout=15.0)
+LIST = NodeCall("task.image-volumes", Request, Reply, timeout=15.0)
 
 
 class ImageVolumes(msgspec.Struct, frozen=True):

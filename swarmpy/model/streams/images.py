@@ -32,5 +32,5 @@ class PrepareParams(msgspec.Struct, frozen=True, kw_only=True):
     """With `standby`, whether a missing image is only reported."""
 
 
-PREPARE = NodeCall("image.prepare", PrepareParams, Done, level=3, timeout=None)
+PREPARE = NodeCall("image.prepare", PrepareParams, Done, timeout=None)
 """The node gets an image as it would for a task. Until it replies, it sends `{}`."""

@@ -147,6 +147,6 @@ class Copied(msgspec.Struct, frozen=True):
     hours: list[tuple[Natural, Natural]]
 
 
-HOLDINGS = NodeCall("history.holdings", Empty, Holdings, level=5, timeout=8.0)
-SEARCH = NodeCall("history.search", Query, SearchReply, level=4, timeout=None)
-PURGE = NodeCall("history.purge", Purges, Done, level=4, timeout=120.0)
+HOLDINGS = NodeCall("history.holdings", Empty, Holdings, timeout=8.0)
+SEARCH = NodeCall("history.search", Query, SearchReply, timeout=None)
+PURGE = NodeCall("history.purge", Purges, Done, timeout=120.0)

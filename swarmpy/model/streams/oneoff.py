@@ -23,7 +23,7 @@ class ControlParams(msgspec.Struct, frozen=True, kw_only=True):
     columns: int = 0
 
 
-ATTACH = NodeCall("one-off.attach", AttachParams, Reply, level=4, timeout=None)
+ATTACH = NodeCall("one-off.attach", AttachParams, Reply, timeout=None)
 """Carries the input and output of a container that has yet to start, in the messages of task_access.py."""
-CONTROL = NodeCall("one-off.control", ControlParams, Done, level=4, timeout=15.0)
+CONTROL = NodeCall("one-off.control", ControlParams, Done, timeout=15.0)
 """Signals the command, or resizes its terminal."""

@@ -163,11 +163,11 @@ class Digests(msgspec.Struct, frozen=True):
     hours: tuple[tuple[int, int], ...] = ()
 
 
-SAMPLES = NodeCall("history.samples", Empty, Sample, level=4, timeout=30.0)
+SAMPLES = NodeCall("history.samples", Empty, Sample, timeout=30.0)
 """The leader sends a `Subscription` once the stream is open, since opening it can take seconds, by which the
 node's times would be off. The node then sends a sample every tick, and each extends the timeout.
 """
-KEEP = NodeCall("history.records.keep", Empty, Done, level=4, timeout=10.0)
+KEEP = NodeCall("history.records.keep", Empty, Done, timeout=10.0)
 """The leader sends `Records` on the stream, not in the request, and the manager confirms each message."""
-READ = NodeCall("history.records.read", Span, Records, level=4, timeout=30.0)
-DIGESTS = NodeCall("history.records.digests", Span, Digests, level=4, timeout=30.0)
+READ = NodeCall("history.records.read", Span, Records, timeout=30.0)
+DIGESTS = NodeCall("history.records.digests", Span, Digests, timeout=30.0)

@@ -109,4 +109,4 @@ class NodeReport(msgspec.Struct, frozen=True):
     copies: tuple[CopyReport, ...] = ()
 
 
-SYNC = NodeCall("replicas.sync", Assignments, NodeReport, level=3, timeout=SILENCE_TIMEOUT)
+SYNC = NodeCall("replicas.sync", Assignments, NodeReport, timeout=SILENCE_TIMEOUT)

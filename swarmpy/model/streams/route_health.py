@@ -97,5 +97,5 @@ class ProbeReply(msgspec.Struct, frozen=True):
 
 
 MAX_PROBE_TIMEOUT = 15.0
-PROBE = NodeCall("routes.probe", ProbeRequest, ProbeReply, level=5, timeout=MAX_PROBE_TIMEOUT + 2)
-READ = NodeCall("routes.health", Query, Report, level=5, timeout=4.0)
+PROBE = NodeCall("routes.probe", ProbeRequest, ProbeReply, timeout=MAX_PROBE_TIMEOUT + 2)
+READ = NodeCall("routes.health", Query, Report, timeout=4.0)

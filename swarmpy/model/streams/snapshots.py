@@ -126,8 +126,8 @@ class StorageRequest(msgspec.Struct, frozen=True):
     range: str = ""
 
 
-PROBE = NodeCall("snapshot.probe", ProbeParams, ProbeReply, level=2, timeout=120.0)
-SAVE = NodeCall("snapshot.save", SaveParams, SaveReply, level=2, timeout=None)
-CLEAN = NodeCall("snapshot.clean", CleanParams, Done, level=2, timeout=120.0)
-LOCKS = NodeCall("snapshot.locks", LocksParams, LocksReply, level=3, timeout=10.0)
-RELAY = NodeCall("snapshot.relay", Empty, Empty, level=3, timeout=None)
+PROBE = NodeCall("snapshot.probe", ProbeParams, ProbeReply, timeout=120.0)
+SAVE = NodeCall("snapshot.save", SaveParams, SaveReply, timeout=None)
+CLEAN = NodeCall("snapshot.clean", CleanParams, Done, timeout=120.0)
+LOCKS = NodeCall("snapshot.locks", LocksParams, LocksReply, timeout=10.0)
+RELAY = NodeCall("snapshot.relay", Empty, Empty, timeout=None)

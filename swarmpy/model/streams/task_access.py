@@ -57,11 +57,11 @@ class Reply(msgspec.Struct, frozen=True, kw_only=True):
     path_stat: Annotated[str, msgspec.Meta(pattern=r"\A[A-Za-z0-9+/=]*\Z", max_length=16384)] = ""
 
 
-REQUEST = NodeCall("task.request", RequestParams, Reply, level=1, timeout=None)
+REQUEST = NodeCall("task.request", RequestParams, Reply, timeout=None)
 """One request to the Engine. The manager sends the request's body, and the agent the response's."""
-READ = NodeCall("task.read", RequestParams, Reply, level=2, timeout=None)
+READ = NodeCall("task.read", RequestParams, Reply, timeout=None)
 """Like REQUEST, for responses that a client may follow for long, such as logs."""
-EXEC = NodeCall("task.exec", ExecParams, Reply, level=1, timeout=None)
+EXEC = NodeCall("task.exec", ExecParams, Reply, timeout=None)
 """Starts an exec instance and carries its input and output."""
-CONNECT = NodeCall("task.connect", ConnectParams, Reply, level=1, timeout=None)
+CONNECT = NodeCall("task.connect", ConnectParams, Reply, timeout=None)
 """One TCP connection inside the task's network namespace."""

@@ -212,8 +212,8 @@ class ProxyStatus(msgspec.Struct, frozen=True):
     problem: str = ""
 
 
-READ = NodeCall("traffic.read", Query, Totals, level=2, timeout=4.0)
-PROXY_STATUS = NodeCall("proxy.status", Empty, ProxyStatus, level=3, timeout=10.0)
+READ = NodeCall("traffic.read", Query, Totals, timeout=4.0)
+PROXY_STATUS = NodeCall("proxy.status", Empty, ProxyStatus, timeout=10.0)
 """The node brings its proxy up to date before it answers."""
 
 

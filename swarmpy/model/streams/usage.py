@@ -45,7 +45,7 @@ class UsageReply(msgspec.Struct, frozen=True, kw_only=True):
     problem: str = ""
 
 
-READ = NodeCall("usage.read", UsageRequest, UsageReply, level=1, timeout=2.0)
+READ = NodeCall("usage.read", UsageRequest, UsageReply, timeout=2.0)
 """The timeout is for the node to connect. The manager extends it for each reply."""
 
 

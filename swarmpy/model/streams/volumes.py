@@ -170,11 +170,11 @@ class ExportReply(msgspec.Struct, frozen=True):
     end: Checksum
 
 
-LIST = NodeCall("volume.list", ListParams, ListReply, level=1, timeout=30.0)
-MARK = NodeCall("volume.mark", MarkParams, Done, level=2, timeout=None)
-REMOVE = NodeCall("volume.remove", RemoveParams, Done, level=1, timeout=None)
-EXPORT = NodeCall("volume.export", VolumeParams, ExportReply, level=1, timeout=None)
-IMPORT = NodeCall("volume.import", ImportParams, Done, level=1, timeout=None)
-SEND = NodeCall("volume.send", VolumeParams, Empty, level=2, timeout=None)
-RECEIVE = NodeCall("volume.receive", ImportParams, Done, level=2, timeout=None)
-RESTORE = NodeCall("volume.restore", RestoreParams, Done, level=2, timeout=None)
+LIST = NodeCall("volume.list", ListParams, ListReply, timeout=30.0)
+MARK = NodeCall("volume.mark", MarkParams, Done, timeout=None)
+REMOVE = NodeCall("volume.remove", RemoveParams, Done, timeout=None)
+EXPORT = NodeCall("volume.export", VolumeParams, ExportReply, timeout=None)
+IMPORT = NodeCall("volume.import", ImportParams, Done, timeout=None)
+SEND = NodeCall("volume.send", VolumeParams, Empty, timeout=None)
+RECEIVE = NodeCall("volume.receive", ImportParams, Done, timeout=None)
+RESTORE = NodeCall("volume.restore", RestoreParams, Done, timeout=None)
