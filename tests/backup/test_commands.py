@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from swarmpy.api import backup_file
 from swarmpy.client.api import Client
 from swarmpy.model.specs import SECOND
+from swarmpy.streams import backup_file
 from tests.api.conftest import Rig, rig  # noqa: F401  a fixture
 from tests.backup.command_line import Run, api_fixture, run
 from tests.backup.sample import PASSPHRASE, SAMPLE

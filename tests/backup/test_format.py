@@ -8,14 +8,14 @@ import hashlib
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.api import backup_file
-from swarmpy.api.backup_file import Manifest
 from swarmpy.model.objects import Cluster
 from swarmpy.pki import backup
 from swarmpy.pki.backup import CHUNK_BYTES, BackupError, Cost
 from swarmpy.plan.levels import FEATURE_LEVEL
 from swarmpy.sim.checkers import invariants
 from swarmpy.state.cluster_state import ClusterState
+from swarmpy.streams import backup_file
+from swarmpy.streams.backup_file import Manifest
 from tests.backup.sample import PASSPHRASE, SAMPLE
 
 HEADER_BYTES, SEALED_CHUNK = 51, CHUNK_BYTES + 16

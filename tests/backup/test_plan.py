@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.api import backup_file
 from swarmpy.model.commands import JoinNode
 from swarmpy.model.errors import ClusterError
 from swarmpy.model.lifecycle import NodeState, Role
@@ -20,6 +19,7 @@ from swarmpy.plan.restore import DEFAULT_GRACE, restore
 from swarmpy.sim.checkers import invariants
 from swarmpy.state.changes import Put
 from swarmpy.state.cluster_state import ClusterState
+from swarmpy.streams import backup_file
 from tests.backup.sample import PASSPHRASE, SAMPLE
 from tests.features.rules import RULES
 

@@ -39,7 +39,6 @@ from swarmpy.adapters.raft.storage.store import replay
 from swarmpy.adapters.wire import codec as wire_codec
 from swarmpy.adapters.wire.channel import parse_credit
 from swarmpy.adapters.wire.errors import parse_address
-from swarmpy.api import backup_file
 from swarmpy.api import filters as api_filters
 from swarmpy.api import request as api_body
 from swarmpy.api.context import parse_version
@@ -150,6 +149,7 @@ from swarmpy.ports import TransportError
 from swarmpy.state import serialization
 from swarmpy.state.changes import Batch
 from swarmpy.state.cluster_state import ClusterState
+from swarmpy.streams import backup_file
 from swarmpy.web.logs import LogParser
 from tests.features.images.exports import TAR_SPLIT, export, write_overlay2
 from tests.fuzz.bytes_ import (

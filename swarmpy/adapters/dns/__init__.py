@@ -10,8 +10,3 @@ from swarmpy.adapters.dns.supervisor import StandbySupervisor
 from swarmpy.adapters.dns.zone import DnsLimits
 
 __all__ = ["DnsLimits", "NetworkDnsServers", "StandbySupervisor"]
-
-# Names that version 0.1.0 exported.
-Keeper = StandbySupervisor
-Limits = DnsLimits
-NameServers = NetworkDnsServers

@@ -9,6 +9,3 @@ from swarmpy.adapters.ipvs.balancer import IpvsBalancer
 from swarmpy.adapters.ipvs.cleanup import drain_ipvs
 
 __all__ = ["IpvsBalancer", "drain_ipvs"]
-
-# Names that version 0.1.0 exported.
-sweep = drain_ipvs

@@ -10,6 +10,3 @@ from swarmpy.adapters.nftables.firewall import NftFirewall
 from swarmpy.adapters.nftables.mesh import NftMesh
 
 __all__ = ["NftBalancer", "NftFirewall", "NftMesh"]
-
-# Names that version 0.1.0 exported.
-NftGuard = NftFirewall

@@ -9,8 +9,3 @@ from swarmpy.adapters.wire.settings import TransportSettings
 from swarmpy.adapters.wire.tls import TlsIdentity, TlsTransport
 
 __all__ = ["TlsIdentity", "TlsTransport", "TransportSettings", "bootstrap_call", "fetch_bundle"]
-
-# Names that version 0.1.0 exported.
-TlsWire = TlsTransport
-WireIdentity = TlsIdentity
-WireSettings = TransportSettings

@@ -146,11 +146,3 @@ __all__ = [
     "template_view",
     "view",
 ]
-
-# Names that version 0.1.0 exported.
-Discrete = DiscreteResource
-Named = NamedResource
-compact = compact_json
-parsed = parse_spec
-spelled = normalize_keys
-typed = convert_spec

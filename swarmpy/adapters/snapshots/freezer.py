@@ -1,6 +1,0 @@
-"""The entry point that version 0.3.0 had for the process that pauses containers."""
-
-import runpy
-
-if __name__ == "__main__":
-    runpy.run_module("swarmpy.features.snapshots.adapter.live_volumes.freezer", run_name="__main__")
