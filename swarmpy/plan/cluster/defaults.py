@@ -1,0 +1,44 @@
+"""Applies the choices and defaults of model/labels/settings.py to the cluster object."""
+
+from __future__ import annotations
+
+import json
+
+from msgspec.structs import replace
+
+from swarmpy.model.errors import InvalidArgument
+from swarmpy.model.labels.settings import AFFINITY, SETTINGS, with_defaults
+from swarmpy.model.objects import Cluster
+from swarmpy.model.specs import compact_json, swarm_view
+
+
+def adopt(cluster: Cluster) -> Cluster:
+    """Give each setting that nobody chose its default, in a new, an upgraded or a restored cluster."""
+    stored = {setting.field: getattr(cluster, setting.field) for setting in SETTINGS}
+    return replace(cluster, **with_defaults(cluster.view.labels, stored))
+
+
+def check_choices(spec: str) -> None:
+    """Raise InvalidArgument if a cluster spec gives a setting an invalid value."""
+    labels = swarm_view(spec).labels
+    try:
+        for setting in SETTINGS:
+            if setting.label in labels:
+                setting.parse(labels[setting.label])
+    except ValueError as error:
+        raise InvalidArgument(str(error)) from None
+
+
+def with_spec(cluster: Cluster, spec: str) -> Cluster:
+    """Return the cluster with a new spec in effect. Some clients send a spec without its labels, so the
+    choices that it leaves out are carried over.
+    """
+    old = cluster.view.labels
+    kept = {setting.label: old[setting.label] for setting in SETTINGS if setting.chosen(old) is not None}
+    sent = swarm_view(spec).labels
+    labels = {**kept, **sent}
+    if labels != sent:
+        spec = compact_json({**json.loads(spec), "Labels": labels})
+    # The affinity is read from its label. Its field tells `adopt` how old the cluster is.
+    chosen = {setting.field: setting.chosen(labels) for setting in SETTINGS if setting is not AFFINITY}
+    return replace(cluster, spec=spec, **{name: value for name, value in chosen.items() if value is not None})
