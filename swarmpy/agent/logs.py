@@ -1,7 +1,6 @@
 """Streaming of task logs to the subscribing manager over `logs.publish`.
 
 The tasks' lines are merged by timestamp. When following, a `live` message marks the end of the existing ones.
-Each line is a message of its own until the manager accepts the offer of batches, which 0.1.0 does not.
 """
 
 from __future__ import annotations
@@ -44,27 +43,6 @@ MAX_CHUNK_BYTES = 1 << 19
 """Maximum bytes of log data per frame. A batch that ends with such a frame still fits in a message."""
 
 
-class _Subscriber:
-    """The manager at the other end of a `logs.publish` channel."""
-
-    def __init__(self, channel: Channel) -> None:
-        self.channel = channel
-        self._accepts_batches = False
-
-    async def listen(self) -> None:
-        """Receive the manager's answer to the offer of batches. Raises TransportError on disconnect."""
-        while True:
-            self._accepts_batches = (await self.channel.recv()).get("batches") is True
-
-    async def send_frames(self, frames: list[Body]) -> None:
-        """Send log frames, in one message if the manager accepts that."""
-        if self._accepts_batches:
-            await self.channel.send({"batch": frames})
-            return
-        for frame in frames:
-            await self.channel.send(frame)
-
-
 class LogSender:
     """Serves log subscriptions, each in its own asyncio task."""
 
@@ -97,15 +75,14 @@ class LogSender:
         await asyncio.gather(*tasks, return_exceptions=True)
 
     async def _serve(self, request: LogsSubscribe) -> None:
-        hello = {"subscription": request.subscription, "merged": True, "batches": True}
+        hello = {"subscription": request.subscription, "merged": True}  # a 0.7.0 manager reads "merged"
         try:
             channel = await self._transport.open(request.address, "logs.publish", hello)
         except (TransportError, RemoteError) as error:
             logger.info("cannot open log stream: manager=%s error=%s", request.address, error)
             return
-        subscriber = _Subscriber(channel)
-        sending = asyncio.ensure_future(self._send_all(subscriber, request))
-        hangup = asyncio.ensure_future(subscriber.listen())
+        sending = asyncio.ensure_future(self._send_all(channel, request))
+        hangup = asyncio.ensure_future(channel.recv())  # the manager sends nothing
         try:
             await asyncio.wait({sending, hangup}, return_when=asyncio.FIRST_COMPLETED)
             if sending.done():
@@ -118,7 +95,7 @@ class LogSender:
             await asyncio.gather(sending, hangup, return_exceptions=True)
             await channel.close()
 
-    async def _send_all(self, subscriber: _Subscriber, request: LogsSubscribe) -> None:
+    async def _send_all(self, channel: Channel, request: LogsSubscribe) -> None:
         query = LogQuery(
             stdout=request.stdout,
             stderr=request.stderr,
@@ -132,23 +109,23 @@ class LogSender:
             asyncio.ensure_future(self._read(source, task, query))
             for source, task in zip(merge.sources, request.tasks, strict=True)
         ]
-        jobs.append(asyncio.ensure_future(self._forward(merge, subscriber, follow=query.follow)))
+        jobs.append(asyncio.ensure_future(self._forward(merge, channel, follow=query.follow)))
         try:
             await asyncio.gather(*jobs)
-            await subscriber.channel.send({"end": True})
+            await channel.send({"end": True})
         finally:
             for job in jobs:
                 job.cancel()
             await asyncio.gather(*jobs, return_exceptions=True)
 
     @staticmethod
-    async def _forward(merge: LogMerge[Body], subscriber: _Subscriber, *, follow: bool) -> None:
+    async def _forward(merge: LogMerge[Body], channel: Channel, *, follow: bool) -> None:
         if follow:
             async for frames in merge.batches(backlog_only=True):
-                await subscriber.send_frames(frames)
-            await subscriber.channel.send({"live": True})
+                await channel.send({"batch": frames})
+            await channel.send({"live": True})
         async for frames in merge.batches():
-            await subscriber.send_frames(frames)
+            await channel.send({"batch": frames})
 
     async def _read(self, source: Source[Body], task: str, query: LogQuery) -> None:
         try:

@@ -117,7 +117,6 @@ class FakeManager:
         self.tables: tuple[NetworkTable, ...] = ()
         """The networks sent to a node when it connects."""
         self.logs: list[Body] = []
-        self.accepts_log_batches = False
         self.transport.on_channel("session", self._serve)
         self.transport.on_channel("logs.publish", self._serve_logs)
 
@@ -167,10 +166,9 @@ class FakeManager:
 
     async def _serve_logs(self, channel: Channel, hello: Body) -> None:
         self.logs.append(hello)
-        if self.accepts_log_batches:
-            await channel.send({"batches": True})
         while True:
-            self.logs.append(await channel.recv())
+            body = await channel.recv()
+            self.logs += body.get("batch", [body])
 
     async def send(self, message: m.LeaderMessage) -> None:
         assert self.channel is not None

@@ -566,33 +566,10 @@ def test_logs_are_sent_and_ended() -> None:
         await settled(rig)
         await rig.leader.send(logs_subscription(rig, "s1", "t1", "unknown"))
         await rig.wait_until(lambda: {"end": True} in rig.leader.logs, 5)
-        assert rig.leader.logs[0] == {"subscription": "s1", "merged": True, "batches": True}
+        assert rig.leader.logs[0] == {"subscription": "s1", "merged": True}
         lines = [body["data"] for body in rig.leader.logs if "data" in body]
         assert lines == [b"hello from web.1.t1\n"]
 
-    rig.run(scenario)
-
-
-@pytest.mark.parametrize("accepted", [False, True])
-def test_logs_are_batched_only_for_a_manager_that_accepts(
-    accepted: bool, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    rig = AgentRig()
-    rig.leader.accepts_log_batches = accepted
-
-    async def logs(_self: SimEngine, _container: str, _query: LogQuery) -> AsyncIterator[LogFrame]:
-        await asyncio.sleep(1)
-        for data in (b"1\n", b"2\n"):
-            yield LogFrame("stdout", data)
-
-    async def scenario() -> None:
-        await settled(rig)
-        await rig.leader.send(logs_subscription(rig, "s1", "t1"))
-        await rig.wait_until(lambda: {"end": True} in rig.leader.logs, 5)
-        frames = [{"task": "t1", "stream": "stdout", "time": "", "data": data} for data in (b"1\n", b"2\n")]
-        assert rig.leader.logs[1:-1] == ([{"batch": frames}] if accepted else frames)
-
-    monkeypatch.setattr(SimEngine, "logs", logs)
     rig.run(scenario)
 
 

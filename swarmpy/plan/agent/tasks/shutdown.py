@@ -2,7 +2,7 @@
 
 The node reports that it is shutting down. The leader then takes its tasks out of the load balancers, waits
 for the acknowledgements and tells the node to stop them, as in any other stop. The limits here end that wait
-if there is no leader, or one that is too old to react. All times are seconds since the shutdown began.
+if no leader reacts. All times are seconds since the shutdown began.
 """
 
 from __future__ import annotations
