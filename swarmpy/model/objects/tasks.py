@@ -65,6 +65,10 @@ class TaskStatus(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, 
     """By route, the lowest HTTP status with which it has answered a readiness probe."""
     reusable_volumes: tuple[tuple[str, str], ...] = ()
     """(path, volume name) for those of `image_volumes` at which the image has no files."""
+    empty_volumes: tuple[str, ...] = ()
+    """Paths of the image's volumes, kept or not, that held nothing written by a task when the node last
+    looked. Any other may hold data. A task that has ended has the result of a look after its exit.
+    """
     covered_volumes: tuple[str, ...] = ()
     """Paths at which the container's image declares a volume, and the task mounts one."""
     missing_volumes: tuple[str, ...] = ()

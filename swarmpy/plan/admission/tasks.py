@@ -102,6 +102,9 @@ def _transition(now: int, task: Task, status: TaskStatus) -> Task | None:
     if status.covered_volumes:
         paths = status.covered_volumes[:MAX_KEPT_VOLUMES]
         status = replace(status, covered_volumes=tuple(path[:MAX_PATH_LENGTH] for path in paths))
+    if status.empty_volumes:
+        paths = status.empty_volumes[:MAX_KEPT_VOLUMES]
+        status = replace(status, empty_volumes=tuple(path for path in paths if len(path) <= MAX_PATH_LENGTH))
     if status.reusable_volumes:
         valid = (item for item in status.reusable_volumes[:MAX_KEPT_VOLUMES] if _can_be_mounted(*item))
         status = replace(status, reusable_volumes=tuple(dict(valid).items()))
