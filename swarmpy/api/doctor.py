@@ -17,7 +17,6 @@ from swarmpy.model.objects import Node
 from swarmpy.model.specs import SECOND
 from swarmpy.model.streams.disks import USAGE, NodeUsage
 from swarmpy.model.streams.doctor import EXAMINE, Time
-from swarmpy.plan import levels
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.problem_types import Facts, Problem
 from swarmpy.plan.problems import survival
@@ -31,7 +30,7 @@ from swarmpy.plan.types import IncrementalWork
 from swarmpy.plan.volumes.waits import listed
 from swarmpy.ports import Clock, ControlPlane
 from swarmpy.state.cluster_state import ClusterState
-from swarmpy.streams.calls import call_node, open_call, supports
+from swarmpy.streams.calls import call_node, open_call
 from swarmpy.streams.fan_out import ask_each
 
 TIME_SLICE = 0.005
@@ -111,8 +110,6 @@ async def _measure_memory(
     hosts: dict[str, NodeUsage] = {}
 
     async def ask(node: Node) -> str:
-        if not supports(node, USAGE):
-            return "the node is too old"
         usage = call_node(control.open_stream, node, USAGE, Empty())
         hosts[node.id] = await _noted(waits, f"the memory use of node {node.hostname}", usage)
         return ""
@@ -142,8 +139,6 @@ async def _ask_nodes(control: ControlPlane, clock: Clock, state: ClusterState, w
     async def ask(node: Node) -> str:
         if not is_reachable(node):
             return "the node is down"
-        if not supports(node, EXAMINE):
-            return f"the node needs swarmpy {levels.VERSIONS[EXAMINE.level]} to report"
         async with open_call(control.open_stream, node, EXAMINE, Empty()) as stream:
             sent, started = clock.now(), clock.monotonic()
             await stream.send({})

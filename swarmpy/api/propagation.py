@@ -9,13 +9,12 @@ from swarmpy.model.calls import Empty
 from swarmpy.model.lifecycle import NodeState
 from swarmpy.model.objects import Node, Service
 from swarmpy.model.streams.traffic import PROXY_STATUS
-from swarmpy.plan import levels
 from swarmpy.plan.dependencies.conditions import awaits_promotion
 from swarmpy.plan.diagnostics import release_outcome
 from swarmpy.plan.releases import history
 from swarmpy.ports import ControlPlane
 from swarmpy.state.cluster_state import ClusterState
-from swarmpy.streams.calls import call_node, supports
+from swarmpy.streams.calls import call_node
 from swarmpy.streams.fan_out import ask_each
 
 
@@ -24,10 +23,8 @@ async def status(
 ) -> render.Json:
     """Report what has yet to follow the cluster state of `version`, in which the services had converged."""
     nodes = [node for node in state.nodes if node.status.state is not NodeState.DOWN]
-    behind: list[Node] = []
-    if levels.is_available(state, levels.PROPAGATION):
-        applied = await control.applied_versions(version)
-        behind = [node for node in nodes if applied.get(node.id, 0) < version]
+    applied = await control.applied_versions(version)
+    behind = [node for node in nodes if applied.get(node.id, 0) < version]
     failing: dict[str, str] = {}
     if not behind and any(service.view.routes for service in services):
         failing = await _failing_proxies(control, nodes)
@@ -49,7 +46,7 @@ async def _failing_proxies(control: ControlPlane, nodes: list[Node]) -> dict[str
     async def ask(node: Node) -> str:
         return (await call_node(control.open_stream, node, PROXY_STATUS, Empty())).problem
 
-    return await ask_each((node for node in nodes if supports(node, PROXY_STATUS)), ask)
+    return await ask_each(nodes, ask)
 
 
 def _ending_releases(now: int, state: ClusterState, services: Sequence[Service]) -> list[str]:

@@ -52,7 +52,6 @@ class _Subscription:
 
     nodes: dict[str, tuple[str, ...]]
     sources: dict[str, Source[TaskLogFrame]]
-    follow: bool
     connected: set[str] = field(default_factory=set)
     channels: set[Channel] = field(default_factory=set)
 
@@ -96,7 +95,6 @@ class LogBroker:
         subscription = _Subscription(
             {node: tuple(ids) for node, ids in nodes.items()},
             dict(zip(nodes, merge.sources, strict=True)),
-            query.follow,
         )
         self._subscriptions[key] = subscription
         watchdog = asyncio.create_task(self._request_logs(key, subscription, query))
@@ -134,7 +132,7 @@ class LogBroker:
                 "follow": query.follow,
                 "tail": query.tail,
                 "since": query.since,
-                "timestamps": True,  # for the merge; agents on 0.1.0 send them only on request
+                "timestamps": True,  # for the merge
             },
         }
         cluster = self._store.state.cluster
@@ -192,12 +190,9 @@ class LogBroker:
         services = {task_id: self._service_of(task_id) for task_id in subscription.nodes[node]}
         source = subscription.sources[node]
         complete = False
-        if subscription.follow and hello.get("merged") is not True:
-            source.release()  # an agent on 0.1.0 does not say where its existing lines end
         try:
-            if hello.get("batches") is True:  # an agent on 0.1.0 takes any message for a disconnect
-                with suppress(TransportError):  # it may have sent a short log and closed the channel
-                    await channel.send({"batches": True})
+            with suppress(TransportError):  # it may have sent a short log and closed the channel
+                await channel.send({"batches": True})
             while True:
                 body = await channel.recv()
                 for frame in _parse_frames(node, body, services):

@@ -19,12 +19,11 @@ from swarmpy.manager.dispatcher.notifier import AgentNotifier
 from swarmpy.manager.leader_client import CallLeader
 from swarmpy.model import codec
 from swarmpy.model import messages as m
-from swarmpy.model.errors import FailedPrecondition, Unavailable, error_from_name
+from swarmpy.model.errors import Unavailable, error_from_name
 from swarmpy.model.ids import random_id
 from swarmpy.model.lifecycle import NodeState
 from swarmpy.model.limits import SICK_NODE_TIMEOUT
 from swarmpy.model.objects import Node
-from swarmpy.plan.levels import STREAMS, VERSIONS, node_level
 from swarmpy.plan.nodes import sickness
 from swarmpy.ports import Body, Channel, Entropy, Peer, RemoteError, Stream, TransportError
 from swarmpy.state.cluster_state import ClusterState
@@ -149,11 +148,6 @@ class StreamBroker:
     @asynccontextmanager
     async def open(self, node: Node, kind: str, params: Body) -> AsyncIterator[Stream]:
         """Open a stream to the node for the duration of the block. Raises ClusterError."""
-        if node_level(node.description) < STREAMS.level:
-            raise FailedPrecondition(
-                f"node {node.hostname} runs a swarmpy older than {VERSIONS[STREAMS.level]}, which cannot "
-                "serve this request: upgrade the node"
-            )
         if node.status.state is NodeState.DOWN:
             raise Unavailable(f"node {node.hostname} is down")
         key = random_id(self._entropy.token)
@@ -191,11 +185,6 @@ class StreamBroker:
                     continue
                 request.problem = "it has no session with the leader"
             except RemoteError as error:
-                if error.code == "Unimplemented":
-                    raise FailedPrecondition(
-                        f"the leader runs a swarmpy older than {VERSIONS[STREAMS.level]}, which cannot "
-                        "forward this request: upgrade all managers"
-                    ) from None
                 request.problem = error.message
             except TransportError as error:
                 request.problem = str(error)

@@ -12,7 +12,7 @@ from swarmpy.model.lifecycle import NodeState
 from swarmpy.model.objects import Node
 from swarmpy.model.streams.traffic import READ, Query, TaskTraffic, Totals, Traffic, Versions
 from swarmpy.state.cluster_state import ClusterState
-from swarmpy.streams.calls import OpenStream, call_node, supports
+from swarmpy.streams.calls import OpenStream, call_node
 from swarmpy.streams.fan_out import ask_each, poll_interval
 
 MIN_PERIOD = 1.0
@@ -44,7 +44,8 @@ class TrafficSampler:
             readings[node.id] = await call_node(self._open_stream, node, READ, query)
             return ""
 
-        missing = await ask_each(filter(_has_proxy, state.nodes) if routed else (), read)
+        nodes = [node for node in state.nodes if routed and node.status.state is not NodeState.DOWN]
+        missing = await ask_each(nodes, read)
         services: dict[str, Versions] = {}
         for node_id in sorted(readings.keys() & self._previous.keys()):
             before = self._previous[node_id].services
@@ -63,10 +64,6 @@ class TrafficSampler:
         for node_id, counted in self._node_tasks.items():
             for key in counted.keys() & self.tasks.keys():
                 self.tasks[key] += counted[key] if node_id in readings else replace(counted[key], waiting=0)
-
-
-def _has_proxy(node: Node) -> bool:
-    return node.status.state is not NodeState.DOWN and supports(node, READ)
 
 
 class TrafficMeter:

@@ -120,7 +120,6 @@ class Hello(msgspec.Struct, frozen=True, kw_only=True, tag="hello"):
     address: str = ""
     """The node's advertised address; "" to use the connection's source address."""
     claim: Claim | None = None
-    """None from an older agent, which does not answer `Ping` either."""
 
 
 class Pong(msgspec.Struct, frozen=True, kw_only=True, tag="pong"):
@@ -139,7 +138,7 @@ class Heartbeat(msgspec.Struct, frozen=True, kw_only=True, tag="beat"):
     seq: int
     unreachable: tuple[str, ...] = msgspec.field(default=(), name="lost")
     interval: float = msgspec.field(default=0.0, name="pace")
-    """Seconds until the next heartbeat; 0 from an older agent, which uses the interval from `Welcome`."""
+    """Seconds until the next heartbeat; 0 for the interval from `Welcome`."""
 
 
 class Applied(msgspec.Struct, frozen=True, kw_only=True, tag="applied"):
@@ -320,7 +319,7 @@ class ClusterUpdate(msgspec.Struct, frozen=True, kw_only=True, tag="cluster"):
     role_version: int = msgspec.field(default=0, name="role_given")
     """Identifies the role change that set `node_role`; see `objects.Node.role_version`."""
     heartbeat_seconds: float = msgspec.field(default=0.0, name="beat_seconds")
-    """The new heartbeat interval in seconds; 0 from an older leader."""
+    """The new heartbeat interval in seconds; 0 to keep the present one."""
     memory_guard: bool = False
     disk_threshold: int = 0
     """The percentage past which the node reports that a disk is filling; 0 for the default."""

@@ -9,7 +9,7 @@ OPTIONAL, ANSWER, PREFER_PASS, PASS = "", "answer", "prefer-pass", "pass"
 gets time to answer, and with PREFER_PASS time to pass.
 """
 SUCCEED = "succeed"
-"""The task must answer its health path with 2xx or 3xx. An agent from before 0.5.0 takes this as PASS."""
+"""The task must answer its health path with 2xx or 3xx."""
 GRPC_HEALTH_PATH = "/grpc.health.v1.Health/Check"
 
 

@@ -281,7 +281,7 @@ class Prober(Protocol):
         """Tell these peers, and no others, in each later keepalive that this node can take their visitors."""
 
     def takeover_offers(self) -> frozenset[str]:
-        """Return the peers whose last keepalive had that offer. Those before 0.6.0 make none."""
+        """Return the peers whose last keepalive had that offer."""
 
     async def stop(self) -> None:
         """Stop sending and answering probes."""

@@ -89,10 +89,7 @@ class Feed:
             try:
                 await self._read_summary()
             except RequestError as error:
-                if error.status == 404:
-                    self._report("daemon", "this manager is too old for the dashboard: upgrade it to 0.2.0")
-                else:
-                    self._report("cluster" if error.status == 503 else "daemon", error.message)
+                self._report("cluster" if error.status == 503 else "daemon", error.message)
             finally:
                 delay = MIN_RETRY_DELAY if self._is_connected.is_set() else min(2 * delay, MAX_RETRY_DELAY)
                 self._is_connected.clear()

@@ -7,7 +7,7 @@ from urllib.parse import parse_qsl
 
 from swarmpy.client.frames import STDERR, STDOUT
 from swarmpy.web.logs import LogParser, line_text
-from swarmpy.web.upstream import Json, RequestError, Upstream
+from swarmpy.web.upstream import Json, Upstream
 
 RANGES = {"hour": (3600, 60), "day": (86_400, 600), "week": (604_800, 3600), "month": (2_592_000, 21_600)}
 """The seconds that each range covers, and those of one point."""
@@ -25,15 +25,10 @@ async def timeline(upstream: Upstream, span: str, reference: str = "") -> Json:
 async def charts(upstream: Upstream, reference: str, span: str) -> Json:
     """Return the one series of a service or node, or null for it, with the entries of its timeline."""
     length, step = RANGES[span]
-    try:
-        figures, events = await asyncio.gather(
-            upstream.get("/swarmpy/v1/history/figures", since=f"-{length}", step=str(step), ref=reference),
-            timeline(upstream, span, reference),
-        )
-    except RequestError as error:
-        if error.status != 404:
-            raise
-        return {"enabled": False}  # a daemon before 0.5.0
+    figures, events = await asyncio.gather(
+        upstream.get("/swarmpy/v1/history/figures", since=f"-{length}", step=str(step), ref=reference),
+        timeline(upstream, span, reference),
+    )
     return events | {"step": step, "series": next(iter(figures["series"]), None)}
 
 

@@ -8,7 +8,6 @@ import msgspec
 
 from swarmpy.manager.traffic import TrafficMeter, TrafficSampler
 from swarmpy.model.lifecycle import NodeState
-from swarmpy.model.objects import NodeDescription
 from swarmpy.model.streams.traffic import Outcomes, TaskTraffic, Totals, Versions
 from swarmpy.sim.runtime.loop import SimLoop
 from tests.traffic import counts
@@ -17,17 +16,12 @@ EVENT_LOOP = SimLoop
 
 
 class Nodes:
-    """The nodes a and b, and one that is too old to have a proxy. A reply of None never arrives."""
+    """The nodes a and b. A reply of None never arrives."""
 
     def __init__(self):
         self.replies, self.reads = {}, 0
-        nodes = [
-            SimpleNamespace(
-                id=name, hostname=name, status=SimpleNamespace(state=NodeState.READY),
-                description=NodeDescription(feature_level=level),
-            )
-            for name, level in (("a", 2), ("b", 2), ("old", 1))
-        ]  # fmt: skip
+        ready = SimpleNamespace(state=NodeState.READY)
+        nodes = [SimpleNamespace(id=name, hostname=name, status=ready) for name in "ab"]
         web = SimpleNamespace(name="web", view=SimpleNamespace(routes=["a.test"]))
         self.state = SimpleNamespace(nodes=nodes, services=SimpleNamespace(rows={"s": web}))
 
@@ -75,14 +69,6 @@ async def test_the_totals_of_tasks_keep_the_last_answer_of_a_node_that_fails():
     nodes.replies["b"] = None
     await sampler.sample(nodes.state, ["t"])
     assert sampler.tasks == {"t": TaskTraffic(Outcomes(20, 2), waiting=1)}
-
-
-async def test_a_node_from_before_0_4_adds_nothing_to_the_totals_of_tasks():
-    nodes = Nodes()
-    sampler = TrafficSampler(nodes.open)
-    nodes.replies = {name: {"services": {}} for name in "ab"}
-    assert not (await sampler.sample(nodes.state, ["t"])).missing
-    assert sampler.tasks == {"t": TaskTraffic()}
 
 
 async def test_callers_of_the_meter_share_samples_of_the_last_half_minute():

@@ -15,7 +15,7 @@ from swarmpy.model.commands import AnyCommand, CreateService, RestartService, Ru
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument
 from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.labels import cron as schedule
-from swarmpy.model.lifecycle import NodeState, Role, TaskState
+from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import Service
 from swarmpy.plan.admission.admit import admit
 from swarmpy.plan.audit import describe_plan
@@ -152,12 +152,6 @@ def test_bisection_finds_the_latest_time(cron):
 def test_bad_settings_are_refused(text, message):
     with pytest.raises(InvalidArgument, match=message):
         Scheduled(text)
-
-
-def test_needs_upgraded_managers():
-    cluster = PlanHarness(make_node("old", role=Role.MANAGER, feature_level=0, swarmpy_version="0.1.0"))
-    with pytest.raises(FailedPrecondition, match=r"need swarmpy 0\.2\.0"):
-        admit(cluster.now, cluster.state, CreateService(id="job", spec=job()), {})
 
 
 @MODES

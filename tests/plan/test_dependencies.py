@@ -27,7 +27,7 @@ def needs(text):
 class Cluster(PlanHarness):
     """Submits commands through admission, and checks the incremental planner against the full one."""
 
-    def __init__(self, level=1):
+    def __init__(self):
         incremental = reconcile.Planner()
 
         def planner(now, state):
@@ -35,7 +35,7 @@ class Cluster(PlanHarness):
             assert result.changes == reconcile.plan(now, state).changes
             return result
 
-        nodes = (make_node(name, feature_level=level) for name in "ab")
+        nodes = (make_node(name, feature_level=6) for name in "ab")
         super().__init__(*nodes, planner=planner)
 
     def submit(self, command):
@@ -265,11 +265,6 @@ def test_scheduled_job_can_wait_but_not_be_awaited(held):
     assert held.images("cron") == ["app:2"]
     with pytest.raises(InvalidArgument, match="it is a scheduled job"):
         held.deploy("new", **needs("cron:completed"))
-
-
-def test_first_use_raises_the_feature_level(cluster):
-    cluster.deploy("app", **needs("db"))
-    assert cluster.state.cluster.feature_level == 1
 
 
 def test_stack_stores_dependencies_first_and_compares_with_the_held_spec(cluster):

@@ -3,9 +3,8 @@
 import pytest
 
 from swarmpy.model.commands import CreateService
-from swarmpy.model.errors import FailedPrecondition, InvalidArgument
+from swarmpy.model.errors import InvalidArgument
 from swarmpy.model.labels import devices
-from swarmpy.model.lifecycle import Role
 from swarmpy.model.objects import DeviceAccess
 from swarmpy.plan.admission.warnings import service_warnings
 from swarmpy.plan.devices import host_config, sanitize
@@ -52,7 +51,7 @@ def test_task_waits_until_a_node_grants_its_request(labels, access, error, remed
 
 
 @pytest.mark.parametrize(("replicas", "assigned"), [(3, 3), (None, 1)])
-def test_only_upgraded_nodes_that_allow_it_get_tasks(replicas, assigned):
+def test_only_nodes_that_allow_it_get_tasks(replicas, assigned):
     stage = PlanHarness(
         make_node("old", devices=FULL),
         make_node("plain", feature_level=1),
@@ -60,11 +59,6 @@ def test_only_upgraded_nodes_that_allow_it_get_tasks(replicas, assigned):
     )
     submit(stage, create(wants(USB) | PRIVILEGED, replicas))
     assert [task.node_id for task in stage.tasks() if not task.status.err] == ["node-w1"] * assigned
-
-
-def test_refused_until_all_managers_are_upgraded():
-    with pytest.raises(FailedPrecondition, match=r"devices and privileged tasks need swarmpy 0\.2\.0"):
-        submit(PlanHarness(make_node("m1", role=Role.MANAGER)), create(PRIVILEGED))
 
 
 @pytest.mark.parametrize(

@@ -38,7 +38,7 @@ def wait_for_nodes(
 
 
 def _read(client: Client, request: dict[str, Any]) -> Any:
-    """Return None if the daemon is older than 0.4.0."""
+    """Return None if the server is Docker, which does not report this."""
     try:
         return client.call("POST", "/swarmpy/v1/progress", request).get("propagation")
     except ApiError as error:

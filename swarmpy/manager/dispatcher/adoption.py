@@ -9,7 +9,6 @@ from swarmpy.manager.dispatcher.session import Session
 from swarmpy.model import messages as m
 from swarmpy.model.commands import AdoptTask
 from swarmpy.model.objects import Node, Task, TaskStatus
-from swarmpy.plan import levels
 
 MAX_TASKS = 5000
 """The most tasks that one node can have adopted."""
@@ -17,17 +16,14 @@ MAX_TASKS = 5000
 
 async def adopt_tasks(session: Session, node: Node, submit: Submit) -> None:
     """Submit the node's tasks for adoption, then confirm the node. Raises TransportError or ClusterError."""
-    if levels.node_level(node.description) >= levels.ADOPTION.level:
-        answers = session.running_tasks = asyncio.Queue(MAX_TASKS + 1)
-        await session.send(m.TasksRequest())
-        for _ in range(MAX_TASKS):
-            answer = await answers.get()
-            if answer.task is None:
-                break
-            await submit(
-                AdoptTask(node=node.id, task=_as_task(answer.task, answer.status), image=answer.image)
-            )
-        session.running_tasks = None
+    answers = session.running_tasks = asyncio.Queue(MAX_TASKS + 1)
+    await session.send(m.TasksRequest())
+    for _ in range(MAX_TASKS):
+        answer = await answers.get()
+        if answer.task is None:
+            break
+        await submit(AdoptTask(node=node.id, task=_as_task(answer.task, answer.status), image=answer.image))
+    session.running_tasks = None
     await submit(AdoptTask(node=node.id))
 
 

@@ -107,7 +107,7 @@ class ClaimArbiter:
         copy = self._copy_address(holder, peer, claim)
         notice = duplicates.notice(original, copy)
         node = self._state().nodes.get(peer.node_id)
-        if node is not None and node.status.message != notice:  # an older agent keeps trying
+        if node is not None and node.status.message != notice:  # the copy may try again
             logger.warning("copy of a node turned away: node=%s original=%s copy=%s", node.id, original, copy)
             await self._heartbeats.observe(node.id, NodeState.READY, notice)
         return self._duplicate_error(holder, peer, claim)

@@ -12,11 +12,9 @@ from swarmpy.manager.dispatcher.table_cache import NetworkSync
 from swarmpy.model import codec
 from swarmpy.model import messages as m
 from swarmpy.model.kinds import REGISTRY, Reference
-from swarmpy.model.labels import ROUTES_LABEL
 from swarmpy.model.lifecycle import TERMINAL, TaskState
-from swarmpy.model.objects import ADOPTED_LABEL, Node, Service, Task
-from swarmpy.model.specs import ServiceSpec, endpoint_view, template_view
-from swarmpy.plan import levels
+from swarmpy.model.objects import ADOPTED_LABEL, Service, Task
+from swarmpy.model.specs import endpoint_view, template_view
 from swarmpy.plan.cluster import disk_settings as disks
 from swarmpy.plan.dependencies.holds import is_awaited
 from swarmpy.plan.network.gaps import NO_DUTIES, ListenerDuties, listener_duties
@@ -29,9 +27,7 @@ from swarmpy.ports import Channel
 from swarmpy.state.cluster_state import ClusterState
 
 MAX_MESSAGE_BYTES = 15_000_000
-"""Bytes of tasks after which a message is split. One more task still fits the limit in pki/authorization.py.
-Older agents treat the last part as the whole set, so only messages that could not be sent whole are split.
-"""
+"""Bytes of tasks after which a message is split. The limit in pki/authorization.py allows one more task."""
 
 MAX_UNCOMMITTED = 10
 """Maximum messages per node waiting for a commit; beyond that the leader stops reading. Agents stay below
@@ -58,7 +54,7 @@ def build_assignment(task: Task, service: Service | None, state: ClusterState) -
         endpoint=task.endpoint,
         desired=_desired_state(state, task),
         auth=task.auth,
-        service_labels=_labels_for(state.nodes.get(task.node_id), own.view) if own else {},
+        service_labels=own.view.labels if own else {},
         state=task.status.state,
         networks=tuple(network for network in task.networks if network.addresses),
         generic=task.generic,
@@ -92,21 +88,6 @@ def _expected_answers(
     from swarmpy.plan.http_routes.expectations import expected_answers
 
     return expected_answers(state, service, task)
-
-
-def _labels_for(node: Node | None, spec: ServiceSpec) -> dict[str, str]:
-    """Return a service's labels as the node can read them, so that it still waits for the routes' ports."""
-    level = levels.node_level(node.description) if node else levels.FEATURE_LEVEL
-    if level >= levels.FEATURE_LEVEL or all(level >= used.level for used in levels.used_by_routes(spec)):
-        return spec.labels
-    from swarmpy.model.labels.older_routes import label_without_eject, label_without_limits, older_label
-
-    render = label_without_limits
-    if level < levels.ROUTE_OPTIONS.level:
-        render = older_label
-    elif level < levels.EJECTION.level:
-        render = label_without_eject
-    return spec.labels | {ROUTES_LABEL: render(spec.routes)}
 
 
 @dataclass(slots=True, weakref_slot=True, eq=False)
@@ -146,7 +127,7 @@ class Session:
 
     @property
     def instance(self) -> int | None:
-        """The agent's instance, or None for an older agent."""
+        """The agent's instance, or None if it made no claim."""
         return self.claim.instance if self.claim else None
 
     async def ping(self, timeout: float) -> bool:

@@ -51,7 +51,7 @@ class Endpoint(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc
     """(a route's port, this task's port) where they differ: for the default port 0, and during an update."""
     canary: bool = False
     """Whether it is a canary task that is ready for its share of the traffic. It is also `serving` only while
-    no stable task is, so DNS and nodes from before 0.3.0 leave it out.
+    no stable task is, so DNS leaves it out.
     """
     version: str = ""
     """Names its template while its routed service has several. Ingress network only."""
@@ -77,17 +77,17 @@ class ServiceEntry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
     vips: tuple[str, ...] = ()
     """Virtual IPs; empty in dnsrr mode."""
     routes: str = ""
-    """The service's routes that are in effect, in the syntax of their label as 0.3.0 reads it.
+    """The service's routes that are in effect, in the syntax of their label, with only the basic options.
 
     Ingress network only.
     """
     canary: CanaryShare | None = None
     full_routes: str = ""
-    """The routes with all options that 0.4.0 reads, if `routes` lacks any."""
+    """The routes with all options but `eject`, `after`, `max-requests` and `deny`, if `routes` lacks any."""
     no_ejection: tuple[str, ...] = ()
     """The addresses of the routes with `eject=false`."""
     stack: str = ""
-    """The name of its stack, if it has one and the leader is from 0.5.0 on."""
+    """The name of its stack, if it has one."""
     limited_routes: str = ""
     """The routes with all their options, if any has `max-requests` or `deny`."""
 
@@ -223,57 +223,12 @@ def apply_delta(old: NetworkTable | None, delta: TableDelta) -> NetworkTable:
 
 
 def digest(table: NetworkTable) -> str:
-    """Return a short hash of `table`. Fields at their default are omitted, so it is stable across
-    versions.
+    """Return a short hash of `table`, without the verdicts on paths.
+
+    Any manager compares it with the digests that nodes report, so the previous release must compute the same.
     """
-    table = msgspec.structs.replace(table, avoided=(), unavailable=())  # nodes before 0.6.0 drop these
+    table = msgspec.structs.replace(table, avoided=(), unavailable=())
     return hashlib.blake2b(codec.encode(table), digest_size=8).hexdigest()
-
-
-def before_limits(table: NetworkTable) -> NetworkTable:
-    """Return what a node with 0.6.0 keeps of `table`."""
-    replace = msgspec.structs.replace
-    return replace(table, services=tuple(replace(one, limited_routes="") for one in table.services))
-
-
-def before_ejection(table: NetworkTable) -> NetworkTable:
-    """Return what a node with 0.5.0 keeps of `table`."""
-    replace = msgspec.structs.replace
-    table = before_limits(table)
-    return replace(table, services=tuple(replace(one, no_ejection=()) for one in table.services))
-
-
-def before_versions(table: NetworkTable) -> NetworkTable:
-    """Return what a node with 0.4.0 keeps of `table`."""
-    replace = msgspec.structs.replace
-    endpoints = tuple(replace(one, version="", standby=False) for one in table.endpoints)
-    routing = table.routing and replace(table.routing, forwarded_host=False)
-    return replace(before_ejection(table), endpoints=endpoints, routing=routing)
-
-
-def before_full_routes(table: NetworkTable) -> NetworkTable:
-    """Return what a node with 0.3.0 keeps of `table`."""
-    replace = msgspec.structs.replace
-    routing = table.routing and RouteSettings(
-        http_port=table.routing.http_port,
-        https_port=table.routing.https_port,
-        trusted_proxies=table.routing.trusted_proxies,
-        proxy_protocol=table.routing.proxy_protocol,
-    )
-    services = tuple(replace(one, full_routes="") for one in before_ejection(table).services)
-    return replace(before_versions(table), services=services, routing=routing, isolated=False)
-
-
-def before_routes(table: NetworkTable) -> NetworkTable:
-    """Return what a node from before 0.3.0 keeps of `table`."""
-    replace = msgspec.structs.replace
-    table = before_full_routes(table)
-    return replace(
-        table,
-        endpoints=tuple(replace(one, route_ports=(), canary=False) for one in table.endpoints),
-        services=tuple(replace(one, routes="", canary=None) for one in table.services),
-        routing=None,
-    )
 
 
 def derive_mac(*parts: str) -> str:

@@ -59,7 +59,7 @@ class Event(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     image: Image | None = None
     failed: str = ""
     out_of_memory: bool = False
-    """Whether it `failed` at its memory limit. Nodes before 0.6.0 do not tell."""
+    """Whether it `failed` at its memory limit."""
 
 
 class BuildKitStatus(msgspec.Struct, frozen=True, kw_only=True):

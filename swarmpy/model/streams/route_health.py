@@ -61,7 +61,6 @@ class RouteReport(msgspec.Struct, frozen=True):
     failures: dict[str, Count] = {}
     """Those of the last minute, by task ID. Under "" are the requests that no task accepted."""
     load: Load | None = None
-    """Nodes before 0.7.0 do not tell."""
 
 
 class EjectedTask(msgspec.Struct, frozen=True):

@@ -194,7 +194,7 @@ class PoolTraffic(msgspec.Struct, frozen=True):
 
 
 class Query(msgspec.Struct, frozen=True):
-    """The IDs of the tasks to report on. Nodes before 0.4.0 report on none."""
+    """The IDs of the tasks to report on."""
 
     tasks: tuple[str, ...] = ()
 

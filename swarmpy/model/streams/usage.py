@@ -29,7 +29,7 @@ class Counters(msgspec.Struct, frozen=True, kw_only=True):
     network_tx_bytes: Count = 0
     pids: Count = 0
     cache_bytes: Count = 0
-    """The part of `memory_bytes` that the kernel can also reclaim. Nodes before 0.6.0 do not tell."""
+    """The part of `memory_bytes` that the kernel can also reclaim."""
 
 
 class UsageRequest(msgspec.Struct, frozen=True, kw_only=True):

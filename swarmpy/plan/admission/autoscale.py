@@ -13,7 +13,6 @@ from swarmpy.model.errors import FailedPrecondition, InvalidArgument, NotFound, 
 from swarmpy.model.labels import autoscale
 from swarmpy.model.objects import AutoscaleDecision, AutoscaleStatus, Service
 from swarmpy.model.specs import ServiceSpec, parse_spec
-from swarmpy.plan import levels
 from swarmpy.plan.declaration import ROUTINE, Admitted, Declaration
 from swarmpy.plan.orchestrator.autoscale_policy import (
     TOLERANCE,
@@ -140,4 +139,4 @@ def settle_count(
     )
 
 
-COMMANDS = (Declaration(AutoscaleService, admit, feature=levels.AUTOSCALE, audit=ROUTINE),)
+COMMANDS = (Declaration(AutoscaleService, admit, audit=ROUTINE),)

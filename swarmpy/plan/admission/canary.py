@@ -8,7 +8,6 @@ from swarmpy.model.commands import ControlUpdate, DecideCanary, Result, UpdateSe
 from swarmpy.model.errors import ClusterError, FailedPrecondition, NotFound, OutOfSequence
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Canary, Service, UpdateStatus
-from swarmpy.plan import levels
 from swarmpy.plan.admission import service as services
 from swarmpy.plan.canary import staging, status
 from swarmpy.plan.declaration import ROUTINE, Admitted, Declaration, Permission
@@ -148,6 +147,6 @@ def _resume(now: int, service: Service) -> Service:
 
 
 COMMANDS = (
-    Declaration(ControlUpdate, _control, Permission.OWN_SERVICES, feature=levels.CANARIES),
+    Declaration(ControlUpdate, _control, Permission.OWN_SERVICES),
     Declaration(DecideCanary, _decide, audit=ROUTINE),
 )

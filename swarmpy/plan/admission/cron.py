@@ -9,7 +9,6 @@ from swarmpy.model.errors import FailedPrecondition, InvalidArgument, NotFound
 from swarmpy.model.labels.cron import QUEUE, Schedule
 from swarmpy.model.lifecycle import TERMINAL, TaskState
 from swarmpy.model.objects import JobRun, JobRuns, Service
-from swarmpy.plan import levels
 from swarmpy.plan.cron import runs
 from swarmpy.plan.declaration import Admitted, Declaration, Permission
 from swarmpy.state.changes import Put
@@ -88,4 +87,4 @@ def _has_unfinished_task(state: ClusterState, job: Service) -> bool:
     )
 
 
-COMMANDS = (Declaration(RunJob, run, Permission.OWN_SERVICE, feature=levels.JOBS),)
+COMMANDS = (Declaration(RunJob, run, Permission.OWN_SERVICE),)

@@ -16,7 +16,6 @@ from swarmpy.model.kinds import REGISTRY, Kind
 from swarmpy.model.limits import MAX_FILE_BYTES
 from swarmpy.model.objects import Config, Secret, Service
 from swarmpy.model.specs import FileSpec, compact_json, file_view, parse_spec
-from swarmpy.plan import levels
 from swarmpy.plan.admission import service as services
 from swarmpy.plan.canary.status import wants_canary
 from swarmpy.plan.declaration import Admitted, Declaration, Permission
@@ -158,8 +157,8 @@ def _retarget_spec(kind: Kind[Any], old_ids: set[str], new_id: str, text: str) -
 
 
 COMMANDS = (
-    Declaration(c.CreateFile, create, Permission.NEW_FILE, feature=levels.FILES),
+    Declaration(c.CreateFile, create, Permission.NEW_FILE),
     Declaration(c.UpdateFile, update, Permission.OWN_FILE),
-    Declaration(c.ReviseFile, revise, Permission.OWN_FILE, feature=levels.FILES),
+    Declaration(c.ReviseFile, revise, Permission.OWN_FILE),
     Declaration(c.RemoveFile, remove, Permission.OWN_FILE),
 )

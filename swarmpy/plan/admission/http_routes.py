@@ -5,13 +5,11 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Iterator
 
 from swarmpy.model.errors import AlreadyExists, FailedPrecondition, InvalidArgument
-from swarmpy.model.labels.older_routes import ESSENTIAL, new_options
-from swarmpy.model.labels.routes import LABEL, Settings, parse_settings
+from swarmpy.model.labels.routes import Settings, parse_settings
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.network import addressing
 from swarmpy.model.objects import Service
 from swarmpy.model.specs import EndpointSpec, Port, ServiceSpec, SwarmSpec
-from swarmpy.plan import levels as features
 from swarmpy.plan.allocator import ports
 from swarmpy.plan.allocator.attachments import uses_ingress
 from swarmpy.plan.canary.staging import runs_other_program
@@ -43,7 +41,6 @@ def check_service(state: ClusterState, spec: ServiceSpec) -> None:
         raise FailedPrecondition(
             "routes need the ingress network: create one with 'swarmpy network create --ingress NAME'"
         )
-    _check_older_proxies(state, spec)
     _check_claims(spec, state.service_named(spec.name), others)
     _check_default_port(state, spec)
     if not ports.has_routes(state):
@@ -71,23 +68,13 @@ def check_settings(state: ClusterState, spec: SwarmSpec) -> None:
         settings = parse_settings(spec.labels)
     except ValueError as error:
         raise InvalidArgument(str(error)) from None
-    current = cluster_settings(state)
-    if settings != current:
-        features.require(state, [features.ROUTES])  # any version can store a label, so no use is recorded
-    for name in ("trusted_hops", "max_header_size"):
-        if getattr(settings, name) not in (getattr(current, name), getattr(Settings(), name)):
-            _require_newer_proxies(state, f"--route-{name.replace('_', '-')} needs")
-            features.require(state, [features.ROUTE_OPTIONS])
     if settings.forwarded_host and not settings.trusted_proxies:
         raise InvalidArgument(
             "--route-forwarded-host applies only to trusted proxies: name their networks with "
             "--route-trusted-proxies, or set it to false"
         )
-    if settings.forwarded_host and not current.forwarded_host:
-        _require_newer_proxies(state, "--route-forwarded-host needs", features.FORWARDED_HOSTS)
-        features.require(state, [features.FORWARDED_HOSTS])
     if ports.has_routes(state):
-        _check_free(state, _numbers(settings) - _numbers(current), state.services)
+        _check_free(state, _numbers(settings) - _numbers(cluster_settings(state)), state.services)
 
 
 def _numbers(settings: Settings) -> set[int]:
@@ -112,26 +99,6 @@ def _check_free(state: ClusterState, numbers: set[int], services: Iterable[Servi
             raise InvalidArgument(f"routes cannot use port {number}, which is for {purpose}: {_CHANGE_PORTS}")
     for conflict in host_conflicts.route_conflicts(host_conflicts.hosts_of(state), numbers):
         raise FailedPrecondition(f"{conflict.what}; {conflict.help}")
-
-
-def _check_older_proxies(state: ClusterState, spec: ServiceSpec) -> None:
-    """Refuse to add what some nodes would have to leave out, if a route is wrong without it."""
-    old = state.service_named(spec.name)
-    present = new_options(old.view.labels[LABEL]) if old and old.view.routes else []
-    added = [name for name in new_options(spec.labels[LABEL]) if name in ESSENTIAL and name not in present]
-    if added:
-        _require_newer_proxies(state, f"routes with {added[0]} need")
-    denied = {network for route in old.view.routes for network in route.deny} if old else set()
-    if any(not denied.issuperset(route.deny) for route in spec.routes):
-        _require_newer_proxies(state, "routes with deny need", features.ROUTE_LIMITS)
-
-
-def _require_newer_proxies(
-    state: ClusterState, subject: str, feature: features.FeatureGate = features.ROUTE_OPTIONS
-) -> None:
-    if older := _older_proxies(state, feature):
-        version = features.VERSIONS[feature.level]
-        raise FailedPrecondition(f"{subject} swarmpy {version} or later on every node: upgrade {older}")
 
 
 def _check_claims(spec: ServiceSpec, old: Service | None, others: Iterable[Service]) -> None:
@@ -175,17 +142,7 @@ def warnings(state: ClusterState, old: Service | None, new: Service) -> Iterator
     for route in new.view.routes:
         if is_waiting(state, new, route):
             yield f"route {route.address} takes effect once you remove it from service {route.after}"
-    names = new_options(new.view.labels[LABEL])
-    if names and (older := _older_proxies(state)):
-        yield f"these nodes cannot apply {' and '.join(names)} to routes until they are upgraded: {older}"
-    is_limited = any(route.max_requests for route in new.view.routes)
-    if is_limited and (older := _older_proxies(state, features.ROUTE_LIMITS)):
-        yield f"these nodes cannot apply max-requests to routes until they are upgraded: {older}"
     if old is None or not old.view.routes:
-        level = features.ROUTES.level
-        outdated = sorted(one.hostname for one in state.nodes if features.node_level(one.description) < level)
-        if outdated:
-            yield f"these nodes serve no routes until they are upgraded: {', '.join(outdated)}"
         return
     spec = new.view
     at_once = not spec.is_global and 0 < spec.replicas <= (spec.update.parallelism or spec.replicas)
@@ -213,13 +170,6 @@ def _how_to_overlap(state: ClusterState, service: Service) -> str:
     is_exclusive = service.view.may_be_exclusive(service.shared_names)
     condition = "if two tasks can share its mounts, devices and ports, " if is_exclusive else ""
     return f"{condition}use --update-order start-first, or more replicas"
-
-
-def _older_proxies(state: ClusterState, feature: features.FeatureGate = features.ROUTE_OPTIONS) -> str:
-    """Return the names of the nodes that serve routes, but without the feature."""
-    levels = range(features.ROUTES.level, feature.level)
-    older = (one for one in state.nodes if features.node_level(one.description) in levels)
-    return ", ".join(sorted(one.hostname for one in older))
 
 
 def _address_warning(state: ClusterState, old: Service | None, new: Service) -> Iterator[str]:

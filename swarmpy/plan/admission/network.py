@@ -37,7 +37,6 @@ from swarmpy.model.specs import (
     parse_spec,
 )
 from swarmpy.model.specs.network import REMOVED_KEY
-from swarmpy.plan import levels
 from swarmpy.plan.admission.validate import is_dns_label
 from swarmpy.plan.allocator import pools
 from swarmpy.plan.declaration import Admitted, Declaration, Permission
@@ -465,11 +464,7 @@ def _check_in_subnet(option: str, address: str, subnet: str) -> None:
         raise InvalidArgument(f"no matching subnet for {option} {address}: it must be within {subnet}")
 
 
-def _features(command: CreateNetwork) -> list[levels.FeatureGate]:
-    return [levels.NODE_NETWORKS] if network_view(command.spec).node_local else []
-
-
 COMMANDS = (
-    Declaration(CreateNetwork, create, Permission.NEW_NETWORK, feature=_features),
+    Declaration(CreateNetwork, create, Permission.NEW_NETWORK),
     Declaration(RemoveNetwork, remove, Permission.OWN_NETWORK),
 )

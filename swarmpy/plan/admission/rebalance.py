@@ -6,7 +6,6 @@ from msgspec.structs import replace
 
 from swarmpy.model.commands import RebalanceServices, Result
 from swarmpy.model.errors import FailedPrecondition, NotFound
-from swarmpy.plan import levels
 from swarmpy.plan.declaration import Admitted, Declaration
 from swarmpy.plan.rebalance.progress import RUNNING, is_running
 from swarmpy.state.changes import Change, Put
@@ -28,4 +27,4 @@ def rebalance(now: int, state: ClusterState, command: RebalanceServices) -> Admi
     return changes, Result()
 
 
-COMMANDS = (Declaration(RebalanceServices, rebalance, feature=levels.REBALANCE),)
+COMMANDS = (Declaration(RebalanceServices, rebalance),)

@@ -10,7 +10,6 @@ from swarmpy.model.commands import RestartService, Result, RunJob
 from swarmpy.model.errors import NotFound
 from swarmpy.model.objects import Service
 from swarmpy.model.specs import compact_json, parse_spec
-from swarmpy.plan import levels
 from swarmpy.plan.admission import cron
 from swarmpy.plan.admission import service as services
 from swarmpy.plan.admission.warnings import service_warnings
@@ -65,4 +64,4 @@ def _with_force_update(spec: str, counter: int) -> str:
     return compact_json(raw)
 
 
-COMMANDS = (Declaration(RestartService, restart, Permission.OWN_SERVICE, feature=levels.RESTARTS),)
+COMMANDS = (Declaration(RestartService, restart, Permission.OWN_SERVICE),)

@@ -26,7 +26,6 @@ from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.limits import MAX_SPEC_BYTES
 from swarmpy.model.objects import Network, Service, UpdateStatus
 from swarmpy.model.specs import Port, ServiceSpec, compact_json, convert_spec, parse_spec, service_view
-from swarmpy.plan import levels
 from swarmpy.plan.admission import (
     autoscale,
     cron,
@@ -513,12 +512,8 @@ def _roll_back(now: int, service: Service) -> Service:
     )
 
 
-def _features(command: CreateService | UpdateService) -> list[levels.FeatureGate]:
-    return levels.used_by_service(service_view(command.spec))
-
-
 COMMANDS = (
-    Declaration(CreateService, create, Permission.NEW_SERVICE, feature=_features),
-    Declaration(UpdateService, update, Permission.OWN_SERVICE, feature=_features),
+    Declaration(CreateService, create, Permission.NEW_SERVICE),
+    Declaration(UpdateService, update, Permission.OWN_SERVICE),
     Declaration(RemoveService, remove, Permission.OWN_SERVICE),
 )

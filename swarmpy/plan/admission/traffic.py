@@ -6,7 +6,6 @@ from msgspec.structs import replace
 
 from swarmpy.model.commands import JudgeUpdate, Result
 from swarmpy.model.errors import OutOfSequence
-from swarmpy.plan import levels
 from swarmpy.plan.declaration import ROUTINE, Admitted, Declaration
 from swarmpy.plan.orchestrator.update_failures import UPDATING, fail_update
 from swarmpy.state.changes import Put
@@ -31,4 +30,4 @@ def admit(now: int, state: ClusterState, command: JudgeUpdate) -> Admitted:
     return list(plan.changes), Result(id=service.id)
 
 
-COMMANDS = (Declaration(JudgeUpdate, admit, feature=levels.TRAFFIC_CHECKS, audit=ROUTINE),)
+COMMANDS = (Declaration(JudgeUpdate, admit, audit=ROUTINE),)

@@ -6,8 +6,7 @@ from collections.abc import Iterable
 
 from msgspec.structs import replace
 
-from swarmpy.model.labels.older_routes import label_without_eject, older_label
-from swarmpy.model.labels.routes import Route, format_routes
+from swarmpy.model.labels.routes import ANY_HOST, Route, format_routes
 from swarmpy.model.network.tables import Endpoint, NetworkTable, RouteSettings, ServiceEntry
 from swarmpy.model.objects import Service, Task
 from swarmpy.model.specs import endpoint_view, service_view
@@ -16,6 +15,11 @@ from swarmpy.plan.lookup.routes import cluster_routes, cluster_settings
 from swarmpy.plan.nodes.status import is_draining
 from swarmpy.plan.orchestrator.slots import is_dirty
 from swarmpy.state.cluster_state import ClusterState
+
+_BASIC = {
+    name: Route._field_defaults[name] for name in ("health", "hold_timeout", "compress", "hsts", "rate_limit")
+}
+"""The options that `ServiceEntry.routes` leaves at their defaults."""
 
 
 def with_routes(state: ClusterState, table: NetworkTable) -> NetworkTable:
@@ -28,20 +32,37 @@ def with_routes(state: ClusterState, table: NetworkTable) -> NetworkTable:
     entries = {entry.id: entry for entry in table.services}
     for key, own in routes.items():
         entry = entries.get(key) or ServiceEntry(id=key, name=state.services[key].name)
-        older = older_label(own)
-        full = label_without_eject(own)
-        no_ejection = tuple(route.address for route in own if not route.eject)
-        entries[key] = replace(
-            entry, routes=older, full_routes="" if full == older else full, no_ejection=no_ejection
-        )
-        if any(route.max_requests or route.deny for route in own):
-            entries[key] = replace(entries[key], limited_routes=format_routes(own))
+        entries[key] = _with_labels(entry, own)
     draining = (one.id for one in state.nodes if is_draining(one))
     return replace(
         table,
         endpoints=_endpoints(state, table, routes.keys()),
         services=tuple(entries[key] for key in sorted(entries)),
         routing=RouteSettings(**cluster_settings(state)._asdict(), draining=tuple(sorted(draining))),
+    )
+
+
+def _with_labels(entry: ServiceEntry, routes: list[Route]) -> ServiceEntry:
+    """Return the entry with the routes in its fields. A proxy reads the most complete field that is set.
+
+    One field would do, but a manager of the previous release must derive a table with the same digest.
+    """
+    full = [route._replace(max_requests=0, deny=(), after="", eject=True) for route in routes]
+    basic = []
+    for route in full:
+        if route.protocol == "https":
+            basic.append(route._replace(**_BASIC, protocol="http", maintenance=True))
+        else:
+            basic.append(route._replace(**_BASIC))
+    basic_label = format_routes(route for route in basic if route.host != ANY_HOST)
+    full_label = format_routes(full)
+    has_limits = any(route.max_requests or route.deny for route in routes)
+    return replace(
+        entry,
+        routes=basic_label,
+        full_routes="" if full_label == basic_label else full_label,
+        no_ejection=tuple(route.address for route in routes if not route.eject),
+        limited_routes=format_routes(routes) if has_limits else "",
     )
 
 

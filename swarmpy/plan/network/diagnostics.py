@@ -19,16 +19,10 @@ from swarmpy.model.network.host_usage import HostUsage
 from swarmpy.model.network.tables import (
     PROBE_PORT,
     NetworkTable,
-    before_ejection,
-    before_full_routes,
-    before_limits,
-    before_routes,
-    before_versions,
     digest,
 )
 from swarmpy.model.objects import Node
 from swarmpy.plan.allocator import ports as published
-from swarmpy.plan.levels import EJECTION, PAGE_VERSIONS, ROUTE_LIMITS, ROUTE_OPTIONS, ROUTES, node_level
 from swarmpy.plan.network import host_conflicts, tables
 from swarmpy.state.cluster_state import ClusterState
 
@@ -249,24 +243,10 @@ def _check_stale_tables(data: DiagnosticInput) -> Iterable[Finding]:
     }
     for network_id in data.network_ids:
         digests = [digest(item) for item in data.leader_tables[network_id]]
-        older = {  # the level below which a node has that digest
-            digest(kept(item)): feature.level
-            for kept, feature in (
-                (before_routes, ROUTES),
-                (before_full_routes, ROUTE_OPTIONS),
-                (before_versions, PAGE_VERSIONS),
-                (before_ejection, EJECTION),
-                (before_limits, ROUTE_LIMITS),
-            )
-            for item in data.leader_tables[network_id]
-        }
         for node_id, report in sorted(data.reports.items()):
             expected = [network_id in networks for networks in node_networks[node_id]]
             held_digest = report.digests.get(network_id, "")
             if held_digest in digests or (not held_digest and not all(expected)):
-                continue
-            node = data.after.nodes.get(node_id)
-            if node and node_level(node.description) < older.get(held_digest, 0):
                 continue
             changing = len(set(digests)) != 1 or expected[0] != expected[1]
             detail = (

@@ -12,7 +12,6 @@ from typing import NamedTuple
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task
 from swarmpy.model.objects.tasks import WITHDRAWN_LABEL
-from swarmpy.plan import levels
 from swarmpy.plan.lookup.needs import routed_in_front
 from swarmpy.plan.orchestrator.probe_history import last_to_run
 from swarmpy.plan.orchestrator.slots import is_stopped, service_slots
@@ -42,7 +41,7 @@ def successions(state: ClusterState, service: Service | None) -> list[Succession
     """Return those of a service that is behind a route. Jobs and other services have none."""
     if service is None or not state.services_requiring(service.name) or service.view.is_job:
         return []
-    if not routed_in_front(state, service) or not levels.is_available(state, levels.ROUTE_GAPS):
+    if not routed_in_front(state, service):
         return []
     found = []
     for slot in service_slots(state, service):
@@ -54,11 +53,10 @@ def successions(state: ClusterState, service: Service | None) -> list[Succession
 
 
 def _can_count(state: ClusterState, task: Task) -> bool:
-    """Return whether the task runs in a network namespace of its own, on a node that can report on it."""
+    """Return whether the task runs in a network namespace of its own, where listeners can be counted."""
     if task.status.state is not TaskState.RUNNING or is_stopped(state, task) or task.is_resumable:
         return False
-    level = levels.node_level(state.nodes[task.node_id].description)
-    return level >= levels.ROUTE_GAPS.level and any(network.addresses for network in task.networks)
+    return any(network.addresses for network in task.networks)
 
 
 def listener_duties(state: ClusterState, service: Service | None) -> dict[str, ListenerDuties]:

@@ -210,7 +210,7 @@ def _build_endpoints(
         # All tasks may have the same configured hostname, by which clients would then reach the canary.
         unnamed = task.is_canary and task.id not in serving and task.view.container.hostname
         hostname = "" if unnamed or task.one_off else _task_hostname(state, task, node)
-        if network.view.ingress and "." in hostname:  # nodes from before 0.4.0 would serve it to every stack
+        if network.view.ingress and "." in hostname:  # every stack could resolve it
             hostname = ""
         endpoints.append(
             Endpoint(

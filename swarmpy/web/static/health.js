@@ -13,10 +13,6 @@ export const severity = (item) => SEVERITY.indexOf(item.tone);
 export const isProblem = (item) => item.tone === "bad" || item.tone === "warn";
 export const isRollingOut = (service) => ["updating", "rollback_started"].includes(service.update?.state);
 
-const UNKNOWN = status("idle", "Unknown", "this manager is too old to report a status: upgrade it to 0.3.0");
-export const serviceStatus = (service) => service.status ?? UNKNOWN;
-export const nodeStatus = (node) => node.status ?? UNKNOWN;
-
 export const LOST = status("bad", "Lost");
 
 export function taskStatus(task) {
@@ -50,6 +46,5 @@ export function problems() {
   const found = sorted("problems").map(problemStatus);
   found.sort((a, b) => isCause(b) - isCause(a));
   if (quorum().lost) found.unshift({ ...status("bad", "Unavailable", store.problem.message), ...cluster });
-  else if (sorted("nodes").some((node) => !node.status)) found.unshift({ ...UNKNOWN, ...cluster, tone: "warn" });
   return found.sort((a, b) => severity(a) - severity(b));
 }

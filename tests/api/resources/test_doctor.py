@@ -42,11 +42,6 @@ async def test_without_asks_about_those_nodes_and_changes_nothing(rig, doctor):
 
 async def test_nodes_report_their_clocks_and_findings(rig, doctor):
     upgrade(rig)
-    nodes = [
-        replace(node, description=replace(node.description, feature_level=2))
-        for node in rig.control.current.nodes
-    ]
-    rig.control.evolve([Put(node) for node in nodes])
     tar = {"check": "tar", "status": "warning", "message": "no \x1b[2Jtar", "fix": "Install it."}
 
     @asynccontextmanager
@@ -79,21 +74,17 @@ async def test_nodes_report_their_clocks_and_findings(rig, doctor):
     assert "\x1b" not in (await doctor("--cluster"))[1]
 
 
-async def test_nodes_that_are_down_old_or_silent_are_named(rig):
-    silent, old, down = rig.control.current.nodes
+async def test_nodes_that_are_down_or_silent_and_their_versions_are_named(rig):
+    first, second, down = rig.control.current.nodes
     rig.control.evolve([
-        Put(replace(silent, description=replace(silent.description, feature_level=2, swarmpy_version="0.3.0"))),
-        Put(replace(old, description=replace(old.description, feature_level=1, swarmpy_version="0.2.0"))),
+        Put(replace(first, description=replace(first.description, swarmpy_version="0.8.0"))),
+        Put(replace(second, description=replace(second.description, swarmpy_version="0.7.0"))),
         Put(replace(down, status=replace(down.status, state=NodeState.DOWN))),
     ])  # fmt: skip
     findings = (await rig.call("GET", "/swarmpy/v1/doctor"))[1]["findings"]
     unchecked = [item["detail"] for item in findings if item["kind"] == "unchecked"]
-    assert ["not reachable" in unchecked[0], "needs swarmpy 0.3.0" in unchecked[1], unchecked[2]] == [
-        True,
-        True,
-        "the node is down",
-    ]
-    assert "0.2.0 on host2; 0.3.0 on host1" in next(
+    assert ("not reachable" in unchecked[0], unchecked[-1]) == (True, "the node is down")
+    assert "0.7.0 on host2; 0.8.0 on host1" in next(
         item["detail"] for item in findings if item["kind"] == "versions"
     )
 
@@ -106,10 +97,6 @@ async def test_lost_quorum_is_a_finding(rig, doctor):
 
 async def test_a_step_that_ignores_its_timeout_is_named_and_holds_up_no_command(rig, doctor, monkeypatch):
     upgrade(rig)
-    nodes = rig.control.current.nodes
-    rig.control.evolve(
-        [Put(replace(one, description=replace(one.description, feature_level=2))) for one in nodes]
-    )
     frozen, thawed = asyncio.Event(), asyncio.Event()
 
     @asynccontextmanager

@@ -12,17 +12,10 @@ from swarmpy.model.objects import TaskStatus
 from swarmpy.plan.admission.admit import admit
 from swarmpy.plan.pipeline import reconcile
 from swarmpy.state.changes import Put
-from tests.api.conftest import SPEC, Rig
+from tests.api.conftest import Rig
 
 RESTART = "/swarmpy/v1/services/web/restart"
 NEWER = {"TaskTemplate": {"ContainerSpec": {"Image": "nginx:1.26"}}}
-
-
-def upgrade_nodes(rig: Rig) -> None:
-    nodes = rig.control.current.nodes
-    rig.control.evolve(
-        [Put(replace(one, description=replace(one.description, feature_level=1))) for one in nodes]
-    )
 
 
 def running(rig: Rig) -> dict[str, str]:
@@ -38,7 +31,6 @@ async def update(rig: Rig, query: str = "", **parts: object) -> int:
 
 
 async def test_restart_replaces_all_tasks_and_keeps_the_rollback_target(rig: Rig) -> None:
-    upgrade_nodes(rig)
     key = await rig.create()
     await update(rig, **NEWER)
     for _ in range(2):
@@ -51,7 +43,6 @@ async def test_restart_replaces_all_tasks_and_keeps_the_rollback_target(rig: Rig
 
 
 async def test_rolling_back_a_scaling_after_a_restart_replaces_no_task(rig: Rig) -> None:
-    upgrade_nodes(rig)
     await rig.create()
     await update(rig, Mode={"Replicated": {"Replicas": 1}})
     await rig.call("POST", RESTART)
@@ -61,14 +52,12 @@ async def test_rolling_back_a_scaling_after_a_restart_replaces_no_task(rig: Rig)
 
 
 async def test_a_restart_alone_leaves_nothing_to_roll_back(rig: Rig) -> None:
-    upgrade_nodes(rig)
     await rig.create()
     await rig.call("POST", RESTART)
     assert await update(rig, "&rollback=previous") == 400
 
 
 async def test_a_failed_restart_is_paused_instead_of_returning_to_an_older_image(rig: Rig) -> None:
-    upgrade_nodes(rig)
     control = rig.control
     key = await rig.create(
         UpdateConfig={"FailureAction": "rollback", "Order": "start-first", "Parallelism": 1}
@@ -88,11 +77,5 @@ async def test_a_failed_restart_is_paused_instead_of_returning_to_an_older_image
     assert before.keys() & running(rig).keys()
 
 
-async def test_restart_is_refused_for_an_unknown_service_or_an_old_manager(rig: Rig) -> None:
+async def test_restart_is_refused_for_an_unknown_service(rig: Rig) -> None:
     assert (await rig.call("POST", RESTART))[0] == 404
-    await rig.create(**SPEC)
-    manager = next(iter(rig.control.current.nodes))
-    old = replace(manager.description, feature_level=0, swarmpy_version="0.1.0")
-    rig.control.evolve([Put(replace(manager, description=old))])
-    status, body = await rig.call("POST", RESTART)
-    assert (status, "service restarts need swarmpy 0.2.0" in body["message"]) == (400, True)

@@ -21,7 +21,6 @@ from swarmpy.model.objects import Address, NodeDescription
 from swarmpy.plan.diagnostics.explain import explain
 from swarmpy.plan.problems.registry import find_problems
 from swarmpy.plan.restore import restore
-from swarmpy.state.changes import Put
 from tests.features.rules import RULES
 from tests.plan.harness import PlanHarness, make_node, spec
 from tests.plan.leader import describe_command
@@ -116,9 +115,6 @@ def test_the_cluster_state_rules_some_addresses_out(site):
     ):
         with pytest.raises(ClusterError, match=reason):
             site.submit(c.AddAddress(address=address))
-    site.put(Put(make_node("old", role=Role.MANAGER, feature_level=3)))
-    with pytest.raises(FailedPrecondition, match="upgrade or demote old"):
-        site.submit(c.AddAddress(address=other))
 
 
 def test_nodes_that_are_left_out_are_named_and_router_ids_in_use_are_avoided():

@@ -66,7 +66,6 @@ URL = f"json://127.0.0.1:9/{TOKEN}"
         (["add"], "give the URL in one way"),
         (["add", f"{URL} {URL}"], "give one URL"),
         (["add", "--url-file", URL], "cannot read the file"),
-        (["add", URL], "notifications need swarmpy 0.3.0"),
         (["rm", URL], "not by URL"),
         (["rm", "other"], "other not found"),
         (["test"], "there is no receiver"),

@@ -21,8 +21,8 @@ HOST, DIRECTORY = "shop.example.test", "https://ca.test/dir"
 
 
 class Routed(PlanHarness):
-    def __init__(self, route: str | None = HOST, level: int = 2, **settings) -> None:
-        super().__init__(make_node("m1", role=Role.MANAGER, feature_level=level))
+    def __init__(self, route: str | None = HOST, **settings) -> None:
+        super().__init__(make_node("m1", role=Role.MANAGER, feature_level=6))
         self.create_ingress()
         self.configure(**{"email": "ops@example.test", "directory": DIRECTORY, **settings})
         if route:

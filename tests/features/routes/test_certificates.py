@@ -15,7 +15,7 @@ from swarmpy.features.routes.plan import certificates, orders
 from swarmpy.features.routes.plan.orders import DAY, HOUR, MINUTE
 from swarmpy.model import commands as c
 from swarmpy.model.acme import DEFAULT_DIRECTORY
-from swarmpy.model.errors import FailedPrecondition, InvalidArgument, OutOfSequence
+from swarmpy.model.errors import InvalidArgument, OutOfSequence
 from swarmpy.model.messages import RouteCertificates
 from swarmpy.model.specs import SECOND
 from swarmpy.pki import server_certs
@@ -211,13 +211,11 @@ def test_settings_change_one_by_one_and_survive_a_spec_without_labels():
 )
 def test_invalid_settings(settings, message):
     with pytest.raises(InvalidArgument, match=message):
-        Routed(level=3, **settings)
+        Routed(**settings)
 
 
-def test_agreeing_alone_turns_certificates_on_once_all_managers_know_it():
-    with pytest.raises(FailedPrecondition, match=r"need swarmpy 0\.4\.0"):
-        Routed(email=None, agreed=True)
-    cluster = Routed(level=3, email=None, agreed=True)
+def test_agreeing_alone_turns_certificates_on():
+    cluster = Routed(email=None, agreed=True)
     assert (cluster.next_order(), CertificateFeed().current(cluster.state).thumbprint) == (START, "thumb")
     cluster.configure(email="ops@example.test")
     cluster.configure(agreed=False)
@@ -225,18 +223,15 @@ def test_agreeing_alone_turns_certificates_on_once_all_managers_know_it():
 
 
 def test_a_binding_stays_with_its_ca():
-    cluster = Routed(level=3, eab_kid="kid", eab_key="k" * 43)
+    cluster = Routed(eab_kid="kid", eab_key="k" * 43)
     cluster.configure(directory=DIRECTORY, eab_kid="kid")
     assert cluster.state.cluster.acme.eab_key
     cluster.configure(directory="https://other.test/dir")
     assert (cluster.state.cluster.acme.eab_kid, cluster.state.cluster.acme.eab_key) == ("", "")
 
 
-def test_certificates_need_level_2_and_the_current_version():
-    with pytest.raises(FailedPrecondition, match=r"certificates for routes need swarmpy 0\.3\.0"):
-        Routed(level=1)
+def test_a_record_needs_the_current_version():
     cluster = Routed()
-    assert cluster.state.cluster.feature_level == 2
     stale = cluster.item()
     cluster.issue()
     with pytest.raises(OutOfSequence):

@@ -13,12 +13,10 @@ from swarmpy.features.routes.agent.health import HealthMonitor
 from swarmpy.features.routes.plan import health
 from swarmpy.features.routes.plan.health_problems import health_problems
 from swarmpy.features.routes.plan.proxy import proxy_config
-from swarmpy.manager.dispatcher.session import build_assignment
 from swarmpy.model import commands as c
-from swarmpy.model.errors import FailedPrecondition, InvalidArgument
+from swarmpy.model.errors import InvalidArgument
 from swarmpy.model.labels.ejection import REPLACE_LABEL
-from swarmpy.model.labels.routes import LABEL
-from swarmpy.model.lifecycle import Role, TaskState
+from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.network.paths import BrokenPath
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.problem_types import Facts
@@ -379,25 +377,6 @@ async def test_the_setting_outlasts_a_spec_without_it_and_is_validated(site):
     assert site.state.cluster.replace_ejected
     with pytest.raises(InvalidArgument, match="use on or off"):
         site.set_labels({REPLACE_LABEL: "yes"})
-
-
-def test_an_older_node_never_sees_the_option():
-    cluster = Cluster(make_node("a", feature_level=4))
-    before = cluster.state
-    cluster.deploy("web", f"{ROUTE},compress=true,eject=false")
-    [entry] = cluster.table().services
-    label = build_assignment(cluster.tasks()[0], cluster.state.services["web"], cluster.state).service_labels[
-        LABEL
-    ]
-    assert (entry.routes, entry.full_routes, label) == (
-        ROUTE,
-        f"{ROUTE},compress=true",
-        f"{ROUTE},compress=true",
-    )
-    cluster.state = before
-    cluster.put(Put(replace(before.nodes["node-a"], role=Role.MANAGER)))
-    with pytest.raises(FailedPrecondition, match=r"routes with eject need swarmpy 0\.6\.0"):
-        cluster.deploy("web", f"{ROUTE},eject=false")
 
 
 async def test_a_route_has_not_recovered_because_the_daemon_that_counted_its_failures_restarted(site):

@@ -7,8 +7,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from swarmpy.model import commands as c
-from swarmpy.model.errors import AlreadyExists, FailedPrecondition
-from swarmpy.model.labels import older_routes, routes
+from swarmpy.model.errors import AlreadyExists
+from swarmpy.model.labels import routes
 from swarmpy.model.lifecycle import Role
 from swarmpy.plan.admission.admit import admit
 from swarmpy.plan.lookup.routes import cluster_routes
@@ -19,8 +19,8 @@ NAMES = ("new", "old", "third")
 
 
 class Site(PlanHarness):
-    def __init__(self, level=6):
-        super().__init__(make_node("a", role=Role.MANAGER, feature_level=level))
+    def __init__(self):
+        super().__init__(make_node("a", role=Role.MANAGER, feature_level=6))
         self.create_ingress()
         for name in NAMES:
             self.route(name, "")
@@ -69,14 +69,3 @@ def test_only_the_owners_own_removal_takes_a_host_from_it(changes):
         assert len(site.owners) == any(service.view.routes for service in site.state.services)
         if before and (before, after) != ([name], None):
             assert site.owners == before
-
-
-def test_older_managers_refuse_it_and_older_nodes_do_not_see_it():
-    with pytest.raises(FailedPrecondition, match="routes with after"):
-        Site(level=5).route("new", f"{HOST},after=old")
-    for render in (
-        older_routes.older_label,
-        older_routes.label_without_eject,
-        older_routes.label_without_limits,
-    ):
-        assert render(routes.parse(f"{HOST},after=old")) == HOST

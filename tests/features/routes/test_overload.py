@@ -21,7 +21,6 @@ from swarmpy.model.labels import NAMESPACE_LABEL, dependencies
 from swarmpy.model.labels.routes import LABEL
 from swarmpy.model.lifecycle import Role
 from swarmpy.model.specs import SECOND
-from swarmpy.plan import levels
 from swarmpy.plan.network import tables
 from swarmpy.plan.problem_types import Facts
 from swarmpy.sim.fakes.routes.proxy import SimProxy
@@ -48,8 +47,8 @@ class RefusingProxy(SimProxy):
 
 
 class Shop(PlanHarness):
-    def __init__(self, level):
-        super().__init__(*(make_node(name, feature_level=level, role=Role.MANAGER) for name in "abc"))
+    def __init__(self):
+        super().__init__(*(make_node(name, feature_level=6, role=Role.MANAGER) for name in "abc"))
         self.ingress = self.create_ingress()
         self.clock = asyncio.get_running_loop().time
         self.chance = random.Random(1)
@@ -140,8 +139,8 @@ class Shop(PlanHarness):
 
 
 @pytest.fixture
-async def shop(request):
-    made = Shop(getattr(request, "param", levels.FEATURE_LEVEL))
+async def shop():
+    made = Shop()
     await made.start()
     yield made
     for job in made.jobs:
@@ -263,9 +262,3 @@ async def test_a_busy_site_with_short_bursts_is_no_problem(shop):
         await shop.run(50, 7)
         await shop.run(5, 36)
     assert shop.seen == []
-
-
-@pytest.mark.parametrize("shop", [levels.OVERLOADS.level - 1], indirect=True)
-async def test_with_an_older_manager_it_is_recorded_as_a_failing_route(shop):
-    await shop.run(100, 30)
-    assert [one.cause for one in shop.state.route_health["web"].failures] == [""]

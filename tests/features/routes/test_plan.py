@@ -9,10 +9,9 @@ from swarmpy.features.routes.plan.proxy import proxy_config
 from swarmpy.manager.dispatcher.session import build_assignment
 from swarmpy.model import commands as c
 from swarmpy.model.errors import ClusterError
-from swarmpy.model.labels.routes import LABEL, Route, Settings
+from swarmpy.model.labels.routes import LABEL, Settings, parse
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.network.host_usage import HostPort, HostUsage
-from swarmpy.model.network.tables import before_full_routes, before_limits
 from swarmpy.model.specs import service_view
 from swarmpy.model.specs.defaults import service_with_defaults
 from swarmpy.plan.agent.network.local_tables import desired_mesh
@@ -120,42 +119,22 @@ def test_routes_take_no_port_that_is_in_use():
         cluster.configure(trusted_proxies="cloudflare")
 
 
-def test_older_nodes_are_named_and_get_no_routed_task():
-    cluster = Cluster(make_node("a", feature_level=2), make_node("old", feature_level=1))
-    assert "until they are upgraded: old" in cluster.deploy("web", "a.test", 4)
-    assert {task.node_id for task in cluster.tasks()} == {"node-a"}
-    cluster = Cluster(make_node("old", feature_level=1, availability="active"))
-    cluster.put(Put(replace(cluster.state.nodes["node-old"], manager_address="192.0.2.1:2377")))
-    with pytest.raises(ClusterError, match=r"routes need swarmpy 0\.3\.0"):
-        cluster.deploy("web", "a.test")
-
-
-def test_a_node_with_0_3_gets_routes_without_the_options_that_it_cannot_read():
-    cluster = Cluster(make_node("a", feature_level=3), make_node("old", feature_level=2))
-    full = "a.test,port=80,health=/up"
-    assert "cannot apply health to routes until they are upgraded: old" in cluster.deploy("web", full, 2)
-    assert cluster.state.cluster.feature_level == 3
-    for table, health in ((cluster.table(), "/up"), (before_full_routes(cluster.table()), "")):
-        assert [one.route.health for one in proxy_config(table, None).backends] == [health]
-    web = cluster.state.services["web"]
-    sent = {one.node_id: build_assignment(one, web, cluster.state) for one in cluster.tasks()}
-    assert sent["node-a"].service_labels[LABEL] == full
-    assert sent["node-old"].service_labels[LABEL] == "a.test,port=80"
-
-
-def test_a_node_with_0_6_gets_routes_without_max_requests_and_prevents_deny():
-    cluster = Cluster(make_node("a", feature_level=6), make_node("old", feature_level=5))
-    older = "a.test,port=80,eject=false"
-    warnings = cluster.deploy("web", f"{older},max-requests=4", 2)
-    assert "cannot apply max-requests to routes until they are upgraded: old" in warnings
-    assert cluster.state.cluster.feature_level == 6
-    for table, limit in ((cluster.table(), 4), (before_limits(cluster.table()), 0)):
-        assert [one.route.max_requests for one in proxy_config(table, None).backends] == [limit]
-    web = cluster.state.services["web"]
-    sent = {one.node_id: build_assignment(one, web, cluster.state) for one in cluster.tasks()}
-    assert sent["node-old"].service_labels[LABEL] == older
-    with pytest.raises(ClusterError, match=r"deny need swarmpy 0\.7\.0 or later on every node: upgrade old"):
-        cluster.deploy("web", f"{older},deny=192.0.2.7")
+@pytest.mark.parametrize(
+    "route",
+    [
+        "*",
+        "a.test,health=/up",
+        "a.test,protocol=https",
+        "a.test,rate-limit=5/s,eject=false",
+        "a.test,max-requests=4",
+    ],
+)
+def test_every_option_reaches_the_proxies_and_the_tasks_node(route):
+    cluster = Cluster()
+    cluster.deploy("web", f"b.test;{route}")
+    assert {one.route for one in proxy_config(cluster.table(), None).backends} == {*parse(f"b.test;{route}")}
+    sent = build_assignment(cluster.tasks()[0], cluster.state.services["web"], cluster.state)
+    assert sent.service_labels[LABEL] == f"b.test;{route}"
 
 
 def test_changing_a_routes_limits_replaces_no_task():
@@ -166,44 +145,18 @@ def test_changing_a_routes_limits_replaces_no_task():
     assert {(task.id, task.desired) for task in cluster.tasks()} == before
 
 
-def test_new_options_need_upgraded_managers():
+def test_settings_reach_the_proxies():
     cluster = Cluster()
-    cluster.put(Put(replace(cluster.state.nodes["node-a"], manager_address="192.0.2.1:2377")))
-    with pytest.raises(ClusterError, match=r"routes with health need swarmpy 0\.4\.0"):
-        cluster.deploy("web", "a.test;b.test, health = /up")
-
-
-@pytest.mark.parametrize("route", ["a.test,protocol=https", "a.test,rate-limit=5/s", "*"])
-def test_what_an_older_node_must_not_leave_out_is_refused_but_stays_if_it_joins_later(route):
-    cluster, old = Cluster(make_node("a", feature_level=3)), make_node("old", feature_level=2)
-    cluster.deploy("web", f"b.test;{route}")
-    cluster.put(Put(old))
-    cluster.deploy("web", f"b.test;{route}", 2)
-    served = {one.route for one in proxy_config(before_full_routes(cluster.table()), None).backends}
-    assert served - {Route("a.test"), Route("a.test", maintenance=True)} == {Route("b.test")}
-    assert (Route("a.test", maintenance=True) in served) == ("https" in route)
-    with pytest.raises(ClusterError, match=r"0\.4\.0 or later on every node: upgrade old"):
-        cluster.deploy("other", route.replace("a.test", "c.test").replace("*", "*/x"))
-
-
-def test_new_settings_need_upgraded_nodes_and_reach_the_proxies():
-    cluster = Cluster()
-    with pytest.raises(ClusterError, match=r"--route-trusted-hops needs swarmpy 0\.4\.0"):
-        cluster.configure(trusted_hops="2")
-    cluster = Cluster(make_node("a", feature_level=3))
     cluster.configure(trusted_hops="2", max_header_size="128k")
     cluster.deploy("web", "a.test")
     assert proxy_config(cluster.table(), None).settings == Settings(trusted_hops=2, max_header_size=2**17)
 
 
-def test_passing_on_the_forwarded_host_needs_trusted_proxies_and_upgraded_nodes():
-    settings = {"forwarded_host": "true", "trusted_proxies": "192.0.2.0/24"}
-    with pytest.raises(ClusterError, match=r"0\.5\.0 or later on every node: upgrade a"):
-        Cluster(make_node("a", feature_level=3)).configure(**settings)
-    cluster = Cluster(make_node("a", feature_level=4))
+def test_passing_on_the_forwarded_host_needs_trusted_proxies():
+    cluster = Cluster()
     with pytest.raises(ClusterError, match="--route-trusted-proxies"):
         cluster.configure(forwarded_host="true")
-    cluster.configure(**settings)
+    cluster.configure(forwarded_host="true", trusted_proxies="192.0.2.0/24")
     cluster.deploy("web", "a.test")
     assert proxy_config(cluster.table(), None).settings.forwarded_host
 

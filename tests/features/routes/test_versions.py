@@ -4,7 +4,6 @@ import pytest
 from msgspec.structs import replace
 
 from swarmpy.features.routes.plan.proxy import proxy_config
-from swarmpy.model.network.tables import before_versions
 from swarmpy.state.changes import Put
 from tests.plan.canary.split_harness import Split
 from tests.plan.orchestrator.routed_site import ROUTE, Site
@@ -25,7 +24,7 @@ def test_versions_are_known_before_the_new_one_serves_and_until_the_old_one_stop
     assert (monitored.versions, monitored.standby) == (starting.versions, starting.servers)
     assert {one.version for one in monitored.servers + monitored.standby} == set(starting.versions)
     site.advance(5)
-    assert site.table() == before_versions(site.table())
+    assert not any(one.version or one.standby for one in site.table().endpoints)
 
 
 def test_a_standby_task_keeps_its_own_port():
@@ -43,7 +42,7 @@ def test_scaling_and_moving_make_no_version():
     site.start(site.newest())
     site.set_node("a", availability="drain")
     site.start(site.newest())
-    assert site.table() == before_versions(site.table())
+    assert not any(one.version or one.standby for one in site.table().endpoints)
 
 
 def test_a_sticky_route_has_no_standby_server():

@@ -34,12 +34,10 @@ def key(name: str) -> str:
     return base64.b64encode(name.encode().ljust(32, b".")).decode()
 
 
-def node(name: str, local: str, public: str = "", level: int = 2):
+def node(name: str, local: str, public: str = ""):
     addresses = (HostAddress("docker0", "172.17.0.1"), HostAddress("eth0", local))
     host = HostUsage(addresses=addresses, routes=(HostRoute(f"{local.rpartition('.')[0]}.0/24", "eth0"),))
-    made = make_node(
-        name, role=Role.MANAGER if name[0] == "m" else Role.WORKER, host=host, feature_level=level
-    )
+    made = make_node(name, role=Role.MANAGER if name[0] == "m" else Role.WORKER, host=host, feature_level=6)
     return replace(made, id=name, status=replace(made.status, address=public or local))
 
 
@@ -112,7 +110,7 @@ def test_overlays_move_only_after_the_check_and_back_again():
     h = Tunnels()
     plain = h.table()
     h.update_underlay(mode="wireguard")
-    assert (h.table(), h.state.cluster.feature_level) == (plain, 2)
+    assert h.table() == plain
     with pytest.raises(FailedPrecondition, match="being checked"):
         h.update_underlay(mode="plain")
     h.settle()
@@ -176,13 +174,10 @@ def test_invalid_settings(fields, error):
 
 
 def test_nodes_that_rule_a_switch_out(h):
-    old = Tunnels()
-    old.put(Put(node("w3", "192.0.2.9", level=1)))
-    with pytest.raises(FailedPrecondition, match="upgrade w3"):
-        old.update_underlay(mode="wireguard")
-    old.submit(c.ObserveNode(node="w3", state=NodeState.DOWN))
-    with pytest.raises(FailedPrecondition, match="start or remove w3"):
-        old.update_underlay(mode="wireguard")
+    plain = Tunnels()
+    plain.submit(c.ObserveNode(node="w2", state=NodeState.DOWN))
+    with pytest.raises(FailedPrecondition, match="start or remove w2"):
+        plain.update_underlay(mode="wireguard")
     h.submit(c.ObserveNode(node="w1", state=NodeState.READY, address="203.0.113.1"))
     with pytest.raises(FailedPrecondition, match="w1 is behind NAT"):
         h.update_underlay(mode="plain")

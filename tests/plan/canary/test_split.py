@@ -4,7 +4,6 @@ import pytest
 
 from swarmpy.features.routes.plan.proxy import proxy_config
 from swarmpy.model.lifecycle import NodeState
-from swarmpy.model.network.tables import before_routes
 from swarmpy.model.routes import ALL_REQUESTS, NO_REQUESTS
 from swarmpy.plan.agent.network.local_tables import Difference, SandboxTables, desired_mesh, mesh_suffices
 from swarmpy.plan.agent.network.probes import exclude_lost_peers
@@ -16,12 +15,9 @@ STABLE, CANARY = {"stable"}, {"canary"}
 @pytest.mark.parametrize(
     ("percent", "behind_vip", "weight"), [(0, STABLE, 0), (10, STABLE | CANARY, 10), (100, CANARY, 0)]
 )
-def test_the_share_applies_to_routes_vips_and_ports_but_not_to_dns_or_older_nodes(
-    percent, behind_vip, weight
-):
+def test_the_share_applies_to_routes_vips_and_ports_but_not_to_dns(percent, behind_vip, weight):
     split = Split(percent)
     assert split.reached(split.table()) == (behind_vip, weight, STABLE, percent)
-    assert split.reached(before_routes(split.table())) == (STABLE, 0, STABLE, None)
 
 
 @pytest.mark.parametrize("how", ["down", "disconnected", "lost peer"])

@@ -18,7 +18,6 @@ from swarmpy.model.network.diagnostics import (
 from swarmpy.model.network.host_usage import HostAddress, HostUsage
 from swarmpy.model.network.tables import digest
 from swarmpy.model.network.tunnels import Tunnel
-from swarmpy.model.objects import Canary
 from swarmpy.plan.diagnostics.explain import explain
 from swarmpy.plan.network import diagnostics, tables
 from swarmpy.plan.network.diagnostics import DiagnosticInput
@@ -134,18 +133,6 @@ def test_unresponsive_node_is_reported_with_peers_that_lost_it() -> None:
     assert found.what.endswith("also unreachable from a")
     ward.stage.set_node("c", state=NodeState.DOWN)
     assert only(ward.findings(silent=("node-c",))).kind == "note"
-
-
-def test_only_an_older_node_may_lack_a_canary_in_its_table() -> None:
-    ward = DiagnosticCluster()
-    old, (web,) = ward.report("node-b"), ward.state.services
-    canary = Canary(spec_version=99, steps="10%", spec=web.spec, percent=10)
-    ward.stage.state = ward.state.with_changes([Put(replace(web, canary=canary))])
-    for level, problems in ((1, 0), (2, 1)):
-        node = ward.state.nodes["node-b"]
-        upgraded = replace(node, description=replace(node.description, feature_level=level))
-        ward.stage.state = ward.state.with_changes([Put(upgraded)])
-        assert len(ward.findings(old)) == problems
 
 
 def test_stale_table_is_a_problem_unless_changing() -> None:

@@ -3,13 +3,13 @@
 import json
 
 import pytest
+from msgspec.structs import replace
 
 from swarmpy.model import commands as c
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument
 from swarmpy.model.labels.ingress import ISOLATION_LABEL
 from swarmpy.model.lifecycle import Role
 from swarmpy.model.network.dataplane import DnsQuery
-from swarmpy.model.network.tables import before_full_routes
 from swarmpy.plan.admission.admit import admit
 from swarmpy.plan.agent.network.dns import Resolver
 from swarmpy.plan.agent.network.local_tables import SandboxTables
@@ -70,10 +70,7 @@ def test_an_upgraded_cluster_is_advised_to_turn_it_on_and_then_keeps_it():
     assert cluster.ingress in affected_networks(before, cluster.state)
     cluster.set()
     assert (cluster.peers(), cluster.advice()) == ((table.nodes[0].mac,), [])
-    assert (cluster.state.cluster.feature_level, before_full_routes(cluster.tables()[cluster.ingress])) == (
-        3,
-        table,
-    )
+    assert cluster.tables()[cluster.ingress] == replace(table, isolated=True)
     cluster.set("off")
     assert cluster.peers() == ()
 

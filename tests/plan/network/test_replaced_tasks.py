@@ -24,9 +24,9 @@ def reserving(gibibytes):
     return {"Resources": {"Reservations": {"MemoryBytes": gibibytes * GIB}}}
 
 
-def shop(level=FEATURE_LEVEL, history=5, **extra):
+def shop(history=5, **extra):
     """Return a cluster in which `app` runs behind a route, and the task of `app`."""
-    stage = PlanHarness(make_node("w1", feature_level=level), history=history)
+    stage = PlanHarness(make_node("w1", feature_level=FEATURE_LEVEL), history=history)
     stage.create_ingress()
     stage.create_network("shop")
     stage.create(app(**extra))
@@ -60,7 +60,6 @@ NO_GAPS = {
     "lost node": ({}, lambda stage, _: stage.set_node("w1", state=NodeState.DOWN)),
     "scaled to 0": ({}, lambda stage, _: stage.update(APP, app(replicas=0))),
     "job": (JOB, lambda stage, _: stage.update(APP, app(1, **JOB))),
-    "older node": ({"level": 4}, lambda stage, _: stage.update(APP, app(1))),
 }
 
 

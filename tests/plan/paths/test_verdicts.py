@@ -118,7 +118,7 @@ def test_the_verdict_reaches_the_tables_and_the_scheduler():
     site.cut("ac bc")
     table = build_table(site.state, site.state.ingress_network())
     assert tuple(site.state.tasks[key].node_id for key in table.avoided) == table.unavailable == ("node-c",)
-    assert digest(table) == digest(healthy), "`net doctor` must not find an older node's table stale"
+    assert digest(table) == digest(healthy), "the previous release computes it without the verdicts"
     assert site.tasks_per_node(site.create(spec("new", 4))) == {"a": 2, "b": 2}
 
 

@@ -29,7 +29,7 @@ def percent_used(disk: dict[str, Any], unit: str) -> str:
 
 
 def usage_columns(client: Client) -> dict[str, dict[str, str]]:
-    """Return the cells of `USAGE_HEADERS` by node ID. Docker and older managers have none."""
+    """Return the cells of `USAGE_HEADERS` by node ID. Docker has none."""
     try:
         nodes = client.get("/swarmpy/v1/system/usage")["nodes"]
     except ApiError:

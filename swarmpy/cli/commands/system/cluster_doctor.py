@@ -27,8 +27,6 @@ def doctor(parsed: ParsedArgs) -> int:
             "disk may hang. Ask another manager with -H"
         ) from None
     except ApiError as error:
-        if error.reason == "unknown-route":
-            raise CommandError("this manager is too old for doctor --cluster: upgrade it to 0.3.0") from None
         if error.reason != "no-leader":
             raise
         report = _without_leader(error.message, without)

@@ -112,14 +112,13 @@ def _engine_of_daemon(host: str) -> tuple[dict[str, Any] | None, str]:
     if errors := info.get("ServerErrors"):
         return None, "; ".join(errors)
     info.pop("Swarm", None)  # it describes the swarmpy cluster
-    if state := info.get("SwarmpyEngineSwarmState"):  # version 0.1.0 does not report it
+    if state := info.get("SwarmpyEngineSwarmState"):
         info["Swarm"] = {"LocalNodeState": state}
     return info, ""
 
 
 def _observe(parsed: ParsedArgs) -> checks.Observed:
     status, daemon_error = try_get(parsed.host, "/swarmpy/v1/status", "the swarmpy daemon")
-    # The daemon reports its Engine and state paths; older versions do not.
     paths = (status or {}).get("paths", {})
     # Another daemon may be in a mount namespace of its own, where the Engine's paths mean other files.
     other_daemon = status is not None and resolve_host(parsed.host) != DEFAULT_HOST

@@ -13,10 +13,9 @@ from swarmpy.features.addresses.plan.floating_status import status_of
 from swarmpy.features.addresses.plan.members import members_of, valid_source
 from swarmpy.model.network.floating import SURVEY, Floating, Survey, SurveyRequest
 from swarmpy.model.objects import Address, Node
-from swarmpy.plan.levels import VERSIONS
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.state.cluster_state import ClusterState
-from swarmpy.streams.calls import call_node, supports
+from swarmpy.streams.calls import call_node
 from swarmpy.streams.fan_out import ask_each
 
 
@@ -40,8 +39,6 @@ class FloatingAddresses:
         async def ask(node: Node) -> str:
             if not is_reachable(node):
                 return f"node {node.hostname} is down"
-            if not supports(node, SURVEY):
-                return f"node {node.hostname} needs an upgrade to swarmpy {VERSIONS[SURVEY.level]}"
             survey = await call_node(open_stream, node, SURVEY, SurveyRequest(address.name))
             surveys[node.id] = replace(survey, source=valid_source(address, survey.source))
             return ""

@@ -8,7 +8,7 @@ from swarmpy.model import commands as c
 from swarmpy.model.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound
 from swarmpy.model.kinds import ADDRESS
 from swarmpy.model.objects import Address, Node
-from swarmpy.plan import constraints, levels
+from swarmpy.plan import constraints
 from swarmpy.plan.declaration import Admitted, Declaration
 from swarmpy.state.changes import Delete, Put
 from swarmpy.state.cluster_state import ClusterState
@@ -24,7 +24,6 @@ def matching_nodes(state: ClusterState, address: Address) -> list[Node]:
 
 def check_new(state: ClusterState, address: Address) -> None:
     """Raise ClusterError if the address cannot be added. The API calls this before it asks anyone else."""
-    levels.require(state, [levels.ADDRESSES])
     if state.named(ADDRESS, address.name) is not None:
         raise AlreadyExists(f"the cluster already has the address {address.name}: see 'swarmpy address ls'")
     if len(state.addresses) >= MAX_ADDRESSES:
@@ -72,7 +71,7 @@ def _resume(_now: int, state: ClusterState, command: c.ResumeAddress) -> Admitte
 
 
 COMMANDS = (
-    Declaration(c.AddAddress, _add, feature=levels.ADDRESSES),
+    Declaration(c.AddAddress, _add),
     Declaration(c.RemoveAddress, _remove),
     Declaration(c.ResumeAddress, _resume),
 )

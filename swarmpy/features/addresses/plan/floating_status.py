@@ -69,7 +69,7 @@ def _without_holder(state: ClusterState, address: Address) -> Status:
         if not is_reachable(node):
             reasons.append(f"{node.hostname} is down")
         elif member is None:
-            reasons.append(f"{node.hostname} has not reported, and may need an upgrade")
+            reasons.append(f"{node.hostname} has not reported")
         elif member.error:
             reasons.append(f"{node.hostname}: {member.error}")
         else:

@@ -13,7 +13,6 @@ from swarmpy.model.errors import AlreadyExists, FailedPrecondition, InvalidArgum
 from swarmpy.model.kinds import RECEIVER
 from swarmpy.model.objects import Alert, Notification, Receiver
 from swarmpy.model.specs import SECOND
-from swarmpy.plan import levels
 from swarmpy.plan.declaration import ROUTINE, Admitted, Declaration
 from swarmpy.state.changes import Delete, Put
 from swarmpy.state.cluster_state import ClusterState
@@ -118,7 +117,7 @@ def _with_outage(receiver: Receiver, command: c.RecordOutage) -> Receiver:
 
 
 COMMANDS = (
-    Declaration(c.AddReceiver, _add, feature=levels.NOTIFICATIONS),
+    Declaration(c.AddReceiver, _add),
     Declaration(c.RemoveReceiver, _remove),
     Declaration(c.RecordAlerts, _record_alerts, audit=ROUTINE),
     Declaration(c.ClaimDelivery, _claim_delivery, audit=ROUTINE),

@@ -9,11 +9,10 @@ from swarmpy.manager.leader_loop import LeaderContext
 from swarmpy.model.errors import ClusterError
 from swarmpy.model.objects import Node
 from swarmpy.model.streams.route_health import READ, Report
-from swarmpy.plan import levels
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.state.table import changed_ids
-from swarmpy.streams.calls import call_node, supports
+from swarmpy.streams.calls import call_node
 from swarmpy.streams.fan_out import ask_each
 
 logger = logging.getLogger(__name__)
@@ -28,8 +27,7 @@ async def judge_routes(leader: LeaderContext) -> None:
     with leader.watch(_may_give_work) as watch:
         while True:
             await watch.wait_until(_has_work)
-            if levels.is_available(leader.state, levels.EJECTION):
-                reports = await _judge(leader, reports)
+            reports = await _judge(leader, reports)
             await asyncio.sleep(INTERVAL)
 
 
@@ -58,8 +56,7 @@ async def _judge(leader: LeaderContext, previous: dict[str, Report]) -> dict[str
         reports[node.id] = await call_node(leader.open_stream, node, READ, query)
         return ""
 
-    nodes = (node for node in leader.state.nodes if is_reachable(node) and supports(node, READ))
-    missing = await ask_each(nodes, read)
+    missing = await ask_each(filter(is_reachable, leader.state.nodes), read)
     for command in health.plan(leader.now(), leader.state, health.Survey(query, reports, missing)):
         try:
             await leader.submit(command)

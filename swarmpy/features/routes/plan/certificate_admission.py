@@ -15,7 +15,6 @@ from swarmpy.model.specs.dns_provider import read_dns_provider
 from swarmpy.pki.errors import CertificateError
 from swarmpy.plan.admission.cluster import require_cluster
 from swarmpy.plan.declaration import ROUTINE, Admitted, Declaration
-from swarmpy.plan.levels import ACME_ACCOUNTS, CERTIFICATES, FeatureGate
 from swarmpy.state.changes import Delete, Put
 from swarmpy.state.cluster_state import ClusterState
 
@@ -24,16 +23,12 @@ if TYPE_CHECKING:
 
 
 def _update_acme(_now: int, state: ClusterState, command: c.UpdateAcme) -> Admitted:
-    cluster = _cluster(state)
+    cluster = require_cluster(state)
     return [Put(replace(cluster, acme=_account(state, cluster, command)), "ACME settings")], c.Result()
 
 
-def _acme_features(command: c.UpdateAcme) -> list[FeatureGate]:
-    return [ACME_ACCOUNTS if command.agreed or command.eab_kid else CERTIFICATES]
-
-
 def _create_internal_ca(_now: int, state: ClusterState, command: c.CreateInternalCA) -> Admitted:
-    cluster = _cluster(state)
+    cluster = require_cluster(state)
     created = replace(cluster, internal_ca=command.authority)
     return [] if cluster.internal_ca else [Put(created, "internal CA created")], c.Result()
 
@@ -46,12 +41,6 @@ def _record(_now: int, state: ClusterState, command: c.RecordCertificate) -> Adm
         raise OutOfSequence
     change = Delete("certificate", item.id, "unused") if command.remove else Put(item, "certificate")
     return [change], c.Result(id=item.id)
-
-
-def _cluster(state: ClusterState) -> Cluster:
-    """Return the cluster object at the feature level of certificates."""
-    cluster = require_cluster(state)
-    return replace(cluster, feature_level=max(cluster.feature_level, CERTIFICATES.level))
 
 
 def _account(state: ClusterState, cluster: Cluster, command: c.UpdateAcme) -> AcmeAccount:
@@ -170,7 +159,7 @@ def _check_bundle(secret: Secret, host: str) -> None:
 
 
 COMMANDS = (
-    Declaration(c.UpdateAcme, _update_acme, feature=_acme_features),
-    Declaration(c.CreateInternalCA, _create_internal_ca, feature=CERTIFICATES),
-    Declaration(c.RecordCertificate, _record, feature=CERTIFICATES, audit=ROUTINE),
+    Declaration(c.UpdateAcme, _update_acme),
+    Declaration(c.CreateInternalCA, _create_internal_ca),
+    Declaration(c.RecordCertificate, _record, audit=ROUTINE),
 )

@@ -15,7 +15,6 @@ from swarmpy.model.objects import Ejection, Replacement, RouteFailure, RouteHeal
 from swarmpy.model.specs import SECOND
 from swarmpy.model.streams.route_health import PERIOD, PERIODS, EjectedTask, Query, Report, RouteReport
 from swarmpy.model.streams.traffic import Outcomes
-from swarmpy.plan import levels
 from swarmpy.plan.lookup.routes import cluster_routes
 from swarmpy.plan.lookup.task_names import replica_on_node
 from swarmpy.plan.orchestrator.enforcer import is_evicted
@@ -82,8 +81,6 @@ def _route_failure(
     if overload.serves_others(reports.values(), serving - {one.task for one in stored.ejections}):
         return known if _lacks_findings(state, survey) else None
     found = _lasting_failure(now, state, stored, known, address, reports, survey)
-    if not levels.is_available(state, levels.OVERLOADS):
-        return found
     cause = found.cause if found else ""
     if found and (limited := overload.at_limit(now, address, reports.values())):
         return found if cause == "limit" else limited
@@ -190,7 +187,7 @@ def _ejection(now: int, task: Task, known: Ejection | None, survey: Survey) -> E
     if task.node_id in survey.missing:
         return known
     others = [one.ejected[task.id] for _, one in sorted(survey.reports.items()) if task.id in one.ejected]
-    if task.node_id in survey.reports:  # a node before 0.6.0 cannot probe its own tasks
+    if task.node_id in survey.reports:  # otherwise it is down, and the others' probes are all there is
         others = [one for one in others if one.cause == "requests"]
     verdict = _own_verdict(task, survey) or next(iter(others), None)
     if verdict is None:

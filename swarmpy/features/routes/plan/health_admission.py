@@ -22,7 +22,6 @@ def record(_now: int, state: ClusterState, command: RecordRouteHealth) -> Admitt
     """Store the record, and evict the task of a new replacement. Raises OutOfSequence."""
     health = command.health
     stored = state.route_health.get(health.id)
-    changes = levels.require(state, [levels.OVERLOADS for one in health.failures if one.cause])
     earlier = stored.replacements if stored else ()
     is_replacing = bool(health.replacements) and health.replacements[-1] not in earlier
     eviction = _evict(state, health) if is_replacing else []
@@ -30,6 +29,7 @@ def record(_now: int, state: ClusterState, command: RecordRouteHealth) -> Admitt
         health = replace(health, replacements=earlier)
     if health == stored:
         return eviction, Result(id=health.id)
+    changes: list[Change] = []
     if health.ejections or health.failures or health.replacements:
         changes.append(Put(health, "the health of its routes changed"))
     elif stored is not None:
@@ -53,4 +53,4 @@ def _evict(state: ClusterState, health: RouteHealth) -> list[Change]:
     raise OutOfSequence
 
 
-COMMANDS = (Declaration(RecordRouteHealth, record, feature=levels.EJECTION, audit=ROUTINE),)
+COMMANDS = (Declaration(RecordRouteHealth, record, audit=ROUTINE),)

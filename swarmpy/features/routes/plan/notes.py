@@ -9,13 +9,11 @@ from swarmpy.features.routes.plan.certificate_status import certificate_status
 from swarmpy.model.labels.routes import Route
 from swarmpy.model.objects import Service
 from swarmpy.model.specs import SECOND
-from swarmpy.plan import levels
 from swarmpy.plan.agent.tasks.readiness import reported_wait
 from swarmpy.plan.allocator.ports import route_ports
 from swarmpy.plan.http_routes.outages import serving_ports
 from swarmpy.plan.lookup.routes import cluster_routes, cluster_settings, is_waiting
 from swarmpy.plan.network import host_conflicts
-from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.state.cluster_state import ClusterState
 
 
@@ -28,9 +26,6 @@ def route_notes(now: int, state: ClusterState, service: Service) -> Iterator[str
             conflict = f"takes effect once it is removed from service {route.after}"
         status = route_status(now, state, service, route) if route in in_effect else conflict
         yield f"route {cluster_settings(state).url(route)} {status}"
-    for node in filter(is_reachable, state.nodes):
-        if levels.node_level(node.description) < levels.ROUTES.level:
-            yield f"node {node.hostname} serves no routes until it is upgraded"
     yield from host_conflicts.messages(
         host_conflicts.route_conflicts(host_conflicts.hosts_of(state), route_ports(state))
     )

@@ -20,7 +20,6 @@ from swarmpy.plan.access.roles import USER_GRANTS
 from swarmpy.plan.admission.cluster import require_cluster
 from swarmpy.plan.allocator import ports
 from swarmpy.plan.declaration import Admitted, Declaration
-from swarmpy.plan.levels import USERS
 from swarmpy.plan.network import host_conflicts
 from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.cluster_state import ClusterState
@@ -150,8 +149,7 @@ def _update_api(state: ClusterState, command: c.UpdateApi) -> Change:
     if command.port is not None and command.port != api.port:
         _check_port(state, command.port)
         api = replace(api, port=command.port)
-    level = max(cluster.feature_level, USERS.level)
-    return Put(replace(cluster, api=api, feature_level=level), "API listener settings")
+    return Put(replace(cluster, api=api), "API listener settings")
 
 
 def _check_port(state: ClusterState, number: int) -> None:
@@ -173,8 +171,8 @@ def _port_user(state: ClusterState, number: int) -> str:
 
 
 COMMANDS = (
-    Declaration(c.UpdateApi, _update_listener, feature=USERS),
-    Declaration(c.CreateUser, _create, feature=USERS),
+    Declaration(c.UpdateApi, _update_listener),
+    Declaration(c.CreateUser, _create),
     Declaration(c.UpdateUser, _update),
     Declaration(c.RemoveUser, _remove),
 )

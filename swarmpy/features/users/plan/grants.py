@@ -6,7 +6,6 @@ from swarmpy.features.users.plan.admission import check_stack_name
 from swarmpy.model import commands as c
 from swarmpy.model.errors import InvalidArgument, NotFound
 from swarmpy.model.objects import StackGrants
-from swarmpy.plan import levels
 from swarmpy.plan.declaration import Admitted, Declaration
 from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.cluster_state import ClusterState
@@ -46,4 +45,4 @@ def update(_now: int, state: ClusterState, command: c.UpdateGrants) -> Admitted:
     return changes, c.Result(id=stack, warnings=tuple(warnings))
 
 
-COMMANDS = (Declaration(c.UpdateGrants, update, feature=levels.USERS),)
+COMMANDS = (Declaration(c.UpdateGrants, update),)

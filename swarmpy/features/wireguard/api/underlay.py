@@ -12,7 +12,6 @@ from swarmpy.api.router import Route
 from swarmpy.model.commands import RotateTunnelKeys, UpdateUnderlay
 from swarmpy.model.network.tunnels import Tunnel, UnderlaySpec
 from swarmpy.model.objects import Node
-from swarmpy.plan import levels
 
 
 class UnderlayApi:
@@ -60,9 +59,7 @@ class UnderlayApi:
         return await self.inspect(request)
 
     async def _submit(self, command: UpdateUnderlay | RotateTunnelKeys) -> None:
-        state = await self._context.control().read_state()
         with plain_errors():
-            levels.require(state, [levels.TUNNELS])  # an older leader could not name the nodes to upgrade
             await self._context.submit(command)
 
 

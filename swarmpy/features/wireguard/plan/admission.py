@@ -10,7 +10,6 @@ from swarmpy.model.errors import FailedPrecondition, InvalidArgument
 from swarmpy.model.network import addressing
 from swarmpy.model.network.tunnels import DEFAULT_PORT, MAX_MTU, MIN_MTU, Tunnel, UnderlaySpec, WireGuard
 from swarmpy.model.objects import Cluster, Node
-from swarmpy.plan import levels
 from swarmpy.plan.allocator import pools, ports
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.cluster_state import ClusterState
@@ -79,8 +78,6 @@ def update(now: int, state: ClusterState, cluster: Cluster, spec: UnderlaySpec) 
             f"the paths for a switch to the underlay {change.target} are being checked: try again in a minute"
         )
     if current is None and (settings := new_settings(state, spec)) is not None:
-        levels.require(state, [levels.TUNNELS])
-        cluster = replace(cluster, feature_level=max(cluster.feature_level, levels.TUNNELS.level))
         return switching.to_wireguard(now, state, cluster, settings)
     if current is not None and spec.mode == "plain":
         new_settings(state, spec)

@@ -17,7 +17,6 @@ from swarmpy.model.network.tables import PROBE_PORT
 from swarmpy.model.network.tunnels import Tunnel, UnderlayChange, WireGuard
 from swarmpy.model.objects import Cluster, Node
 from swarmpy.model.specs import SECOND
-from swarmpy.plan import levels
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.cluster_state import ClusterState
 
@@ -34,9 +33,6 @@ def is_checking(cluster: Cluster) -> bool:
 def to_wireguard(now: int, state: ClusterState, cluster: Cluster, settings: WireGuard) -> list[Change]:
     """Give every node a tunnel that carries only probes so far. Raises FailedPrecondition."""
     nodes = _ready_nodes(state)
-    if old := [one.hostname for one in nodes if levels.node_level(one.description) < levels.TUNNELS.level]:
-        version = levels.VERSIONS[levels.TUNNELS.level]
-        raise FailedPrecondition(f"WireGuard needs swarmpy {version} on every node: upgrade {', '.join(old)}")
     change = UnderlayChange(target="wireguard", deadline=now + CHECK_TIMEOUT["wireguard"])
     free = addresses.allocate(settings.subnet, ())
     return [

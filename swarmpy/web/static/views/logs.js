@@ -4,7 +4,6 @@ import { sleep, stream } from "../api.js";
 import { card, empty, Listing, loading, notice } from "../components.js";
 import { h } from "../dom.js";
 import { clock, toDate } from "../format.js";
-import { nodeStatus } from "../health.js";
 import { refresh, store, where } from "../store.js";
 
 const MAX_LINES = 1000;
@@ -122,7 +121,7 @@ export class LogPanel {
       silent.length > 0 &&
         notice(
           "warn",
-          `Lines may be missing from ${silent.map((node) => `${node.name} (${nodeStatus(node).label.toLowerCase()})`).join(", ")}.`,
+          `Lines may be missing from ${silent.map((node) => `${node.name} (${node.status.label.toLowerCase()})`).join(", ")}.`,
         ),
       card("Logs", h("div.actions", this.#listing.filterBox(), toggle), this.#output(tasks)),
     ];

@@ -19,7 +19,7 @@ import {
 } from "../components.js";
 import { h } from "../dom.js";
 import { bytes, capitalize, count, number, rounded, sum } from "../format.js";
-import { nodeStatus, severity, taskStatus } from "../health.js";
+import { severity, taskStatus } from "../health.js";
 import { byName, poll, sorted, store, where } from "../store.js";
 import { markLegend, recorded } from "./history.js";
 import { legend, tiles } from "./tiles.js";
@@ -89,7 +89,7 @@ export function nodesView({ signal }) {
           h("h2", link("nodes", node.id)),
           h("p", `${roleOf(node)} · ${node.address} · ${count(tasks.length, "task")}`),
         ),
-        badge(nodeStatus(node)),
+        badge(node.status),
       ),
       tiles(tasks),
       usage(node),
@@ -101,7 +101,7 @@ export function nodesView({ signal }) {
     node.address,
     node.role,
     node.manager,
-    nodeStatus(node).label,
+    node.status.label,
     labelsOf(node),
     where("tasks", "node", node.id).map((task) => task.name),
   ];
@@ -143,7 +143,7 @@ export function nodeView({ id, signal }) {
   return () => {
     const node = store.nodes.get(id);
     if (!node) return empty("nodes", "No such node", "It may have been removed.");
-    const status = nodeStatus(node);
+    const status = node.status;
     const tasks = where("tasks", "node", id).toSorted(byName);
     const details = facts([
       ["ID", mono(id)],

@@ -3,7 +3,7 @@
 import { badge, card, empty, link, Listing, meter, muted, pageHeader, stat, time } from "../components.js";
 import { h } from "../dom.js";
 import { bytes, capitalize, count, number, rounded, sum } from "../format.js";
-import { isProblem, isRollingOut, nodeStatus, problems, quorum, serviceStatus, severity } from "../health.js";
+import { isProblem, isRollingOut, problems, quorum, severity } from "../health.js";
 import { may, sorted, store, where } from "../store.js";
 import { eventDetails, eventSubject, eventTitle } from "./events.js";
 import { roleOf } from "./nodes.js";
@@ -42,7 +42,7 @@ function quorumStat() {
 function totals() {
   const nodes = sorted("nodes");
   const ready = nodes.filter((node) => node.state === "ready");
-  const statuses = sorted("services").map(serviceStatus);
+  const statuses = sorted("services").map((service) => service.status);
   const failing = statuses.filter(isProblem).length;
   const busy = statuses.filter((status) => status.tone === "busy").length;
   const healthy = statuses.length - failing - busy;
@@ -119,14 +119,14 @@ function nodesCard() {
   let nodes = sorted("nodes");
   const hidden = nodes.length - MAX_NODES;
   if (hidden > 0)
-    nodes = nodes.toSorted((a, b) => severity(nodeStatus(a)) - severity(nodeStatus(b))).slice(0, MAX_NODES);
+    nodes = nodes.toSorted((a, b) => severity(a.status) - severity(b.status)).slice(0, MAX_NODES);
   const row = (node) =>
     h(
       "li.placement",
       { key: node.id, "data-item": true, tabindex: -1 },
       h("div.name", link("nodes", node.id), h("p", roleOf(node))),
       tiles(where("tasks", "node", node.id), { limit: 36 }),
-      badge(nodeStatus(node)),
+      badge(node.status),
     );
   return card(
     "Tasks by node",

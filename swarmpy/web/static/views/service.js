@@ -18,7 +18,7 @@ import {
 } from "../components.js";
 import { h } from "../dom.js";
 import { capitalize, count, number, toDate, withoutDigest } from "../format.js";
-import { LOST, serviceStatus, severity, taskStatus } from "../health.js";
+import { LOST, severity, taskStatus } from "../health.js";
 import { poll, store, where } from "../store.js";
 import { canaryCard, updateAction } from "./canary.js";
 import { explainPanel } from "./explain.js";
@@ -117,7 +117,7 @@ export function serviceView({ id, signal }) {
     const service = store.services.get(id);
     logs.setActive(Boolean(service) && tab === "logs");
     if (!service) return empty("services", "No such service", "It may have been removed.");
-    const status = serviceStatus(service);
+    const status = service.status;
     const about = [
       mono(withoutDigest(service.image)),
       service.mode,

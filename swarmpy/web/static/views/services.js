@@ -3,7 +3,7 @@
 import { badge, empty, inline, link, Listing, meter, mono, muted, pageHeader, stackLink, time } from "../components.js";
 import { h } from "../dom.js";
 import { number, withoutDigest } from "../format.js";
-import { serviceStatus, severity } from "../health.js";
+import { severity } from "../health.js";
 import { sorted } from "../store.js";
 
 export const portsOf = (service) =>
@@ -26,8 +26,8 @@ const COLUMNS = [
   { title: "Service", cell: (service) => link("services", service.id), sort: (service) => service.name },
   {
     title: "Status",
-    cell: (service) => badge(serviceStatus(service)),
-    sort: (service) => severity(serviceStatus(service)),
+    cell: (service) => badge(service.status),
+    sort: (service) => severity(service.status),
   },
   {
     title: "Tasks",
@@ -70,7 +70,7 @@ export function servicesTable(listing, services) {
         service.stack,
         withoutDigest(service.image),
         service.mode,
-        serviceStatus(service).label,
+        service.status.label,
         portsOf(service),
       ],
       whenEmpty: empty("services", "No services yet", "Create one with ", h("code", "swarmpy service create"), "."),

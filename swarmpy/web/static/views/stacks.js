@@ -3,7 +3,7 @@
 import { badge, empty, inline, link, Listing, meter, pageHeader, stackLink } from "../components.js";
 import { h } from "../dom.js";
 import { count, number, sum } from "../format.js";
-import { serviceStatus, severity } from "../health.js";
+import { severity } from "../health.js";
 import { byName, sorted, where } from "../store.js";
 import { stackReleases } from "./releases.js";
 import { servicesTable } from "./services.js";
@@ -16,7 +16,7 @@ function stackNamed(name) {
     id: name,
     name,
     services,
-    status: services.map(serviceStatus).sort((a, b) => severity(a) - severity(b))[0],
+    status: services.map((service) => service.status).sort((a, b) => severity(a) - severity(b))[0],
     running: sum(lasting, (service) => service.running),
     total: sum(lasting, (service) => service.total),
   };
