@@ -8,7 +8,6 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
 from swarmpy.model import platforms
-from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.images import (
     canonical_name,
     format_variants,
@@ -22,7 +21,6 @@ from swarmpy.model.images import (
 from swarmpy.model.lifecycle import TERMINAL, TaskState
 from swarmpy.model.objects import ADOPTED_LABEL, Image, Node, Service, Task, Variant
 from swarmpy.model.specs import service_view
-from swarmpy.plan import levels
 from swarmpy.plan.orchestrator.moves import with_working_spec
 from swarmpy.plan.orchestrator.slots import new_task
 from swarmpy.plan.volumes.mounts import tasks_using
@@ -111,15 +109,6 @@ def push_warnings(state: ClusterState, name: str, image: Image, pushed: Collecti
     if others:
         built = ", ".join(dict.fromkeys(platforms.split(platform)[1] for platform in now))
         yield f"{name} is built for {built} and cannot run on {', '.join(others)}"
-
-
-def knows_platforms(state: ClusterState) -> bool:
-    """Return whether every manager's version has multi-platform images and places `platforms.ARM32`."""
-    try:
-        levels.require(state, [levels.PLATFORMS])
-    except FailedPrecondition:
-        return False
-    return True
 
 
 def specs_in_use(service: Service) -> Iterator[tuple[str, str]]:

@@ -29,7 +29,7 @@ _REQUESTS = ("blob", "verify")
 
 
 class ReceiveParams(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """The ID or copy key that the node asked for. `image` has those fields of an `Image` that all know."""
+    """The ID or copy key that the node asked for. `image` has the fields of an `Image` that it needs."""
 
     id: str
     image: dict[str, Any] | None = None
@@ -78,21 +78,21 @@ class RemoveReply(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
     end: bool = False
 
 
-RECEIVE = NodeCall("image.receive", ReceiveParams, Done, level=1, timeout=None)
+RECEIVE = NodeCall("image.receive", ReceiveParams, Done, timeout=None)
 """Answers a node's `image.request` call. The node receives blobs for its Engine. For a copy from another
 node, the stream begins with what that node sends on `EXPORT`.
 """
-STORE = NodeCall("image.store", StoreParams, Done, level=1, timeout=None)
+STORE = NodeCall("image.store", StoreParams, Done, timeout=None)
 """Another manager receives an image's blobs for its store, and holds them until the stream ends."""
-SERVE = NodeCall("image.serve", Empty, Empty, level=1, timeout=None)
+SERVE = NodeCall("image.serve", Empty, Empty, timeout=None)
 """The node sends blobs from its store."""
-EXPORT = NodeCall("image.export", ExportParams, Offer, level=2, timeout=None)
+EXPORT = NodeCall("image.export", ExportParams, Offer, timeout=None)
 """The node exports an image from its Engine, and sends the reply and then blobs. Until then it sends `{}`
 while the export makes progress. Without the image, it sends `{"failed": TEXT}`.
 """
-LIST = NodeCall("image.list", Empty, ListReply, level=1, timeout=30.0)
+LIST = NodeCall("image.list", Empty, ListReply, timeout=30.0)
 """The node reports the pushed images in its Engine and the blobs in its store."""
-REMOVE = NodeCall("image.remove", RemoveParams, RemoveReply, level=1, timeout=120.0)
+REMOVE = NodeCall("image.remove", RemoveParams, RemoveReply, timeout=120.0)
 """The node removes pushed images from its Engine. The timeout is for each image."""
 
 

@@ -74,15 +74,15 @@ def pin(state: ClusterState, spec: dict[str, Any], previous: str = "") -> None:
     placement = task.get("Placement") or {}
     vague = not all(one.get("Architecture") for one in placement.get("Platforms") or [{}])
     if by_name or (vague and (image.variants or image.architecture == "arm")):
-        task["Placement"] = {**placement, "Platforms": _platforms(state, image)}
+        task["Placement"] = {**placement, "Platforms": _platforms(image)}
 
 
-def _platforms(state: ClusterState, image: Image) -> list[dict[str, str]]:
+def _platforms(image: Image) -> list[dict[str, str]]:
     """Return the placement that Docker's clients derive, except that they take "arm" for any architecture."""
     listed = []
     for system, architecture, _ in (platforms.split(variant.platform) for variant in images.variants(image)):
         fields = {"Architecture": architecture, "OS": system}
         if architecture == "arm":
-            fields["Architecture"] = platforms.ARM32 if images.knows_platforms(state) else ""
+            fields["Architecture"] = platforms.ARM32
         listed.append({key: value for key, value in fields.items() if value})
     return listed

@@ -17,6 +17,7 @@ from swarmpy.features.git.port import Checkout, GitPorts
 from swarmpy.model import commands as c
 from swarmpy.model.errors import Unavailable
 from swarmpy.model.objects import FollowSettings, GitRepository, StackGrants
+from swarmpy.plan.levels import FEATURE_LEVEL
 from swarmpy.sim.fakes.git import SimGit
 from swarmpy.state.changes import Put
 from tests.features.rules import ADMIT_STEP
@@ -56,8 +57,8 @@ class Commits(Releases):
     """The followed stack "s", whose repository is `folder`."""
 
     def __init__(self, folder):
-        super().__init__(level=5)
-        self.put(Put(replace(self.state.cluster, volume_affinity="auto")))
+        super().__init__()
+        self.put(Put(replace(self.state.cluster, volume_affinity="auto", feature_level=FEATURE_LEVEL)))
         self.folder = folder
         self.stored = {}
         self.head = "c0"

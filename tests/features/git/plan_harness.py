@@ -21,6 +21,7 @@ from swarmpy.model.objects import (
 )
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.access.leader import admit
+from swarmpy.plan.levels import FEATURE_LEVEL
 from swarmpy.plan.problem_types import Facts
 from swarmpy.state.changes import Put
 from tests.features.rules import ADMIT_STEP, RULES
@@ -32,10 +33,12 @@ CART = previews.stack_name("shop", "feature/cart")
 IMAGE = Image(id="a" * 64, config_size=1)
 
 
-def node(name, role=Role.WORKER, level=3):
+def node(name, role=Role.WORKER):
     found = make_node(name)
     return replace(
-        found, role=role, description=replace(found.description, feature_level=level, swarmpy_version="")
+        found,
+        role=role,
+        description=replace(found.description, feature_level=FEATURE_LEVEL, swarmpy_version=""),
     )
 
 
@@ -86,5 +89,5 @@ def plan(h, stack, spec):
 
 
 def with_engine(name, version, role=Role.WORKER):
-    found = node(name, role, level=4)
+    found = node(name, role)
     return Put(replace(found, description=replace(found.description, engine_version=version)))

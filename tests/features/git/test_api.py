@@ -20,10 +20,6 @@ __all__ = ["git", "remote"]
 
 
 async def follow(rig, body):
-    nodes = rig.control.current.nodes
-    rig.control.evolve(
-        [Put(replace(one, description=replace(one.description, feature_level=3))) for one in nodes]
-    )
     return await rig.call("POST", FOLLOW, body)
 
 
@@ -196,7 +192,6 @@ async def test_only_another_source_ends_a_rollback(rig, body, ends):
 
 
 async def test_routes_are_stored_and_removed_and_no_reply_has_their_passwords(rig):
-    rig.control.evolve([Put(replace(rig.control.current.cluster, feature_level=5))])
     added = [f"web=shop.test,basic-auth=hidden:$5$a${'b' * 43}", "api=shop.test/api"]
     await follow(rig, HTTPS | {"add_routes": added})
     _, reply = await follow(rig, {"remove_routes": ["shop.test/api"]})

@@ -9,6 +9,7 @@ import tarfile
 from contextlib import contextmanager
 
 import pytest
+from msgspec.structs import replace
 
 from swarmpy.compose.build import Build
 from swarmpy.features.git.adapter import builder, contexts
@@ -27,6 +28,7 @@ def test_buildkit_is_sought_among_the_workers():
     h = Harness()
     h.put(
         with_engine("m1", "28.5.2", Role.MANAGER),
+        with_engine("w1", "24.0.9"),
         with_engine("w2", "20.10.24+dfsg1"),
         with_engine("w3", "26.1.5"),
     )
@@ -36,7 +38,7 @@ def test_buildkit_is_sought_among_the_workers():
     assert not builders.worth_asking(nodes, NEED._replace(engine=(28, 5)))
     error = builders.refusal(nodes, "compose.yaml:3", NEED, {capable.id: "has no buildx"})
     assert isinstance(error, FailedPrecondition)
-    for part in ("w1 has an older swarmpy", "20.10.24+dfsg1: install 26.1 or later", "w3 has no buildx"):
+    for part in ("20.10.24+dfsg1: install 26.1 or later", "w3 has no buildx"):
         assert part in error.message
     h.set_node("w3", state=NodeState.DOWN)
     nodes = builders.candidates(h.state, "shop", [])
@@ -141,11 +143,9 @@ def test_an_image_is_kept_while_it_exists_and_its_base_stays(tmp_path):
     h = Harness()
     job = job_of(h, tmp_path, "FROM web")
     inputs = reuse.inputs(job, [], ["sha256:1"])
-    assert reuse.with_inputs(h.state, IMAGE, inputs) == IMAGE  # a manager has 0.4.0
     h.submit(c.RecordImage(image=IMAGE, name="shop-web:latest"))
-    h.put(with_engine("m1", "26.1.5", Role.MANAGER))
-    h.submit(c.RecordImage(image=reuse.with_inputs(h.state, IMAGE, inputs), name="shop-web:latest"))
-    assert h.state.cluster.feature_level == 4
+    built = replace(IMAGE, built_from={inputs.own: inputs.pulled})
+    h.submit(c.RecordImage(image=built, name="shop-web:latest"))
     stored = {IMAGE.digest}
     assert reuse.unchanged(h.state, job, inputs, stored).id == IMAGE.id
     assert not reuse.unchanged(h.state, job, inputs, set())

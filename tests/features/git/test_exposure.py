@@ -6,7 +6,6 @@ from msgspec.structs import replace
 from swarmpy.features.git.plan import stored_routes
 from swarmpy.model.objects import FollowSettings
 from swarmpy.plan.access.ownership import Owner
-from swarmpy.plan.levels import FEATURE_LEVEL
 from swarmpy.state.changes import Delete, Put
 from tests.features.git.commits import commits
 
@@ -24,7 +23,6 @@ def published(commits):
 @pytest.mark.parametrize("forgotten", ["the history", "the record, as by 0.6.0"])
 @pytest.mark.parametrize("is_stored", [True, False])
 def test_a_port_that_was_left_out_stays_closed_until_it_is_granted(commits, is_stored, forgotten):
-    commits.put(Put(replace(commits.state.cluster, feature_level=FEATURE_LEVEL)))
     commits.grant("host=shop.test")
     if is_stored:
         commits.follow("web=shop.test")

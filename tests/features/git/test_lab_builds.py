@@ -77,6 +77,7 @@ def _publish(cluster, image):
 def _upgrade(cluster, *names):
     for name in names:
         cluster.kill(name, "daemon")
+    for name in names:
         cluster.start(name, "daemon")
 
     def is_upgraded():
@@ -99,19 +100,17 @@ def test_images_are_replaced_only_when_their_inputs_change(site, subtests, tmp_p
     site.run("swarm", "update", "--dispatcher-heartbeat", "30s")
     site.follow("shop", "--env-file", str(tmp_path / "prod.env"))
     site.cluster = cluster
-    _upgrade(cluster, "m1")
+    _upgrade(cluster, "m1", "w1", "w2")
     database = [task["ID"] for task in cluster.tasks("shop_db")]
     modern = {"compose.yaml": COMPOSE % ", secrets: [token]", "Dockerfile": MODERN, "page": "one "}
 
     with subtests.test("the first commit after an upgrade"):
         assert "Stack shop is up to date" in push({"README": "1"})
-    with subtests.test("only the manager could build"):
-        assert "w1 has an older swarmpy" in push(modern, "failed")
-    _upgrade(cluster, "w2")
+    site.run("node", "update", "--availability", "pause", "w1")
     with subtests.test("the worker that can builds"):
-        assert "Building shop-web on node w2 with BuildKit" in push({"README": "2"})
+        assert "Building shop-web on node w2 with BuildKit" in push(modern)
         assert "one hunter2" in site.run("exec", "shop_web", "cat", "/result")
-    _upgrade(cluster, "w1")
+    site.run("node", "update", "--availability", "active", "w1")
     site.run("node", "update", "--availability", "pause", "w2")
     with subtests.test("the last builder is paused"):
         assert "Stack shop is up to date" in push({"README": "3"})

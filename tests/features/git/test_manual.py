@@ -6,6 +6,7 @@ import json
 import random
 
 import pytest
+from msgspec.structs import replace
 
 from swarmpy.features.git.plan import deployment, manual, status
 from swarmpy.features.stacks.plan.deploy import Stack
@@ -15,11 +16,12 @@ from swarmpy.model.errors import FailedPrecondition, Unavailable
 from swarmpy.model.labels import ROUTES_LABEL, cron
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import FollowSettings, Release, StackGrants
+from swarmpy.plan.levels import FEATURE_LEVEL
 from swarmpy.plan.volumes.mounts import new_volume
 from swarmpy.state import serialization
 from swarmpy.state.changes import Put
 from tests.features.git.plan_harness import REPOSITORY
-from tests.features.stacks.harness import node, service
+from tests.features.stacks.harness import service
 from tests.features.stacks.release_harness import ALICE, JOB, Releases
 
 ROUTE = "shop.test,tls=off,port=80"
@@ -45,8 +47,9 @@ def files(version, workers=2):
 class Followed(Releases):
     """Tasks of the image "migrate" complete, unless they crash. `migrations` has the image of each run."""
 
-    def __init__(self, *nodes, level=4):
-        super().__init__(*nodes, level=level)
+    def __init__(self, *nodes):
+        super().__init__(*nodes)
+        self.put(Put(replace(self.state.cluster, feature_level=FEATURE_LEVEL)))
         self.migrations = []
         self.put(Put(StackGrants(id="s", grants=("host=shop.test",))))
         self.follow()
@@ -204,18 +207,6 @@ def test_other_changes_warn_and_are_named_even_after_a_failed_commit(h):
     assert "reverts" not in h.push(*files(4))
 
 
-def test_overrides_wait_for_the_last_manager():
-    h = Followed(node("m1"), node("m2", level=3), level=3)
-    h.push(*files(1))
-    assert "next commit reverts" in h.switch("stopped")
-    h.push(*files(2))
-    assert (h.in_effect(), h.state.cluster.feature_level) == (set(), 3)
-    h.switch("stopped")
-    h.put(Put(node("m2")))
-    h.push(*files(3))
-    assert (h.in_effect(), h.state.cluster.feature_level) == ({"stopped"}, 4)
-
-
 def test_commits_that_change_nothing_neither_count_nor_are_returned_to(h):
     h.set_limit("3")
     h.push(*files(1))
@@ -246,10 +237,9 @@ def with_migration(version, **fields):
     )
 
 
-@pytest.mark.parametrize("level", [3, 4])
 @pytest.mark.parametrize("fields", [{"restart": "none"}, {"restart": "on-failure"}, {"Mode": JOB}])
-def test_neither_a_rollback_nor_new_variables_repeat_a_migration(level, fields):
-    h = Followed(level=level)
+def test_neither_a_rollback_nor_new_variables_repeat_a_migration(fields):
+    h = Followed()
     fields = fields | {"UpdateConfig": None if "Mode" in fields else {"FailureAction": "continue"}}
     for version in (1, 2):
         h.push(*with_migration(version, **fields))
@@ -308,7 +298,7 @@ def limits(cluster):
 
 
 def test_max_requests_and_deny_outlast_commits_and_rollbacks_until_they_are_taken_back():
-    cluster = Followed(level=6)
+    cluster = Followed()
     cluster.push(*limited(1))
     assert not cluster.edit("web", labels={ROUTES_LABEL: f"{ROUTE},max-requests=4,deny=192.0.2.7"})
     for version in (2, 3):
@@ -329,7 +319,7 @@ def test_max_requests_and_deny_outlast_commits_and_rollbacks_until_they_are_take
 
 
 def test_a_commit_replaces_a_manual_max_requests_and_adds_to_a_manual_deny():
-    cluster = Followed(level=6)
+    cluster = Followed()
     cluster.push(*limited(1, ",max-requests=8"))
     cluster.edit("web", labels={ROUTES_LABEL: f"{ROUTE},deny=192.0.2.7"})
     cluster.push(*limited(2, ",max-requests=8"))

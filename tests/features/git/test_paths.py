@@ -17,10 +17,11 @@ from swarmpy.model import commands as c
 from swarmpy.model.labels.volumes import LEAVE_LABEL
 from swarmpy.model.objects import StackGrants, User
 from swarmpy.model.streams.bind_sources import Source
+from swarmpy.plan.levels import FEATURE_LEVEL
 from swarmpy.plan.problem_types import Facts
 from swarmpy.plan.volumes.mounts import new_volume
 from swarmpy.state.changes import Put
-from tests.features.stacks.harness import StackHarness, node, service
+from tests.features.stacks.harness import StackHarness, service
 from tests.plan.volumes.harness import VolumeHarness
 
 USER = User(id="git", name="git@s", role="deployer", stacks=("s",))
@@ -32,7 +33,9 @@ class Followed(StackHarness):
         super().__init__(*nodes)
         self.folder = folder
         self.disks = {}
-        self.put(Put(USER), Put(replace(self.state.cluster, volume_affinity="auto", feature_level=2)))
+        self.put(
+            Put(USER), Put(replace(self.state.cluster, volume_affinity="auto", feature_level=FEATURE_LEVEL))
+        )
 
     def run_agents(self, **options):
         VolumeHarness.survey(self)
@@ -141,10 +144,8 @@ def test_a_database_folder_with_only_a_marker_starts_empty(stack):
     assert placeholders(stack) == {}
 
 
-@pytest.mark.parametrize(("level", "size"), [(4, 1), (5, 20_000)])
-def test_a_placeholder_that_cannot_be_sent_is_named_and_the_folder_is_writable(stack, level, size):
-    stack.put(Put(node("w2", level)))
-    assert "starts without README" in warnings(stack.commit({"a/README": "x" * size}, web=["./a:/a"]))
+def test_a_placeholder_that_cannot_be_sent_is_named_and_the_folder_is_writable(stack):
+    assert "starts without README" in warnings(stack.commit({"a/README": "x" * 20_000}, web=["./a:/a"]))
     assert (stack.mounts("web"), placeholders(stack)) == ({"/a": "s_path.a"}, {})
 
 
@@ -221,14 +222,6 @@ def test_errors_advise_no_grant(stack, mount, message):
 def test_an_absolute_path_still_needs_its_grant(stack):
     with pytest.raises(StackError, match=r"(?s)commit the file.*grant add s bind=/srv/data$"):
         stack.commit(web=["/srv/data:/data", "./a.conf:/a.conf"])
-
-
-def test_older_nodes_get_no_such_task_and_older_managers_no_such_spec(stack):
-    mixed = Followed(stack.folder, node("m1", availability="drain"), node("w1", level=3), node("w2"))
-    mixed.commit({"site/a": "x"}, web=["./site:/site"], db=["./data:/data"])
-    assert mixed.nodes_of("s_web") == mixed.nodes_of("s_db") == ["w2"]
-    with pytest.raises(StackError, match=r"need swarmpy 0\.5\.0"):
-        Followed(stack.folder, node("m1", level=3)).commit(db=["./data:/data"])
 
 
 def test_a_granted_path_keeps_its_data_where_it_is(stack):

@@ -29,7 +29,7 @@ from swarmpy.features.git.plan.masking import Mask
 from swarmpy.features.stacks.plan import deploy as stacks
 from swarmpy.model import commands as c
 from swarmpy.model.audit import Caller
-from swarmpy.model.errors import FailedPrecondition, InvalidArgument, NotFound, PermissionDenied, Unavailable
+from swarmpy.model.errors import InvalidArgument, NotFound, PermissionDenied, Unavailable
 from swarmpy.model.labels import ROUTES_LABEL
 from swarmpy.model.labels.routes import parse_host
 from swarmpy.model.lifecycle import NodeState, Role
@@ -41,14 +41,11 @@ from swarmpy.model.objects import (
     StackGrants,
     User,
 )
-from swarmpy.plan.access.leader import admit
 from swarmpy.plan.access.roles import calling_user
 from swarmpy.plan.access.view import View
 from swarmpy.plan.problem_types import DAY
 from swarmpy.state.changes import Put
 from tests.features.git.plan_harness import CART, REPOSITORY, SETTINGS, Harness, node, plan, service
-from tests.features.rules import RULES
-from tests.plan.harness import PlanHarness
 
 
 def test_the_newest_commit_wins_and_is_released_once():
@@ -167,18 +164,14 @@ def test_a_new_digest_deploys_unless_a_rollback_holds(images, rolled_back, count
     assert h.builds()[-1] == ("b", "building")
 
 
-def test_a_tag_without_an_answer_is_a_problem_once_every_manager_can_store_that():
+def test_a_tag_without_an_answer_is_a_problem():
     h = Harness(images=True)
 
     def poll(error):
         h.submit(c.RecordPoll(stack="shop", at=h.now + 1, heads={"main": "a"}, registry_error=error))
         return [(problem.kind, problem.detail) for problem in h.problems()]
 
-    h.put(Put(node("m1", Role.MANAGER, level=3)))
-    assert poll("app:1: refused") == []
-    h.put(Put(node("m1", Role.MANAGER, level=4)))
     assert poll("app:1: refused") == [("registry", "cannot look up app:1: refused")]
-    assert h.state.cluster.feature_level == 4
     assert poll("") == []
 
 
@@ -238,11 +231,6 @@ def test_any_branches_get_valid_names_of_their_own(names):
         assert parse_host(item.host).partition(".")[2] == "preview.test"
 
 
-def test_stored_routes_need_upgraded_managers():
-    with pytest.raises(FailedPrecondition, match=r"0\.6\.0"):
-        Harness(routes={"web": "shop.test"})
-
-
 def test_a_preview_has_none_of_productions_hosts_ports_or_grants():
     h = Harness()
     h.put(Put(StackGrants(id="shop", grants=("capability=NET_ADMIN",))))
@@ -293,12 +281,6 @@ def test_only_admins_follow_and_users_see_only_their_stacks():
             h.submit(
                 c.FollowStack(stack=stack, repository=REPOSITORY, settings=SETTINGS), Caller(user_id=stack)
             )
-
-
-def test_following_needs_every_manager_at_level_3():
-    state = PlanHarness(node("m1", Role.MANAGER, level=2)).state
-    with pytest.raises(FailedPrecondition, match=r"0\.4\.0"):
-        admit(0, state, c.FollowStack(stack="shop", repository=REPOSITORY), {}, None, rules=RULES)
 
 
 def test_a_manager_builds_only_in_a_cluster_without_workers():
@@ -485,11 +467,10 @@ def test_no_grant_is_advised_for_a_debuggers_port():
 
 def test_only_a_stack_that_is_new_gets_composes_syntax_for_env_files():
     h = Harness()
-    h.put(Put(node("m1", Role.MANAGER, level=4)))
     h.submit(c.CreateService(id="s", spec=json.dumps(service("bank"))))
     for stack in ("shop", "bank", "blog"):
         h.submit(c.FollowStack(stack=stack, repository=REPOSITORY, settings=SETTINGS))
-    assert [item.id for item in h.state.follows if item.compose_env_files] == ["blog"]
+    assert [item.id for item in h.state.follows if item.compose_env_files] == ["blog", "shop"]
 
 
 def test_no_grant_is_advised_for_a_port_that_a_route_serves():

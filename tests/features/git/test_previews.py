@@ -9,13 +9,12 @@ from swarmpy.features.git.plan import deployment, preview_grants, preview_hosts,
 from swarmpy.features.git.plan.builds import Section
 from swarmpy.features.stacks.plan.deploy import StackError
 from swarmpy.model import commands as c
-from swarmpy.model.errors import FailedPrecondition, InvalidArgument
+from swarmpy.model.errors import InvalidArgument
 from swarmpy.model.labels import ROUTES_LABEL, dependencies
 from swarmpy.model.labels.routes import parse_host
-from swarmpy.model.lifecycle import Role
 from swarmpy.model.objects import Certificate
 from swarmpy.state.changes import Put
-from tests.features.git.plan_harness import CART, REPOSITORY, SETTINGS, Harness, node, plan, service
+from tests.features.git.plan_harness import CART, REPOSITORY, SETTINGS, Harness, plan, service
 
 OWN = "feature-cart.preview.test"
 API = "feature-cart--api.preview.test"
@@ -24,7 +23,6 @@ API = "feature-cart--api.preview.test"
 @pytest.fixture
 def h():
     harness = Harness()
-    harness.put(Put(node("m1", Role.MANAGER, level=4)))
     harness.create_ingress()
     harness.poll(cart="1")
     return harness
@@ -138,11 +136,6 @@ def test_a_grant_for_all_previews_reaches_present_and_later_ones_but_not_product
 def test_previews_get_no_grant_that_shares_anything(h, grant):
     with pytest.raises(InvalidArgument, match="could share"):
         give_all(h, grant)
-
-
-def test_grants_for_all_previews_need_upgraded_managers():
-    with pytest.raises(FailedPrecondition, match=r"0\.5\.0"):
-        give_all(Harness(), "ulimit=memlock")
 
 
 def test_a_refusal_advises_only_grants_that_share_nothing(h):

@@ -4,7 +4,6 @@ import base64
 import io
 
 import pytest
-from msgspec.structs import replace
 
 from swarmpy.cli.main import main
 from swarmpy.client.api import Client
@@ -13,12 +12,9 @@ from swarmpy.features.git.plan import variables
 from swarmpy.features.git.plan.masking import Mask
 from swarmpy.features.git.port import LoadOptions
 from swarmpy.model import commands as c
-from swarmpy.model.errors import FailedPrecondition, InvalidArgument
-from swarmpy.model.lifecycle import Role
+from swarmpy.model.errors import InvalidArgument
 from swarmpy.model.objects import EnvSettings
-from swarmpy.state.changes import Put
 from tests.features.git.commits import commits
-from tests.features.git.plan_harness import node
 
 __all__ = ["commits"]
 
@@ -33,8 +29,6 @@ BINARY = b"\xff\0key\r\n"
 
 
 def store(commits, **change):
-    for one in list(commits.state.nodes):
-        commits.put(Put(replace(one, description=replace(one.description, feature_level=6))))
     commits.submit(c.ChangeVariables(**{"stack": "s", "path": PATH, "deploy": False} | change))
 
 
@@ -97,12 +91,6 @@ def test_a_mistake_changes_nothing(commits, change):
     with pytest.raises(InvalidArgument):
         store(commits, **change)
     assert commits.state.follows["s"] == before
-
-
-def test_it_needs_upgraded_managers(commits):
-    commits.put(Put(node("old", Role.MANAGER, level=5)))
-    with pytest.raises(FailedPrecondition, match="stored files of secrets"):
-        commits.submit(c.ChangeVariables(stack="s", path=PATH, content=b"key"))
 
 
 @pytest.mark.parametrize(("content", "status"), [(BINARY, 0), (b"", 1)])

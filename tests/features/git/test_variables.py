@@ -17,14 +17,13 @@ from swarmpy.features.git.port import Checkout, Project
 from swarmpy.model import commands as c
 from swarmpy.model.errors import ClusterError, FailedPrecondition
 from swarmpy.model.labels import NAMESPACE_LABEL
-from swarmpy.model.lifecycle import Role
 from swarmpy.model.objects import Release
 from swarmpy.plan.problem_types import Facts
 from swarmpy.plan.releases import history
 from swarmpy.sim.fakes.git import SimGit
 from swarmpy.state.changes import Put
 from tests.features.git.followed_stack import FOLLOW, HTTPS, git
-from tests.features.git.plan_harness import CART, REPOSITORY, SETTINGS, Harness, node
+from tests.features.git.plan_harness import CART, REPOSITORY, SETTINGS, Harness
 
 __all__ = ["git"]
 
@@ -48,7 +47,6 @@ class Upgraded(Harness):
         super().__init__(**changes)
         self.submit(c.CreateService(id="s1", spec=json.dumps(spec())))
         self.deploy("a")
-        self.put(Put(node("m1", Role.MANAGER, level=4)))
 
     def deploy(self, commit, state="succeeded"):
         self.poll(commit)
@@ -185,16 +183,6 @@ def test_a_conflict_is_a_problem_until_an_admin_switches():
     assert conflicts() == []
 
 
-def test_nothing_new_is_stored_while_a_manager_is_older():
-    h = Harness()
-    assert (
-        variables.replaced(h.state, "shop", replace(SETTINGS, variables={"A": "1"}), previews=False).env
-        is None
-    )
-    with pytest.raises(FailedPrecondition, match="on every manager"):
-        h.submit(c.ChangeVariables(stack="shop", values={"A": "1"}))
-
-
 def test_names_and_settings_stay_readable():
     values = {
         "APP": "backend",
@@ -213,10 +201,6 @@ def test_names_and_settings_stay_readable():
 
 @pytest.fixture
 async def followed(rig):
-    nodes = rig.control.current.nodes
-    rig.control.evolve(
-        [Put(replace(one, description=replace(one.description, feature_level=4))) for one in nodes]
-    )
     assert (await rig.call("POST", FOLLOW, HTTPS))[0] == 200
     return rig
 

@@ -9,6 +9,7 @@ from swarmpy.model import commands as c
 from swarmpy.model.objects import Blob, Image
 from swarmpy.model.specs import ContainerSpec
 from swarmpy.plan.admission.admit import admit
+from swarmpy.plan.levels import FEATURE_LEVEL
 from tests.features.rules import RULES
 from tests.plan.harness import PlanHarness, make_node, spec
 
@@ -17,7 +18,7 @@ A, B, C = "a" * 64, "b" * 64, "c" * 64
 
 class Cluster(PlanHarness):
     def __init__(self, **node: Any) -> None:
-        super().__init__(make_node("w1", **{"feature_level": 1, **node}))
+        super().__init__(make_node("w1", feature_level=FEATURE_LEVEL, **node))
 
     def submit(self, command: c.AnyCommand) -> None:
         self.put(*admit(self.now, self.state, command, {}, RULES)[0])

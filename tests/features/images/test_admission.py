@@ -2,17 +2,15 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import pytest
 from msgspec.structs import replace
 
 from swarmpy.features.stacks.plan import deploy
 from swarmpy.model import commands as c
-from swarmpy.model.errors import FailedPrecondition, InvalidArgument, NotFound
+from swarmpy.model.errors import InvalidArgument, NotFound
 from swarmpy.model.images import LABEL, PUSHED, canonical_name, engine_tag, id_in_tag, pushed_id
 from swarmpy.model.labels import NAMESPACE_LABEL
-from swarmpy.model.lifecycle import Role, TaskState
+from swarmpy.model.lifecycle import TaskState
 from swarmpy.plan import images
 from swarmpy.plan.admission.image_references import checked_name
 from swarmpy.state.changes import Put
@@ -111,21 +109,12 @@ def test_prune_keeps_specs_rollbacks_and_unfinished_tasks() -> None:
     assert cluster.prune() == [B, C]
 
 
-@pytest.mark.parametrize(
-    ("node", "reason"),
-    [({"feature_level": 0}, "swarmpy too old"), ({"architecture": "aarch64"}, "unsupported platform")],
-)
-def test_tasks_stay_off_nodes_that_cannot_run_the_image(node: dict[str, Any], reason: str) -> None:
-    cluster = Cluster(**node)
+def test_tasks_stay_off_nodes_that_cannot_run_the_image() -> None:
+    cluster = Cluster(architecture="aarch64")
     cluster.push(A)
     cluster.run("app")
     (task,) = cluster.state.tasks
-    assert (task.node_id, reason in task.status.err) == ("", True)
-
-
-def test_an_old_manager_prevents_a_push() -> None:
-    with pytest.raises(FailedPrecondition, match="pushed images need swarmpy 0"):
-        Cluster(feature_level=0, role=Role.MANAGER).push(A)
+    assert (task.node_id, "unsupported platform" in task.status.err) == ("", True)
 
 
 @pytest.mark.parametrize(

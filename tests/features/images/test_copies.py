@@ -67,9 +67,8 @@ def test_only_a_digest_identifies_the_image_across_an_update():
         ask(stage, key)
 
 
-@pytest.mark.parametrize("source", [{"architecture": "aarch64"}, {"feature_level": 2}])
-def test_node_with_another_architecture_or_an_older_version_is_not_asked(source):
-    stage, key = running_on_n1(app(), **source)
+def test_node_with_another_architecture_is_not_asked():
+    stage, key = running_on_n1(app(), architecture="aarch64")
     stage.set_node("n1", availability="drain")
     with pytest.raises(NotFound):
         ask(stage, key)

@@ -102,7 +102,7 @@ async def rig(tmp_path: Path, request: pytest.FixtureRequest) -> AsyncIterator[R
         await replica.stop()
 
 
-async def test_nodes_are_offered_only_the_fields_that_older_ones_accept(rig: Rig) -> None:
+async def test_nodes_are_offered_only_the_fields_that_they_need(rig: Rig) -> None:
     rig.cluster.put(Put(replace(rig.cluster.state.images[rig.image.id], used_by="s", unused_since=1)))
     await rig.fetch()
     assert rig.offered["image"].keys().isdisjoint({"used_by", "unused_since"})

@@ -9,13 +9,13 @@ import pytest
 
 from swarmpy.model import commands as c
 from swarmpy.model import platforms
-from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.images import PLATFORMS_LABEL, engine_tag, pushed_id_on
-from swarmpy.model.lifecycle import Role, TaskState
+from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.messages import AssignedTask
 from swarmpy.model.objects import Blob, Image
 from swarmpy.plan import images
 from swarmpy.plan.agent.tasks.container import create_body
+from swarmpy.plan.levels import FEATURE_LEVEL
 from swarmpy.plan.template import NodeContext
 from swarmpy.state.changes import Put
 from tests.features.images import plan_harness
@@ -27,8 +27,9 @@ MACHINES = ("x86_64", "aarch64", "armv7l", "s390x")
 
 class Cluster(plan_harness.Cluster):
     def __init__(self) -> None:
-        super().__init__()  # w1 is an x86 node on 0.2.0
-        self.put(*(Put(make_node(name, architecture=name, feature_level=2)) for name in MACHINES))
+        super().__init__()
+        self.set_node("w1", availability="drain")
+        self.put(*(Put(make_node(name, architecture=name, feature_level=FEATURE_LEVEL)) for name in MACHINES))
 
     def push_all(self, name: str = "app", *, merge: bool = False, **ids: str) -> None:
         pushed = {f"linux/{machine}": image(image_id, machine) for machine, image_id in ids.items()}
@@ -76,16 +77,6 @@ def test_an_image_for_32_bit_arm_stays_off_x86(pinned: bool) -> None:
     as_clients_send_it = {"Placement": {"Platforms": [{"OS": "linux"}]}} if pinned else {}
     placed = cluster.run_everywhere(f"app@sha256:{A}" if pinned else "app", **as_clients_send_it)
     assert placed.keys() == {"aarch64", "armv7l"}
-
-
-def test_an_older_manager_sees_nothing_new() -> None:
-    cluster = Cluster()
-    cluster.put(Put(make_node("m1", role=Role.MANAGER, feature_level=1)))
-    with pytest.raises(FailedPrecondition, match=r"need swarmpy 0\.3\.0 or later on every manager"):
-        cluster.push_all(amd64=A, arm64=B)
-    cluster.submit(c.RecordImage(image=image(A, "arm"), name="app"))
-    cluster.run("app")
-    assert "armhf" not in cluster.state.services["s"].spec
 
 
 def test_a_merge_keeps_the_other_platforms_and_no_service_changes() -> None:

@@ -20,7 +20,6 @@ from swarmpy.features.images.port import ImagePorts, LocalImage
 from swarmpy.model.commands import RecordImage
 from swarmpy.model.errors import Unavailable
 from swarmpy.model.objects import Image, Node
-from swarmpy.plan.levels import FEATURE_LEVEL
 from swarmpy.ports import Body
 from tests.features.images.exports import export
 from tests.features.images.plan_harness import Cluster
@@ -35,7 +34,7 @@ class Rig:
     def __init__(self, directory: Path, pushed: bytes, exported: bytes) -> None:
         self.manager, self.worker = FileBlobStore(directory / "m1"), FileBlobStore(directory / "w1")
         self.image, self._exported = unpack(io.BytesIO(pushed), FileBlobStore(directory / "lost")), exported
-        self.cluster = Cluster(feature_level=FEATURE_LEVEL)
+        self.cluster = Cluster()
         self.cluster.submit(RecordImage(image=self.image, name="app"))
 
     async def repair(self) -> None:

@@ -110,7 +110,7 @@ def test_the_node_must_be_able_to_take_over(node):
     stage, key = running_on_n1(placement={"Constraints": [f"node.hostname!={node}"]})
     report(stage, key, node, name=PINNED)
     [first] = chosen(stage)
-    stage.set_node(first.node.hostname, about={"feature_level": 5})
+    stage.set_node(first.node.hostname, availability="drain")
     [second] = chosen(stage)
     assert {node, first.node.hostname, second.node.hostname} == set(OTHERS)
 

@@ -18,7 +18,6 @@ from swarmpy.features.git.plan import settings as rules
 from swarmpy.features.git.plan import status, variables
 from swarmpy.features.git.port import GitPorts
 from swarmpy.model.commands import ChangeVariables
-from swarmpy.plan import levels
 
 _ADVICE = "To store the change for a later commit, add --no-deploy."
 
@@ -86,7 +85,6 @@ class EnvApi:
         command = ChangeVariables(request_id=self._context.request_id(request), stack=stack, **fields)
         state = await self._context.control().read_state()
         with plain_errors():
-            levels.require(state, variables.features_of(command))
             old = variables.settings_of(state, stack)
             new = variables.changed(old, command)
             rules.check(new)

@@ -28,7 +28,6 @@ from swarmpy.features.stacks.plan.releases import overrides
 from swarmpy.model.commands import FollowStack, RequestPoll, UnfollowStack
 from swarmpy.model.kinds import SERVICE
 from swarmpy.model.objects import Build, BuildLimits, Follow, FollowSettings, GitRepository
-from swarmpy.plan import levels
 from swarmpy.plan.access.ownership import Owner
 from swarmpy.plan.access.roles import LOGS, READ
 from swarmpy.plan.lookup.stacks import owned
@@ -121,7 +120,6 @@ class FollowsApi:
         if holds:
             reply |= _held_reply(state, old)
         with plain_errors():
-            levels.require(state, [levels.FOLLOWS])
             if old.parent:
                 if changes != _Changes():
                     raise HttpError(400, f"stack {name} is a preview: change the settings of {old.parent}")
@@ -287,7 +285,7 @@ def _preview_warnings(
 def _held_reply(state: ClusterState, follow: Follow) -> render.Json:
     """Say what becomes of new settings while a rollback holds."""
     commit = status.running_commit(state, follow)
-    deploys = bool(commit) and levels.is_available(state, levels.STORED_ENV)
+    deploys = bool(commit)
     effect = f"commit {commit[:7]} keeps running" if deploys else "the change is only stored"
     warning = f"a rollback holds, so {effect}: 'swarmpy stack follow {follow.id}' deploys the newest commit"
     return {"deploys": deploys, "kept_commit": commit, "warnings": [warning]}

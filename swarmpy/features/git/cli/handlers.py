@@ -130,11 +130,9 @@ def follow(parsed: ParsedArgs) -> int:
     try:
         reply = client.call("POST", _path(parsed, "follow"), _changes(parsed))
     except ApiError as error:
-        if error.status == 404:
-            raise CommandError("the daemon is too old for 'stack follow': upgrade it to 0.4.0") from None
         _print_host_key(error.details)
         key = error.details.get("public_key")
-        if key and error.details.get("denied", True):  # a daemon before 0.6.0 does not tell
+        if key and error.details["denied"]:
             echo(f"Add this deploy key to the repository, with read access, and repeat the command:\n{key}")
         raise
     _print_host_key(reply)

@@ -87,7 +87,7 @@ class ImageBuilds:
                 self.log.say("Warning: cannot look up whether its base images have newer versions")
             return image
         image = await self._build(job, nodes, builds.plain_recipe(job, bases, self.limits), checkout)
-        return reuse.with_inputs(self.leader.state, image, inputs)
+        return replace(image, built_from={inputs.own: inputs.pulled})
 
     async def _digest(self, base: Base) -> str:
         """Return the digest that a base has in its registry, or "". Whether it can be pulled shows later."""

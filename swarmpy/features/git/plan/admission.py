@@ -16,13 +16,10 @@ from swarmpy.model.audit import Caller
 from swarmpy.model.errors import AlreadyExists, FailedPrecondition, NotFound, Unavailable
 from swarmpy.model.ids import derive_id
 from swarmpy.model.kinds import SERVICE, USER
-from swarmpy.model.labels.older_routes import LIMITS, option_names
 from swarmpy.model.objects import Build, BuildState, Follow, Release, User
-from swarmpy.plan import levels
 from swarmpy.plan.access.ownership import Owner
 from swarmpy.plan.declaration import ROUTINE, AdmitStep, Admitted, Compound, Declaration
 from swarmpy.plan.diagnostics import release_outcome
-from swarmpy.plan.levels import CLOSED_PORTS, FOLLOWS, STORED_ENV, FeatureGate
 from swarmpy.plan.lookup.stacks import owned
 from swarmpy.plan.orchestrator import completion
 from swarmpy.plan.releases import history
@@ -69,8 +66,7 @@ def _follow(now: int, state: ClusterState, command: c.FollowStack) -> Admitted:
     user = _deployer(state, old.id)
     new = replace(old, repository=command.repository, settings=command.settings, user_id=user.id, error="")
     new = replace(new, branch=command.settings.branch, changed_at=now, requested_at=now)
-    if old.settings is None and _has_never_run(state, old.id) and levels.is_available(state, STORED_ENV):
-        ledger.apply(levels.require(state, [STORED_ENV]))
+    if old.settings is None and _has_never_run(state, old.id):
         new = replace(new, compose_env_files=True)
     if command.redeploy:
         new = replace(new, redeploy=True)
@@ -97,24 +93,6 @@ def _has_never_run(state: ClusterState, stack: str) -> bool:
     return not has_volumes and not owned(state, SERVICE, stack)
 
 
-def _features_of_follow(command: c.FollowStack) -> list[FeatureGate]:
-    features = [FOLLOWS]
-    if command.repeat_running or (
-        command.settings and (command.settings.env or command.settings.preview_env)
-    ):
-        features.append(STORED_ENV)
-    if command.settings and command.settings.preview_grants:
-        features.append(levels.PREVIEW_GRANTS)
-    if command.settings and command.settings.routes:
-        features.append(levels.STORED_ROUTES)
-        options = option_names(";".join(command.settings.routes.values()))
-        if options.intersection(LIMITS):
-            features.append(levels.ROUTE_LIMITS)
-        if "after" in options:
-            features.append(levels.ROUTE_MOVES)
-    return features
-
-
 def _change_variables(now: int, state: ClusterState, command: c.ChangeVariables) -> Admitted:
     new = variables.changed(variables.settings_of(state, command.stack), command)
     settings.check(new)
@@ -127,7 +105,7 @@ def _change_variables(now: int, state: ClusterState, command: c.ChangeVariables)
 
 
 def _deploy_variables(ledger: Ledger, follow: Follow) -> None:
-    """Deploy the commit that runs again. Before any has run, repeat the attempt that lacked the variables."""
+    """Redeploy the running commit with the new variables. If none has run yet, retry the last build."""
     state = ledger.state
     last = status.last_build(state, follow.id)
     if last is None:
@@ -190,18 +168,15 @@ def _request_poll(now: int, state: ClusterState, command: c.RequestPoll) -> Admi
 def _record_poll(now: int, state: ClusterState, command: c.RecordPoll) -> Admitted:
     """Record a poll of the repository, request a build of what is new, and update the previews.
 
-    An answer without the followed branch is doubtful, so it removes no preview either.
+    A listing that lacks the followed branch may be incomplete, so no preview is removed because of it.
     """
     follow = state.follows.get(command.stack)
     if follow is None or follow.settings is None or command.at < max(follow.changed_at, follow.polled_at):
         return [], c.Result()
     missing = "" if follow.branch in command.heads else f"it has no branch {follow.branch}"
     follow = replace(follow, polled_at=command.at, error=(command.error or missing)[:MAX_REASON_LENGTH])
+    follow = replace(follow, registry_error=command.registry_error[:MAX_REASON_LENGTH])
     ledger = Ledger(now, state)
-    follow = replace(follow, registry_error="")
-    if command.registry_error and levels.is_available(state, levels.REGISTRY_ERRORS):
-        ledger.apply(levels.require(state, [levels.REGISTRY_ERRORS]))
-        follow = replace(follow, registry_error=command.registry_error[:MAX_REASON_LENGTH])
     ledger.apply([Put(follow, "polled")])
     if not follow.error:
         _build_if_new(ledger, follow, command.heads[follow.branch], command.digests)
@@ -212,7 +187,7 @@ def _record_poll(now: int, state: ClusterState, command: c.RecordPoll) -> Admitt
 def _build_if_new(ledger: Ledger, follow: Follow, commit: str, digests: dict[str, str]) -> None:
     last = status.last_build(ledger.state, follow.id)
     if last is not None and last.head == commit and last.state == "building" and not last.reason:
-        return  # changed variables go first, unless their build is stuck
+        return  # a build for changed variables finishes first, unless it is stuck
     watched = status.watched_images(ledger.state, follow)
     has_moved = any(digests.get(name, digest) != digest for name, digest in watched.items())
     is_new = follow.redeploy or last is None or (last.head or last.commit) != commit
@@ -329,9 +304,9 @@ def _update_build(
     follow = state.follows[build.stack]
     ledger = Ledger(now, state)
     ledger.apply([Put(build, "build progress")])
-    if command.has_closed_ports and not follow.has_closed_ports and levels.is_available(state, CLOSED_PORTS):
+    if command.has_closed_ports and not follow.has_closed_ports:
         follow = replace(follow, has_closed_ports=True)
-        ledger.apply([*levels.require(state, [CLOSED_PORTS]), Put(follow, "ports left out")])
+        ledger.apply([Put(follow, "ports left out")])
     if command.outcome == "expired":
         _expire(ledger, follow)
     elif command.outcome == "failed":
@@ -343,9 +318,8 @@ def _update_build(
         started = ledger.state.releases[command.release.id]
         previous = history.latest(state, follow.id)
         if not command.release.steps and previous is not None and previous.state == "succeeded":
-            ledger.end(
-                started, release_outcome.Verdict("succeeded")
-            )  # it has nothing to prove, or to roll back
+            # A release without steps has nothing to check or to roll back.
+            ledger.end(started, release_outcome.Verdict("succeeded"))
         ledger.apply([Put(replace(build, state="deploying", release_id=started.id, release=started.number))])
     elif command.outcome == "deployed":
         ledger.apply([_ended(now, build, "succeeded", "")])
@@ -366,7 +340,7 @@ def settled(now: int, state: ClusterState) -> list[Change]:
 
 
 def _with_remarks(state: ClusterState, build: Build, release: Release) -> Build:
-    """Return the build with what only its release has shown in its log, such as a skipped checkpoint."""
+    """Append the release's warnings and notes to the build's log, such as a skipped checkpoint."""
     warnings = sorted(
         f"Warning: service {item.service}: {checkpoints.describe(item)}\n"
         for item in state.checkpoints
@@ -393,10 +367,8 @@ def _settle(now: int, state: ClusterState, _command: c.SettleBuilds) -> Admitted
 
 
 COMMANDS = (
-    Declaration(c.FollowStack, _follow, feature=_features_of_follow),
-    Declaration(
-        c.ChangeVariables, _change_variables, feature=variables.features_of, audit="stack variables changed"
-    ),
+    Declaration(c.FollowStack, _follow),
+    Declaration(c.ChangeVariables, _change_variables, audit="stack variables changed"),
     Declaration(c.UnfollowStack, _unfollow),
     Declaration(c.RequestPoll, _request_poll, audit=ROUTINE),
     Declaration(c.RecordPoll, _record_poll, audit=ROUTINE),

@@ -11,8 +11,7 @@ from swarmpy.model.errors import ClusterError, FailedPrecondition, Unavailable
 from swarmpy.model.ids import derive_id
 from swarmpy.model.lifecycle import NodeState, Role
 from swarmpy.model.objects import Node
-from swarmpy.model.streams.builds import BUILD, CHECK_BUILDKIT
-from swarmpy.plan import images, levels
+from swarmpy.plan import images
 from swarmpy.plan.access.ownership import Owner
 from swarmpy.plan.nodes.status import is_active, is_nearly_full
 from swarmpy.state.cluster_state import ClusterState
@@ -50,7 +49,7 @@ def architecture(node: Node) -> str:
 
 
 def worth_asking(nodes: Sequence[Node], need: Need | None) -> list[Node]:
-    """Return the candidates whose versions allow BuildKit. Without a `need`, a healthy node matters more."""
+    """Return the candidates with an Engine for BuildKit. Without a `need`, health comes first."""
     found = [one for one in nodes if is_available(one) and not version_problem(one, need)]
     return [one for one in found if need or is_impaired(one) == is_impaired(nodes[0])]
 
@@ -58,9 +57,7 @@ def worth_asking(nodes: Sequence[Node], need: Need | None) -> list[Node]:
 def classic_node(nodes: Sequence[Node]) -> Node:
     """Return the candidate whose classic builder is used."""
     if not is_available(nodes[0]):
-        raise Unavailable(
-            f"no {_kind(nodes)} that could build is ready, active, healthy and at version 0.4.0 or later"
-        )
+        raise Unavailable(f"no {_kind(nodes)} that could build is ready, active and healthy")
     return nodes[0]
 
 
@@ -87,9 +84,7 @@ def engine_problem(version: str, needed: tuple[int, int]) -> str:
 
 
 def version_problem(node: Node, need: Need | None) -> str:
-    """Return which of a node's versions rules out BuildKit, to follow its name, or ""."""
-    if levels.node_level(node.description) < CHECK_BUILDKIT.level:
-        return f"has an older swarmpy: upgrade it to {levels.VERSIONS[CHECK_BUILDKIT.level]} or later"
+    """Return why a node's Engine is too old for BuildKit, as text to follow the node's name, or ""."""
     if not node.description.engine_version:  # its Engine has not answered yet
         return ""
     return engine_problem(node.description.engine_version, need.engine if need else BUILDKIT_ENGINE)
@@ -97,8 +92,7 @@ def version_problem(node: Node, need: Need | None) -> str:
 
 def is_available(node: Node) -> bool:
     """Return whether a node can build now. One with a failed disk or a hung Engine cannot."""
-    is_ready = node.status.state is NodeState.READY and is_active(node) and not node.description.problem
-    return is_ready and levels.node_level(node.description) >= BUILD.level
+    return node.status.state is NodeState.READY and is_active(node) and not node.description.problem
 
 
 def is_impaired(node: Node) -> bool:

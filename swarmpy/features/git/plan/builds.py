@@ -132,7 +132,7 @@ def base_images(
                     f"{job.section.where}: {name} is not for {job.architecture}: push it"
                 )
             image = state.images[ids[platform]]
-        bases.append(Base(reference=name, image=replace(image, built_from={})))  # 0.4.0 lacks the field
+        bases.append(Base(reference=name, image=image))
     return tuple(bases)
 
 

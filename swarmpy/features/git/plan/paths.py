@@ -24,7 +24,6 @@ from swarmpy.model.labels import NAMESPACE_LABEL, snapshots
 from swarmpy.model.labels.volumes import PLACEHOLDER_FILES
 from swarmpy.model.project_mounts import ProjectMounts, below
 from swarmpy.model.specs import ContainerSpec, Mount, ServiceSpec, compact_json, parse_spec, service_view
-from swarmpy.plan import levels
 from swarmpy.plan.access.fields import bind_grant
 from swarmpy.plan.access.ownership import Owner
 from swarmpy.plan.volumes.waits import listed
@@ -238,9 +237,6 @@ class _Paths:
                 if name in deployed.placeholders:
                     return deployed.placeholders[name]
             return {}
-        nodes = self._owner.state.nodes
-        if any(levels.node_level(node.description) < levels.PLACEHOLDERS.level for node in nodes):
-            return {}
         return data_folders.within_limit(data_folders.initial_files(self._entries(path)))
 
     def _omitted_placeholders(self, use: _Use) -> str:
@@ -249,8 +245,7 @@ class _Paths:
             return ""
         return (
             f"the volume for {_shown(use.path)} starts without {listed(omitted)}: placeholders may take "
-            f"{data_folders.MAX_BYTES >> 10} KiB, and need swarmpy 0.6.0 on every node. If tasks read "
-            "them, add them with 'swarmpy cp'"
+            f"{data_folders.MAX_BYTES >> 10} KiB. If tasks read them, add them with 'swarmpy cp'"
         )
 
     def _warning(self, use: _Use) -> str:

@@ -8,14 +8,13 @@ from collections.abc import Sequence, Set
 from typing import NamedTuple
 
 import msgspec
-from msgspec.structs import replace
 
 from swarmpy.features.git.plan.builds import Job
 from swarmpy.model.images import pushed_id
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Image
 from swarmpy.model.streams.builds import Base
-from swarmpy.plan import images, levels
+from swarmpy.plan import images
 from swarmpy.plan.access.ownership import Owner
 from swarmpy.plan.releases import history
 from swarmpy.state.cluster_state import ClusterState
@@ -84,13 +83,6 @@ def unchanged(state: ClusterState, job: Job, wanted: Inputs, stored: Set[str]) -
 def is_stored(image: Image, stored: Set[str]) -> bool:
     """Return whether all of an image's blobs are among the digests `stored`."""
     return all(blob.digest in stored for blob in image.blobs)
-
-
-def with_inputs(state: ClusterState, image: Image, found: Inputs) -> Image:
-    """Return the record of a new image, with its inputs if every manager can store them."""
-    if not levels.is_available(state, levels.BUILD_INPUTS):
-        return image
-    return replace(image, built_from={found.own: found.pulled})
 
 
 def is_only_in_classic_cache(state: ClusterState, job: Job) -> bool:

@@ -15,7 +15,6 @@ from swarmpy.model.commands import ChangeVariables
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument, NotFound
 from swarmpy.model.kinds import SERVICE
 from swarmpy.model.objects import EnvSettings, Follow, FollowSettings
-from swarmpy.plan import levels
 from swarmpy.plan.lookup.stacks import owned
 from swarmpy.plan.problem_types import MINUTE, Facts, Problem
 from swarmpy.state.cluster_state import ClusterState
@@ -113,11 +112,6 @@ def changed(settings: FollowSettings, change: ChangeVariables) -> FollowSettings
         removed=tuple(sorted({*env.removed, *change.remove} - new.keys())),
     )
     return _store(settings, new, env, previews=change.previews)
-
-
-def features_of(change: ChangeVariables) -> list[levels.FeatureGate]:
-    """Return the features that a change uses."""
-    return [levels.SECRET_FILES if change.content else levels.STORED_ENV]
 
 
 def _changed_secret_files(env: EnvSettings, change: ChangeVariables) -> dict[str, bytes]:
@@ -225,8 +219,6 @@ def replaced(state: ClusterState, stack: str, settings: FollowSettings, *, previ
 
     A new value is confirmed unless a service runs with one that was never stored, such as the committed one.
     """
-    if not levels.is_available(state, levels.STORED_ENV):
-        return settings
     follow = state.follows.get(stack) or Follow(id=stack)
     before, _ = stored(follow.settings or FollowSettings(), previews=previews)
     values, env = stored(settings, previews=previews)

@@ -126,7 +126,7 @@ class ImageFetcher:
                 code = error.code if isinstance(error, RemoteError) else type(error).__name__
                 if code == "NotFound":
                     return ""
-                if code != "PermissionDenied":  # as a manager before 0.4.0 answers
+                if code != "PermissionDenied":  # the task may not have a copy, so the registry's error stands
                     problem = error.message if isinstance(error, RemoteError) else str(error)
                 if fetch.reuse_layers == reused_layers:
                     del addresses[0]

@@ -27,7 +27,7 @@ from swarmpy.model.commands import PruneImages, UntagImage
 from swarmpy.model.errors import ClusterError, InvalidArgument
 from swarmpy.model.lifecycle import Role
 from swarmpy.model.objects import Image, Node, Variant
-from swarmpy.plan import images, levels
+from swarmpy.plan import images
 from swarmpy.plan.access.roles import DEPLOY, READ
 from swarmpy.plan.admission.image_references import checked_name
 
@@ -72,7 +72,6 @@ class ImagesApi:
         ?registry=1 ignores pushed images. Without credentials, ?service=ID uses that service's.
         """
         image = None
-        state = None
         name = request.match_info["name"]
         auth = ""
         if self._context.local.control is not None:
@@ -92,7 +91,7 @@ class ImagesApi:
             response = to_response(
                 await forward_to_engine(self._context, request, path=path, registry_auth=auth)
             )
-            if response.status == 200 and state is not None and images.knows_platforms(state):
+            if response.status == 200:
                 _keep_arm_off_x86(response)
             return response
         descriptor = {"mediaType": CONFIG_MEDIA_TYPE, "digest": image.digest, "size": image.config_size}
@@ -204,8 +203,7 @@ class ImagesApi:
         dry_run = strict_flag(request, "dry_run")
         before = await control.read_state()
         unused = images.unused(before)
-        in_use = before.cluster is not None and before.cluster.feature_level >= levels.IMAGES.level
-        nodes = await inventory.collect(control, before) if in_use else []
+        nodes = await inventory.collect(control, before)
         if dry_run:
             kept = [image for image in before.images if image not in unused]
         else:

@@ -14,7 +14,7 @@ from swarmpy.model.images import pinned_id
 from swarmpy.model.objects import Image, Node
 from swarmpy.ports import ControlPlane
 from swarmpy.state.cluster_state import ClusterState
-from swarmpy.streams.calls import open_call, supports
+from swarmpy.streams.calls import open_call
 
 MAX_MESSAGES = 100
 """Maximum messages in one node's listing, which is enough for some 100,000 blobs."""
@@ -36,9 +36,8 @@ class Inventory:
 
 
 async def collect(control: ControlPlane, state: ClusterState) -> list[Inventory]:
-    """Ask all nodes that can have pushed images, and return the answers by hostname."""
-    nodes = [node for node in state.nodes if supports(node, transfer.LIST)]
-    found = await asyncio.gather(*(_ask(control, node) for node in nodes))
+    """Ask all nodes, and return the answers by hostname."""
+    found = await asyncio.gather(*(_ask(control, node) for node in state.nodes))
     return sorted(found, key=lambda item: item.node.hostname)
 
 

@@ -18,7 +18,7 @@ from swarmpy.model.errors import FailedPrecondition, NotFound
 from swarmpy.model.images import parse_config
 from swarmpy.model.lifecycle import Role
 from swarmpy.model.objects import Image
-from swarmpy.plan import images, levels
+from swarmpy.plan import images
 from swarmpy.ports import EngineError
 from swarmpy.state.cluster_state import ClusterState
 
@@ -52,11 +52,10 @@ class Push:
         images to take, if not the one that has the name.
         """
         state = await self._context.control().read_state()
-        levels.require(state, [levels.PLATFORMS if only or sources else levels.IMAGES])
         async with AsyncExitStack() as holds:
             holds.enter_context(self._store.hold())
             exports = await self._collect(state, only, sources, dry_run=dry_run)
-            pushed = self._select(state, [found for _, found in exports], only)
+            pushed = self._select([found for _, found in exports], only)
             plain = len(pushed) == 1 and not only and not sources
             previous = images.find(state, self._name) if only else None
             image = next(iter(pushed.values())) if plain else images.combine(pushed, previous)
@@ -130,9 +129,7 @@ class Push:
             by_platform.setdefault(config.platform, image)
         return local, by_platform
 
-    def _select(
-        self, state: ClusterState, exports: list[dict[str, Image]], only: Sequence[str]
-    ) -> dict[str, Image]:
+    def _select(self, exports: list[dict[str, Image]], only: Sequence[str]) -> dict[str, Image]:
         """Return the images to push by platform."""
         found = {platform: image for export in exports for platform, image in export.items()}
         if len(found) < sum(map(len, exports)):
@@ -145,10 +142,6 @@ class Push:
                 f"{self.ORIGIN} has {self._name} for {', '.join(found)}, not for {missing[0]}: build or "
                 f"pull it with --platform {missing[0]} first"
             )
-        if len(found) > 1 and not only and not images.knows_platforms(state):
-            own = next(iter(found))
-            self._emit({"warning": f"only {own} is pushed until every manager runs swarmpy 0.3.0 or later"})
-            only = [own]
         return {platform: found[platform] for platform in only or found}
 
     async def _replicate(self, state: ClusterState, image: Image, streams: AsyncExitStack) -> None:

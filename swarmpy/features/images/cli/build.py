@@ -113,7 +113,7 @@ def _recorded(client: Client, build: Build, steps: list[str] | None) -> Iterator
         yield
     finally:
         body = {"seconds": time.monotonic() - started, "tags": [build.image, *build.tags], "steps": steps}
-        with suppress(CommandError):  # an older daemon, or one that has gone: the build then stays
+        with suppress(CommandError):  # if the daemon is gone, the build's leftovers stay
             Client(client.host, timeout=RECORD_TIMEOUT).call("POST", "/swarmpy/v1/system/builds", body)
 
 

@@ -40,9 +40,7 @@ def push_image(
     """Push an image, showing the progress, and return its description. Raises CommandError."""
     pending = b""
     query = {"name": name, "dry_run": str(dry_run)}
-    if choice := {key: ",".join(items) for key, items in (("platform", only), ("source", sources)) if items}:
-        require_platforms(client)
-        query |= choice
+    query |= {key: ",".join(items) for key, items in (("platform", only), ("source", sources)) if items}
     with Progress(quiet=quiet) as progress:
         if is_tcp(client.host):
             from swarmpy.features.images.cli.upload import upload
@@ -62,14 +60,6 @@ def push_image(
     return dict(event)
 
 
-def require_platforms(client: Client) -> None:
-    """Raise CommandError if the daemon would ignore a choice of platforms."""
-    if (version := client.get("/swarmpy/v1/status")["version"]).startswith(("0.1.", "0.2.")):
-        raise CommandError(
-            f"a choice of platforms needs swarmpy 0.3.0, but the daemon is {version}: upgrade it"
-        )
-
-
 def push(parsed: ParsedArgs) -> int:
     """Push images, and print the pinned reference of each."""
     only = parsed.get_list("platform")
@@ -77,11 +67,6 @@ def push(parsed: ParsedArgs) -> int:
         image = push_image(Client(parsed.host), name, quiet=parsed.get_bool("quiet"), only=only)
         echo(f"{image['name']}@{image['id']}")
     return 0
-
-
-def platforms_of(image: Json) -> list[Json]:
-    """Return an image's platforms. Daemons before 0.3.0 report only `platform`."""
-    return list(image.get("platforms") or [image["platform"]])
 
 
 def _short(image_id: str) -> str:
@@ -103,7 +88,7 @@ def _row(image: Json, *, full: bool) -> dict[str, str]:
         "Users": ", ".join(users),
         "Platforms": ", ".join(
             "/".join(one[key] for key in ("os", "architecture", "variant") if key in one)
-            for one in platforms_of(image)
+            for one in image["platforms"]
         ),
     }
     return {key: escape_control(value) for key, value in row.items()}
@@ -115,7 +100,7 @@ def ls(parsed: ParsedArgs) -> int:
     for node in reply["unreachable"]:
         warn(escape_control(f"Warning: the images of node {node['name']} are not counted: {node['error']}"))
     rows = [_row(image, full=parsed.get_bool("no-trunc")) for image in reply["images"]]
-    several = any(len(platforms_of(image)) > 1 for image in reply["images"])
+    several = any(len(image["platforms"]) > 1 for image in reply["images"])
     columns = tuple(key for key in _HEADERS if several or key != "Platforms")
     print_list(rows, _HEADERS, columns, format_=parsed.get_str("format"), quiet=parsed.get_bool("quiet"))
     for image in reply["images"]:

@@ -26,7 +26,7 @@ from swarmpy.model.commands import RecordImage
 from swarmpy.model.errors import ClusterError, NotFound, PermissionDenied, Unavailable
 from swarmpy.model.lifecycle import NodeState, Role
 from swarmpy.model.objects import Image, Node
-from swarmpy.plan import images, levels
+from swarmpy.plan import images
 from swarmpy.ports import Body, ControlPlane, Peer
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.streams.calls import open_call
@@ -39,7 +39,7 @@ MIN_RETRY_INTERVAL = 2.0
 """Seconds before a failed repair is tried again. It doubles up to `CHECK_INTERVAL`."""
 MAX_TRANSFERS_PER_NODE = 4
 SENT_FIELDS = {Image.__struct_config__.tag_field, "id", "name", "os", "architecture", "config_size", "layers"}
-"""What a node needs to load an image. An older one rejects any field that it does not know."""
+"""What a node needs to load an image. The other fields tell of stacks that it may not run."""
 
 
 class ImageReplica:
@@ -175,9 +175,8 @@ class ImageReplica:
     async def _copy(self, state: ClusterState, image: Image) -> bool:
         """Copy an image from another manager, a former one, or else an Engine. Return whether that worked."""
         nodes = sorted(map(state.nodes.__getitem__, sorted(_ready_nodes(state))), key=_is_worker)
-        exporters = [node for node in nodes if levels.node_level(node.description) >= levels.EXPORTS.level]
         sources = [(node, self._copy_from_store) for node in nodes if node.id != self._node_id]
-        for node, copy in (*sources, *((node, self._copy_from_engine) for node in exporters)):
+        for node, copy in (*sources, *((node, self._copy_from_engine) for node in nodes)):
             try:
                 await copy(node, image)
             except ClusterError as error:

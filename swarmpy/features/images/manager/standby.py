@@ -9,7 +9,6 @@ from swarmpy.features.images.plan.standby import Standby, standbys
 from swarmpy.manager.leader_loop import LeaderContext
 from swarmpy.model.errors import ClusterError
 from swarmpy.model.lifecycle import NodeState
-from swarmpy.plan import levels
 from swarmpy.streams.task_group import TaskGroup
 from swarmpy.streams.volume_move import prepare_image
 
@@ -18,8 +17,6 @@ logger = logging.getLogger(__name__)
 INTERVAL = 10.0
 REFRESH_INTERVAL = 300.0
 """Seconds after which a node is asked again: its fetch may have failed, or a user may have pruned."""
-OLDER_NODE_INTERVAL = 3600.0
-"""The same after a success of a node before 0.7.0, which asks the registry each time."""
 
 
 async def keep_standby_images(leader: LeaderContext) -> None:
@@ -30,10 +27,8 @@ async def keep_standby_images(leader: LeaderContext) -> None:
 
     async def fetch_all(due: list[Standby]) -> None:
         for standby in due:
-            is_older = levels.node_level(standby.node.description) < levels.STANDBY_IMAGES.level
-            is_ready = await _fetch(leader, standby)
-            interval = OLDER_NODE_INTERVAL if is_ready and is_older else REFRESH_INTERVAL
-            due_at[_identity(standby)] = loop.time() + interval
+            await _fetch(leader, standby)
+            due_at[_identity(standby)] = loop.time() + REFRESH_INTERVAL
 
     async with TaskGroup() as group:
         while True:
@@ -55,7 +50,7 @@ def _identity(standby: Standby) -> tuple[str, int, str]:
     return standby.node.id, standby.node.description.started_at, standby.key
 
 
-async def _fetch(leader: LeaderContext, standby: Standby) -> bool:
+async def _fetch(leader: LeaderContext, standby: Standby) -> None:
     try:
         await prepare_image(
             leader.open_stream, standby.node, standby.task, standby=True, check_only=standby.lacks_room
@@ -67,5 +62,3 @@ async def _fetch(leader: LeaderContext, standby: Standby) -> bool:
             standby.task.service_name,
             error,
         )
-        return False
-    return True

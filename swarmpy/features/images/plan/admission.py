@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from swarmpy.model import commands as c
 from swarmpy.model.errors import NotFound
 from swarmpy.model.objects import Image
-from swarmpy.plan import images, levels
+from swarmpy.plan import images
 from swarmpy.plan.admission.image_references import checked_name
 from swarmpy.plan.declaration import Admitted, Declaration, Permission
 from swarmpy.state.changes import Delete, Put
@@ -20,18 +20,10 @@ MAX_INPUTS = 50
 def _admit_record(_now: int, state: ClusterState, command: c.RecordImage) -> Admitted:
     result = c.Result(id=command.image.id)
     if command.name:
-        gates = [levels.BUILD_INPUTS] if command.image.built_from else []
-        return [
-            *levels.require(state, gates),
-            *_record(state, command.image, checked_name(command.name)),
-        ], result
+        return [*_record(state, command.image, checked_name(command.name))], result
     if (known := state.images.get(command.image.id)) is None:
         return [], result
     return [Put(replace(known, layers=command.image.layers), "image recovered")], result
-
-
-def _admit_platforms(_now: int, state: ClusterState, command: c.RecordPlatforms) -> Admitted:
-    return _record_platforms(state, command, checked_name(command.name))
 
 
 def _admit_untag(_now: int, state: ClusterState, command: c.UntagImage) -> Admitted:
@@ -67,11 +59,12 @@ def _merged_inputs(known: Image, image: Image) -> dict[str, str]:
     return dict(list((known.built_from | image.built_from).items())[-MAX_INPUTS:])
 
 
-def _record_platforms(state: ClusterState, command: c.RecordPlatforms, name: str) -> Admitted:
-    """Record a push of several platforms under `name`.
+def _admit_platforms(_now: int, state: ClusterState, command: c.RecordPlatforms) -> Admitted:
+    """Record a push of several platforms under one name.
 
     Merging happens here, so that concurrent pushes of different platforms all count.
     """
+    name = checked_name(command.name)
     image = images.combine(command.images, images.find(state, name) if command.merge else None)
     recorded = {put.item.id: put for put in _record(state, image, name)}
     if image.variants:
@@ -90,8 +83,8 @@ def _untag(image: Image, name: str) -> Put:
 
 
 COMMANDS = (
-    Declaration(c.RecordImage, _admit_record, Permission.OWN_IMAGE_NAME, feature=levels.IMAGES),
-    Declaration(c.RecordPlatforms, _admit_platforms, Permission.OWN_IMAGE_NAME, feature=levels.PLATFORMS),
+    Declaration(c.RecordImage, _admit_record, Permission.OWN_IMAGE_NAME),
+    Declaration(c.RecordPlatforms, _admit_platforms, Permission.OWN_IMAGE_NAME),
     Declaration(c.UntagImage, _admit_untag, Permission.OWN_IMAGE_NAME),
     Declaration(c.PruneImages, _admit_prune),
 )

@@ -17,7 +17,6 @@ from swarmpy.model.objects import ADOPTED_LABEL, Node, Service, Task
 from swarmpy.model.specs import Mount, TaskTemplate
 from swarmpy.model.specs.container import Privileges
 from swarmpy.model.streams.images import image_copy_key
-from swarmpy.plan import levels
 from swarmpy.plan.images import arriving_tasks
 from swarmpy.plan.nodes import sickness
 from swarmpy.plan.orchestrator.slots import is_template_dirty
@@ -112,5 +111,4 @@ def _can_send(source: Node, target: Node) -> bool:
     return (
         source.status.state is NodeState.READY
         and source.description.architecture == target.description.architecture
-        and levels.node_level(source.description) >= levels.IMAGE_COPIES.level
     )

@@ -15,7 +15,7 @@ from swarmpy.model.lifecycle import Role, TaskState
 from swarmpy.model.objects import Node, Service, StandbyImage, Task
 from swarmpy.model.specs import SECOND
 from swarmpy.model.streams.images import image_copy_key
-from swarmpy.plan import images, levels
+from swarmpy.plan import images
 from swarmpy.plan.allocator.attachments import summarize_networks
 from swarmpy.plan.nodes.status import is_last_resort
 from swarmpy.plan.problem_types import MINUTE, Facts, Problem
@@ -31,7 +31,7 @@ from swarmpy.plan.volumes.mounts import task_volumes
 from swarmpy.state.cluster_state import ClusterState
 
 SETTLE_TIME = 30 * SECOND
-"""How long a movable replica runs before its image is fetched again, which spares a bad release's."""
+"""How long a task runs before a standby node gets its image. A release that fails at once needs none."""
 FETCH_TIME = 10 * MINUTE
 """How long after a task's start a standby image may be missing without an error, before that is a risk."""
 MAX_PER_NODE = 100
@@ -62,12 +62,11 @@ def standbys(now: int, state: ClusterState, services: Iterable[Service]) -> Iter
     for node, task in images.secondary_tasks(state):
         disk = node.description.disk
         yield Standby(node, task, lacks_room=disk is not None and disk.is_full)
-    nodes = [node for node in state.nodes if _can_report(node)]
     holders: dict[str, list[Node]] = {}
-    for node in nodes:
+    for node in state.nodes:
         for image in (one for one in node.description.standby_images if one.name):
             holders.setdefault(image.key, []).append(node)
-    nodes = [node for node in nodes if len(node.description.standby_images) < MAX_PER_NODE]
+    nodes = [node for node in state.nodes if len(node.description.standby_images) < MAX_PER_NODE]
     networks = summarize_networks(state)
 
     @cache
@@ -83,10 +82,6 @@ def standbys(now: int, state: ClusterState, services: Iterable[Service]) -> Iter
             if node.id != running.node_id and not first_failing_filter(required, info(node.id), service.id):
                 yield Standby(node, _for_node(task, node), lacks_room=node.description.disk is not None)
                 break
-
-
-def _can_report(node: Node) -> bool:
-    return levels.node_level(node.description) >= levels.STANDBY_IMAGES.level
 
 
 def _movable_replica(now: int, state: ClusterState, service: Service) -> Task | None:
@@ -130,7 +125,7 @@ def risks(facts: Facts) -> Iterator[Problem]:
     state = facts.state
     found = {one.task.service_id: one for one in standbys(facts.now, state, state.services)}
     for service_id, standby in found.items():
-        if not _can_report(standby.node) or standby.node.description.keeps_image(standby.key):
+        if standby.node.description.keeps_image(standby.key):
             continue
         service = state.services[service_id]
         name = standby.node.hostname

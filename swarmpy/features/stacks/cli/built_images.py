@@ -13,7 +13,7 @@ from swarmpy.client.api import Client
 from swarmpy.compose import build as sections
 from swarmpy.compose.equivalents import dig
 from swarmpy.compose.scope import Scope
-from swarmpy.features.images.cli.handlers import IMAGES, platforms_of, push_image, require_platforms
+from swarmpy.features.images.cli.handlers import IMAGES, push_image
 from swarmpy.features.stacks.cli.handlers import list_stack_objects
 from swarmpy.model import platforms
 from swarmpy.model.labels import BUILT_LABEL
@@ -50,7 +50,6 @@ def build(client: Client, project: compose.Project, name: str, *, quiet: bool) -
     if engine is not client and (target := _platform(client)) != _platform(engine):  # as if built there
         builds = [item if item.platforms else replace(item, platforms=(target,)) for item in builds]
     if any(map(build_plan.sources, builds)):
-        require_platforms(client)
         native = _platform(engine)
     wanted = [chosen.get(item.image, item) for item in builds]
     try:
@@ -262,5 +261,5 @@ def check_pushed(client: Client, project: compose.Project, name: str, known: Pin
 
 
 def _pin(name: str, image: dict[str, Any]) -> tuple[str, Any]:
-    listed = filter(None, map(image_registry.normalize_platform, platforms_of(image)))
+    listed = filter(None, map(image_registry.normalize_platform, image["platforms"]))
     return f"{name}@{image['id']}", list(listed) or None
