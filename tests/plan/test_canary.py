@@ -24,7 +24,7 @@ from swarmpy.plan.rebalance import obstacles
 from swarmpy.plan.volumes import survey
 from swarmpy.sim.checkers import invariants
 from swarmpy.state.changes import Put
-from tests.features.stacks.harness import file, node, service
+from tests.features.stacks.harness import file, service
 from tests.features.stacks.release_harness import Releases
 from tests.plan.leader import admit, describe_command
 
@@ -480,12 +480,6 @@ def test_autoscaling_and_rebalancing_wait(running):
         running.now, running.state, one, policy_of(one.view), Usage({}, {}), autoscaler.History()
     )
     assert command.reason == obstacles.busy(running.state, one) == "a canary is running"
-
-
-def test_older_managers_rule_canaries_out():
-    h = Releases(node("m1"), node("m2", level=1), level=1)
-    with pytest.raises(FailedPrecondition, match="upgrade or demote m2"):
-        h.submit(c.CreateService(id="new", spec=web(1)[0]))
 
 
 def test_audit_lines(running):

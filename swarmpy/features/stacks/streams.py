@@ -19,10 +19,9 @@ from swarmpy.model.lifecycle import NodeState, Role
 from swarmpy.model.objects import Node, Release, RouteCheck
 from swarmpy.model.streams import failure_logs, route_health, traffic
 from swarmpy.model.streams.bind_sources import CREATE, INSPECT, Request, Source
-from swarmpy.plan import levels
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.state.cluster_state import ClusterState
-from swarmpy.streams.calls import OpenStream, call_node, supports
+from swarmpy.streams.calls import OpenStream, call_node
 from swarmpy.streams.fan_out import ask_each, ask_nodes
 
 BASELINE_TIMEOUT = route_health.MAX_PROBE_TIMEOUT / 3
@@ -38,8 +37,6 @@ async def inspect_sources(open_stream: OpenStream, state: ClusterState, stack: S
     sources = dict[str, dict[str, Source]]()
 
     async def inspect(node: Node) -> str:
-        if not supports(node, INSPECT):
-            return f"node {node.hostname} needs swarmpy {levels.VERSIONS[INSPECT.level]}"
         reply = await call_node(open_stream, node, INSPECT, Request(paths=paths))
         sources[node.id] = reply.sources
         return reply.problem and f"node {node.hostname}: {reply.problem}"
@@ -85,10 +82,7 @@ async def with_hidden_files(store: BlobStore | None, state: ClusterState, planne
 
 
 def _log_keepers(state: ClusterState) -> list[Node]:
-    managers = (node for node in state.nodes if node.role is Role.MANAGER)
-    return [
-        one for one in managers if one.status.state is NodeState.READY and supports(one, failure_logs.KEEP)
-    ]
+    return [one for one in state.nodes if one.role is Role.MANAGER and one.status.state is NodeState.READY]
 
 
 async def keep_logs(

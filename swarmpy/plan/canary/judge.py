@@ -35,7 +35,7 @@ class Verdict:
 
 
 class Sent(NamedTuple):
-    """The requests to each version's tasks in a step. Nodes before 0.4.0 do not report them."""
+    """The requests to each version's tasks in a step."""
 
     stable: TaskTraffic = TaskTraffic()
     canary: TaskTraffic = TaskTraffic()

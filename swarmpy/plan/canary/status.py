@@ -26,9 +26,7 @@ _ENDINGS: dict[str, Literal["promoted", "aborted", "replaced"]] = {
 
 
 def wants_canary(spec: ServiceSpec) -> bool:
-    """Return whether the spec asks for canaries. An invalid label, which only an older leader admits, does
-    not.
-    """
+    """Return whether the spec asks for canaries. An invalid label in a stored spec counts as absent."""
     if label.LABEL in spec.labels and spec.mode.api_name == "replicated":
         with suppress(ValueError):
             return bool(label.parse(spec.labels[label.LABEL]))

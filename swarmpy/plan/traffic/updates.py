@@ -16,7 +16,6 @@ from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task, TrafficCheck
 from swarmpy.model.specs import SECOND, service_view
 from swarmpy.model.streams.traffic import Outcomes, TaskTraffic
-from swarmpy.plan import levels
 from swarmpy.plan.lookup import needs
 from swarmpy.plan.orchestrator.restart_policy import exited_on_its_own
 from swarmpy.plan.orchestrator.slots import service_slots
@@ -42,7 +41,7 @@ def due(now: int, state: ClusterState) -> Iterator[tuple[Service, TrafficCheck]]
     """Yield the services that are to be judged, each with its check, which may not be stored yet."""
     for _, service in sorted((state.indexes["service", "judged"].get("") or {}).items()):
         check = _current_check(now, state, service)
-        if check is not None and levels.is_available(state, levels.TRAFFIC_CHECKS):
+        if check is not None:
             yield service, check
 
 

@@ -208,15 +208,6 @@ def test_a_restored_cluster_does_not_adopt_it_as_a_replica(cluster):
     assert ID not in cluster.state.tasks
 
 
-def test_older_nodes_get_no_one_off_task(cluster):
-    cluster.deploy(stateful())
-    cluster.describe_nodes(feature_level=3)
-    with pytest.raises(FailedPrecondition, match=r"needs swarmpy 0\.5\.0"):
-        cluster.prepare(hold=True)
-    cluster.prepare(no_volumes=True)
-    assert not cluster.task.node_id
-
-
 @pytest.mark.parametrize(
     "options",
     [

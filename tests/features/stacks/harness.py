@@ -8,7 +8,6 @@ from swarmpy.features.stacks.plan import deploy as stack
 from swarmpy.model.commands import UpdateService
 from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.lifecycle import Role, TaskState, holds_resources
-from swarmpy.model.streams.bind_sources import INSPECT
 from swarmpy.plan import levels
 from swarmpy.plan.admission.admit import admit
 from swarmpy.state.changes import Put
@@ -66,7 +65,6 @@ class StackHarness(PlanHarness):
                 path: self.sources.get(one.hostname, {}).get(path, stack.model.Source()) for path in paths
             }
             for one in ready
-            if levels.node_level(one.description) >= INSPECT.level
         }
         volumes = {task.id: self.image_volumes for task in self.state.tasks}
         survey = stack.Survey(sources, local_node="node-m1", image_volumes=volumes)

@@ -13,7 +13,6 @@ from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Release
 from swarmpy.plan.releases import history
 from swarmpy.plan.volumes import survey
-from swarmpy.state.changes import Put
 from tests.features.rules import ADMIT_STEP
 from tests.features.stacks.harness import StackHarness, service
 from tests.plan.leader import admit
@@ -28,10 +27,6 @@ def app(version, name="web", container=None, **fields):
 
 class Releases(StackHarness):
     """Tasks whose image ends in "crash" fail as soon as they run."""
-
-    def __init__(self, *nodes, level=2):
-        super().__init__(*nodes)
-        self.put(Put(replace(self.state.cluster, feature_level=level)))
 
     def submit(self, command, caller=None):
         changes, result = admit(self.now, self.state, command, {}, caller)

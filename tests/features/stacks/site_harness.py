@@ -26,10 +26,6 @@ from tests.plan.leader import admit
 ROUTE = "shop.test,port=80,tls=off"
 
 
-def level_of(one):
-    return one.description.feature_level
-
-
 def member(name, tag, labels=None, volume="", *, read_only=False, grace=10, **fields):
     mounts = (
         [{"Type": "volume", "Source": volume, "Target": "/data", "ReadOnly": read_only}] if volume else []
@@ -82,7 +78,6 @@ class Site(StackHarness):
         """The requests of each second."""
         self._specs = {}
         self._stopped_at = {}
-        self.put(Put(replace(self.state.cluster, feature_level=min(map(level_of, self.state.nodes)))))
         self.release(front(), app(1), db(1), *services)
 
     def submit(self, command):

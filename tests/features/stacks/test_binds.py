@@ -107,18 +107,8 @@ def test_empty_directory_does_not_stand_in_for_one_of_the_project():
     assert stage.nodes_of("web") == ["m1"] * 3
 
 
-def test_an_old_manager_gets_constraints_that_it_understands():
-    stage = cluster(node("m1"), node("m2", level=1), node("w1"), node("w2"), m1=DATA, w1=DATA)
-    [step] = stage.deploy(WEB)
-    constraints = stage.state.service_named("web").view.task_template.placement.constraints
-    assert (constraints, "not checked" in step.warnings[0]) == (
-        ("node.id!=node-m2", "node.id!=node-w2"),
-        True,
-    )
-
-
 def test_system_path_is_assumed_on_unchecked_nodes_and_pins_nothing():
-    stage = cluster(node("m1"), node("w1", level=1))
+    stage = cluster(node("m1"), node("w1", state=NodeState.DOWN))
     stage.sources = {"m1": {"/var/log": DATA}}
     stage.deploy(service("tool", mounts=[bind("/var/log"), bind("/var/run/docker.sock")]))
     assert stage.state.service_named("tool").view.task_template.placement.constraints == ()
@@ -385,10 +375,6 @@ def test_folder_that_no_node_has_is_shipped_and_stays_so():
     assert stage.deploy(WEB, binds=project_folder(b"two"))[-1].restarts == 3
 
 
-def test_folder_is_not_shipped_if_a_node_has_it_a_service_writes_it_or_a_manager_is_older():
-    for stage, services in (
-        (cluster(m1=DATA), [WEB]),
-        (cluster(), [WEB, DB]),
-        (cluster(node("m1", 3)), [WEB]),
-    ):
+def test_folder_is_not_shipped_if_a_node_has_it_or_a_service_writes_it():
+    for stage, services in ((cluster(m1=DATA), [WEB]), (cluster(), [WEB, DB])):
         assert {step.kind for step in stage.deploy(*services, binds=project_folder())} == {"service"}

@@ -18,8 +18,8 @@ from tests.features.stacks.harness import StackHarness, node, service
 
 
 class Seed(StackHarness):
-    def __init__(self, folder, level=5):
-        super().__init__(node("m1", level))
+    def __init__(self, folder):
+        super().__init__(node("m1"))
         self.file = folder / "compose.yaml"
 
     def follow(self):
@@ -72,11 +72,9 @@ def test_it_runs_once_for_each_change_and_no_rollback_repeats_it(tmp_path, keys)
     assert runs_once(h.state, h.release, h.service.view)
 
 
-@pytest.mark.parametrize(
-    ("keys", "level"), [({"restart": "always"}, 5), ({"deploy": {"replicas": 1}}, 5), ({}, 4)]
-)
-def test_otherwise_it_is_restarted_and_the_error_names_the_key(tmp_path, keys, level):
-    h = Seed(tmp_path, level).follow()
+@pytest.mark.parametrize("keys", [{"restart": "always"}, {"deploy": {"replicas": 1}}])
+def test_otherwise_it_is_restarted_and_the_error_names_the_key(tmp_path, keys):
+    h = Seed(tmp_path).follow()
     h.commit(**keys)
     assert h.run() == 15
     assert 'restart: "no"' in h.verdict.text

@@ -11,7 +11,6 @@ from swarmpy.model.specs import SECOND
 from swarmpy.plan.agent.tasks import readiness
 from swarmpy.plan.diagnostics import release_outcome
 from swarmpy.plan.releases import history
-from tests.features.stacks.harness import node
 from tests.features.stacks.site_harness import ROUTE, Site, action, app, db, duration, front, member
 
 LISTENERS = {"app": 1, "db": 1, "worker": 0}
@@ -265,10 +264,3 @@ def test_scaling_and_rollbacks_are_not_judged():
     site.finish()
     site.update(app(1, replicas=2), 2)
     assert not history.judged(site.state)
-
-
-def test_an_older_manager_gets_no_time_that_it_cannot_read():
-    site = Site(nodes=(node("m1"), node("m2", level=5)))
-    site.update(app(2))
-    check = site.finish().route_check
-    assert (check.state, check.answered_after, site.state.cluster.feature_level) == ("passed", None, 5)

@@ -5,7 +5,6 @@ from msgspec.structs import replace
 
 from swarmpy.features.stacks.plan import deploy as stack
 from swarmpy.model.lifecycle import TaskState
-from swarmpy.plan import levels
 from swarmpy.plan.diagnostics import release_outcome
 from swarmpy.state.changes import Put
 from tests.features.stacks.harness import node
@@ -84,15 +83,14 @@ def test_a_rollback_fails_if_the_damage_remains(atomic):
     assert h.states[1:] == ["failed", "failed"]
 
 
-@pytest.mark.parametrize(("level", "state"), [(3, "failed"), (4, "succeeded")])
-def test_the_record_needs_upgraded_managers(level, state):
-    h = Releases(node("m1", level), level=0)
+def test_a_service_that_another_client_left_failing_does_not_fail_a_release():
+    h = Releases(node("m1"))
     for step in h.steps(stack.Stack("s", services=(app(1), CRASHING))):
         h.submit(step.command)
     h.settle()
     h.deploy(app(2), CRASHING)
-    assert h.states[-1] == state
-    assert levels.is_in_use(h.state, levels.EARLIER_FAILURES) == bool(h.releases[-1].already_failing)
+    assert h.states[-1] == "succeeded"
+    assert h.releases[-1].already_failing
 
 
 def test_a_task_that_has_just_started_is_monitored_although_its_update_has_completed():

@@ -16,7 +16,7 @@ from swarmpy.plan.http_routes.outages import find_outage
 from swarmpy.plan.problem_types import Facts
 from swarmpy.state import serialization
 from tests.features.rules import ADMIT_STEP
-from tests.features.stacks.harness import file, network, node, service
+from tests.features.stacks.harness import file, network, service
 from tests.features.stacks.release_harness import ALICE, JOB, Releases, app
 
 
@@ -50,7 +50,7 @@ def test_atomic_release_returns_every_service(h):
 
 @pytest.mark.parametrize("atomic", [True, False])
 def test_only_a_release_that_stays_advises_a_rollback(atomic):
-    h = Releases(level=3)
+    h = Releases()
     mounts = [{"Type": "volume", "Source": "data", "Target": "/data"}]
     for version in (1, "2-crash"):
         container = {"Image": f"app:{version}", "Mounts": mounts}
@@ -62,7 +62,7 @@ def test_only_a_release_that_stays_advises_a_rollback(atomic):
 
 
 def test_a_failed_rollback_advises_no_further_rollback():
-    h = Releases(level=3)
+    h = Releases()
     mounts = [{"Type": "volume", "Source": "data", "Target": "/data"}]
     labels = {ROUTES_LABEL: "shop.test,port=80,tls=off", checkpoints.LABEL: "false"}
     for version in ("1-crash", 2):
@@ -100,17 +100,14 @@ def test_crash_loop_without_a_restart_delay_fails_the_release(h):
     assert "its tasks keep failing" in h.releases[0].reason
 
 
-def test_change_to_a_broken_stack_does_not_succeed_and_a_recovered_one_does(h):
+def test_a_failed_release_whose_services_have_recovered_counts_as_successful(h):
     h.deploy(app("crash"), app(1, "worker"))
-    h.change(app(2, "worker"))
-    h.settle()
-    assert h.states == ["failed", "failed"]
     h.deploy(app(1, constraints=["node.labels.ssd==1"]), app(1, "worker"))
     assert h.states[-1] == "failed"
     h.set_node("w1", labels={"ssd": "1"})
     h.settle()
     h.deploy(app(2), app(1, "worker"))
-    assert h.states[2:] == ["succeeded", "succeeded"]
+    assert h.states == ["failed", "succeeded", "succeeded"]
 
 
 def test_warnings_for_specs_that_failed(h):
@@ -266,19 +263,3 @@ def test_rejected_later_step_fails_the_release(h, monkeypatch):
     assert h.states == ["succeeded", "failed", "succeeded"]
     assert h.releases[1].reason.startswith("service new: name conflicts")
     assert h.images() == {"app:1"}
-
-
-def test_upgraded_cluster_records_nothing_until_asked():
-    h = Releases(level=1)
-    h.submit(c.CreateService(id="web", spec=app(1)[0]))
-    h.change(app(2))
-    h.settle()
-    assert (h.releases, h.state.cluster.feature_level) == ([], 1)
-    h.set_limit("10")
-    h.change(app(3))
-    assert [(one.source, one.state) for one in h.releases] == [("existing", "succeeded"), ("api", "running")]
-
-    mixed = Releases(node("m1"), node("m2", level=1), level=1)
-    for attempt in (lambda: mixed.set_limit("10"), lambda: mixed.deploy(app(1))):
-        with pytest.raises(FailedPrecondition, match=r"releases need swarmpy 0\.3\.0 .* demote m2"):
-            attempt()

@@ -4,14 +4,12 @@ import pytest
 from msgspec.structs import replace
 
 from swarmpy.features.stacks.plan.releases import rollback, steps
-from swarmpy.model.commands import StartRelease
 from swarmpy.plan.releases import history
 from swarmpy.state.changes import Put
-from tests.features.stacks.api_harness import PATH, deploy, stack, upgrade
+from tests.features.stacks.api_harness import PATH, deploy, stack
 
 
 async def test_commands_show_the_history_and_roll_back(rig):
-    upgrade(rig)
     await deploy(rig, 1, Message="first\x1b[2J", Commit="a" * 40, Dirty=True)
     assert (await deploy(rig, 2))[1]["release"] == 2
     assert (await deploy(rig, 2))[1]["release"] is None
@@ -45,7 +43,6 @@ async def test_commands_show_the_history_and_roll_back(rig):
     ],
 )
 async def test_bad_request_changes_nothing(rig, method, path, body, status):
-    upgrade(rig)
     for version in (1, 2):
         await deploy(rig, version)
     before = rig.control.current
@@ -54,7 +51,6 @@ async def test_bad_request_changes_nothing(rig, method, path, body, status):
 
 
 async def test_rollback_planned_during_a_release_is_refused_although_that_has_ended_since(rig, monkeypatch):
-    upgrade(rig)
     for version in (1, 2):
         await deploy(rig, version)
     ended = rig.control.current
@@ -71,21 +67,7 @@ async def test_rollback_planned_during_a_release_is_refused_although_that_has_en
     assert "release 2 of stack shop is still being applied" in reply["message"]
 
 
-async def test_deployment_uses_the_new_level_only_when_asked(rig):
-    assert (await deploy(rig, 1))[1]["release"] is None
-    status, reply = await deploy(rig, 2, Atomic=True)
-    assert (status, "need swarmpy 0.3.0 or later on every manager" in reply["message"]) == (400, True)
-    upgrade(rig, in_use=False)
-    await deploy(rig, 2)
-    assert rig.control.current.cluster.feature_level == 1
-    assert not any(isinstance(command, StartRelease) for command in rig.control.commands)
-    assert "--release-history-limit" in (await rig.call("GET", f"{PATH}/releases"))[1]["notice"]
-    assert (await deploy(rig, 3, Atomic=True))[1]["release"] == 2
-    assert rig.control.current.cluster.feature_level == 2
-
-
 async def test_stack_too_large_for_a_release_is_still_deployed(rig, monkeypatch):
-    upgrade(rig)
     monkeypatch.setattr(steps, "MAX_BYTES", 10)
     assert "too large for a release" in (await deploy(rig, 1, Atomic=True))[1]["message"]
     assert (await deploy(rig, 1))[0] == 200

@@ -7,7 +7,6 @@ from swarmpy.model import commands as c
 from swarmpy.model.labels import BUILT_LABEL
 from swarmpy.plan.agent.tasks import readiness
 from swarmpy.state import serialization
-from tests.features.stacks.harness import node
 from tests.features.stacks.site_harness import ROUTE, Site, action, app, db, duration, front, member
 
 
@@ -225,9 +224,3 @@ def test_a_verdict_on_a_superseded_release_changes_nothing():
 
 def test_a_routed_service_that_changes_alone_has_its_own_judge():
     assert Site().release(front(2)).route_check is None
-
-
-def test_an_older_manager_gets_nothing_that_it_cannot_read():
-    site = Site(nodes=(node("m1"), node("m2", level=4)))
-    assert site.release(app(2)).route_check is None
-    assert site.state.cluster.feature_level < 5

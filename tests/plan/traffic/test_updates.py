@@ -410,10 +410,3 @@ def test_a_verdict_puts_no_client_out_of_sequence_but_its_rollback_does():
     h.finish()
     with pytest.raises(OutOfSequence):
         admit(h.now, h.state, stale, {})
-
-
-def test_nothing_is_stored_while_a_manager_could_not_read_it():
-    h = Site(nodes=(node("m1"), node("m2", level=2)))
-    h.begin(web("500"))
-    h.finish()
-    assert (h.web.traffic_check, h.state.cluster.feature_level) == (None, 2)

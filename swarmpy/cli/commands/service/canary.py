@@ -10,8 +10,8 @@ from swarmpy.cli.commands.service.waiting.outcome import read_status
 from swarmpy.cli.commands.service.waiting.rollout import wait_for_services
 from swarmpy.cli.format.output import echo, warn
 from swarmpy.cli.format.progress import POLL_INTERVAL
-from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
-from swarmpy.client.api import ApiError, Client, path_segment
+from swarmpy.cli.parser.definitions import ParsedArgs
+from swarmpy.client.api import Client, path_segment
 from swarmpy.client.outage import outlast_outage
 
 
@@ -27,12 +27,7 @@ def control_service(parsed: ParsedArgs) -> int:
 
 def request(client: Client, subject: str, action: str) -> list[str]:
     """Print the names of the services that the action applied to, and return their IDs."""
-    try:
-        services: list[dict[str, Any]] = client.call("POST", f"/swarmpy/v1/{subject}/{action}")["services"]
-    except ApiError as error:
-        if error.reason != "unknown-route":
-            raise
-        raise CommandError(f"the daemon is too old to {action} an update: upgrade it to 0.3.0") from None
+    services: list[dict[str, Any]] = client.call("POST", f"/swarmpy/v1/{subject}/{action}")["services"]
     for service in services:
         echo(service["name"])
     return [service["id"] for service in services]

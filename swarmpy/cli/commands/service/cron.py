@@ -11,7 +11,7 @@ from swarmpy.cli.commands.service.waiting.stall import StallTimer
 from swarmpy.cli.format.human import escape_control, go_duration, parse_timestamp, short_id
 from swarmpy.cli.format.output import echo, print_list, warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
-from swarmpy.client.api import ApiError, Client, path_segment
+from swarmpy.client.api import Client, path_segment
 from swarmpy.client.outage import outlast_outage
 
 POLL_INTERVAL = 0.2
@@ -33,7 +33,7 @@ def run(parsed: ParsedArgs) -> int:
     name = service["Spec"]["Name"]
     quiet = parsed.get_bool("quiet")
     query = "?replace=true" if parsed.get_bool("replace") else ""
-    iteration = _call(client, "POST", f"{service['ID']}/run{query}")["iteration"]
+    iteration = client.call("POST", f"/swarmpy/v1/services/{service['ID']}/run{query}")["iteration"]
     echo(name)
     if parsed.get_bool("detach"):
         return 0
@@ -56,19 +56,10 @@ def run(parsed: ParsedArgs) -> int:
 
 def list_runs(parsed: ParsedArgs) -> int:
     """List the retained runs of a scheduled job, newest first."""
-    runs = _call(Client(parsed.host), "GET", f"{path_segment(parsed.args[0])}/runs")["runs"]
+    runs = Client(parsed.host).get(f"/swarmpy/v1/services/{path_segment(parsed.args[0])}/runs")["runs"]
     rows = [_row(item) for item in runs]
     print_list(rows, _HEADERS, tuple(_HEADERS), format_=parsed.get_str("format"), quiet=False)
     return 0
-
-
-def _call(client: Client, method: str, path: str) -> Any:
-    try:
-        return client.call(method, f"/swarmpy/v1/services/{path}")
-    except ApiError as error:
-        if error.reason != "unknown-route":
-            raise
-        raise CommandError("this daemon is too old for jobs: upgrade it") from None
 
 
 def _wait_for_run(client: Client, service_id: str, iteration: int, *, quiet: bool) -> dict[str, Any]:
@@ -78,7 +69,7 @@ def _wait_for_run(client: Client, service_id: str, iteration: int, *, quiet: boo
     outlook = "The run goes on, so do not start it again: see 'swarmpy service runs'."
 
     def read() -> tuple[dict[str, Any], list[dict[str, Any]]]:
-        return read_status(client, service_id), _call(client, "GET", f"{service_id}/runs")["runs"]
+        return read_status(client, service_id), client.get(f"/swarmpy/v1/services/{service_id}/runs")["runs"]
 
     while True:
         status, runs = outlast_outage(read, warn, outlook)

@@ -103,7 +103,7 @@ def lookup_in_registry(host: str, image: str, auth: str, service_id: str) -> Pin
         return None
     query = {"registry": "1", "service": service_id}
     info = _describe(Client(host, timeout=SECOND_LOOKUP_TIMEOUT), image, auth, query)
-    return None if info is None or _is_pushed(info) else _pin(image, info)  # 0.2.0 ignores the query
+    return None if info is None else _pin(image, info)
 
 
 def _describe(client: Client, image: str, auth: str, query: dict[str, str]) -> dict[str, Any] | None:

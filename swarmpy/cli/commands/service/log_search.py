@@ -3,13 +3,10 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
-from itertools import chain
 
 from swarmpy.cli.format.human import escape_control
-from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
+from swarmpy.cli.parser.definitions import ParsedArgs
 from swarmpy.cli.parser.times import parse_range
-from swarmpy.client.api import ApiError, Client
 
 OUTPUT_PATH = "/swarmpy/v1/history/logs"
 REQUESTS_PATH = "/swarmpy/v1/history/requests"
@@ -27,27 +24,6 @@ def search_query(parsed: ParsedArgs) -> dict[str, str]:
     if parsed.has("grep"):
         query["grep"] = parsed.get_str("grep").encode(errors="surrogateescape").decode(errors="replace")
     return query
-
-
-def open_search(
-    client: Client, parsed: ParsedArgs, path: str, query: dict[str, str]
-) -> Iterator[bytes] | None:
-    """Return the response to a search, or None if the route without the history will do.
-
-    That is so without any of the flags, and for `--since` on a daemon that has no history.
-    """
-    flags = search_query(parsed).keys()
-    if not flags:
-        return None
-    chunks = client.stream(path, query)
-    try:
-        return chain([next(chunks, b"")], chunks)
-    except ApiError as error:
-        if error.reason != "unknown-route":
-            raise
-    if flags != {"since"}:
-        raise CommandError("the daemon is too old for --until and --grep: upgrade it to 0.5.0")
-    return None
 
 
 def for_terminal(line: bytes) -> bytes:

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator
 from typing import Any
 from urllib.parse import unquote_plus
 
-from swarmpy.cli.commands.service.log_search import OUTPUT_PATH, for_terminal, open_search, search_query
+from swarmpy.cli.commands.service.log_search import OUTPUT_PATH, for_terminal, search_query
 from swarmpy.cli.commands.task_table import NameResolver
 from swarmpy.cli.format.human import escape_control, short_id
 from swarmpy.cli.format.output import warn
@@ -55,8 +55,8 @@ def logs(parsed: ParsedArgs) -> int:
         width = slot_width(kind, target)
     if tty and not parsed.get_bool("raw"):
         raise CommandError("tty service logs only supported with --raw")
-    if found := open_search(client, parsed, OUTPUT_PATH, query | {"ref": reference}):
-        print_frames(client, parsed, found, width)
+    if search_query(parsed):
+        print_frames(client, parsed, client.stream(OUTPUT_PATH, query | {"ref": reference}), width)
         return 0
     if not target:
         raise CommandError(f"no such task or service: {reference}")

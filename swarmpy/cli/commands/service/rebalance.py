@@ -23,12 +23,7 @@ def rebalance(parsed: ParsedArgs) -> int:
         raise CommandError("specify either the services to rebalance or --all")
     client = Client(parsed.host)
     request = {"Services": list(parsed.args), "All": parsed.get_bool("all"), "Plan": parsed.get_bool("plan")}
-    try:
-        services = client.call("POST", "/swarmpy/v1/rebalance", request)["services"]
-    except ApiError as error:
-        if error.reason != "unknown-route":
-            raise
-        raise CommandError("this daemon is too old to rebalance services: upgrade it") from None
+    services = client.call("POST", "/swarmpy/v1/rebalance", request)["services"]
     echo_lines(_plan_lines(services))
     if parsed.get_bool("plan") or parsed.get_bool("detach"):
         return 0

@@ -8,7 +8,7 @@ from swarmpy.cli.commands.service.waiting.outcome import paused_update_warning
 from swarmpy.cli.commands.service.waiting.progress import wait_for_service
 from swarmpy.cli.format.output import echo, warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
-from swarmpy.client.api import ApiError, Client, path_segment
+from swarmpy.client.api import Client, path_segment
 
 
 def restart(parsed: ParsedArgs) -> int:
@@ -35,13 +35,6 @@ def restart(parsed: ParsedArgs) -> int:
 
 
 def _request_restart(client: Client, service: dict[str, Any]) -> None:
-    try:
-        reply = client.call("POST", f"/swarmpy/v1/services/{service['ID']}/restart")
-    except ApiError as error:
-        if error.reason != "unknown-route":
-            raise
-        raise CommandError(
-            "this daemon is too old to restart services: upgrade it, or use `swarmpy service update --force`"
-        ) from None
+    reply = client.call("POST", f"/swarmpy/v1/services/{service['ID']}/restart")
     for warning in filter(None, [*reply["warnings"], paused_update_warning(service)]):
         warn(warning)

@@ -139,7 +139,7 @@ def _departures(state: ClusterState, base: Release, declared: ReleaseSpec, actua
     """Return the fields in which a service differs from its file, apart from overrides."""
     wanted = overrides.undo(specs.text_of(declared), base.overrides)
     text = specs.text_of(actual)
-    text = overrides.undo(text, overrides.between(state, wanted, text))
+    text = overrides.undo(text, overrides.between(wanted, text))
     return changed_paths(overrides.comparable(wanted), overrides.comparable(text))
 
 

@@ -13,7 +13,6 @@ from swarmpy.model.commands import AdvanceOneOff, CreateOneOff, Result
 from swarmpy.model.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import OneOff, Service, Task
-from swarmpy.plan import levels
 from swarmpy.plan.declaration import ROUTINE, Admitted, Declaration, Permission
 from swarmpy.plan.lookup import references
 from swarmpy.plan.nodes import sickness
@@ -89,9 +88,6 @@ def _check_node(state: ClusterState, service: Service, node_id: str) -> None:
         raise FailedPrecondition(f"{where}, which is down or drained: bring it back, {volumes.WITHOUT}")
     if problem := sickness.describe(state.nodes[node_id]):
         raise FailedPrecondition(f"{where}, and {problem}: repair it, {volumes.WITHOUT}")
-    if levels.node_level(state.nodes[node_id].description) < levels.ONE_OFFS.level:
-        version = levels.VERSIONS[levels.ONE_OFFS.level]
-        raise FailedPrecondition(f"{where}, which needs swarmpy {version} for one-off commands: upgrade it")
 
 
 def _advance(now: int, state: ClusterState, command: AdvanceOneOff) -> Admitted:
@@ -128,6 +124,6 @@ def _start(now: int, state: ClusterState, task: Task) -> list[Change]:
 
 
 COMMANDS = (
-    Declaration(CreateOneOff, _create, Permission.OWN_SERVICE, feature=levels.ONE_OFFS, audit=ROUTINE),
-    Declaration(AdvanceOneOff, _advance, Permission.OWN_SERVICE, feature=levels.ONE_OFFS, audit=ROUTINE),
+    Declaration(CreateOneOff, _create, Permission.OWN_SERVICE, audit=ROUTINE),
+    Declaration(AdvanceOneOff, _advance, Permission.OWN_SERVICE, audit=ROUTINE),
 )

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from typing import Any
 from urllib.parse import urlencode
 
-from swarmpy.cli.commands.service.log_search import REQUESTS_PATH, open_search, search_query
+from swarmpy.cli.commands.service.log_search import REQUESTS_PATH, search_query
 from swarmpy.cli.commands.service.logs import parse_tail
 from swarmpy.cli.format.human import short_id
 from swarmpy.cli.format.output import echo_lines, echo_verbatim, warn
@@ -32,9 +32,8 @@ def logs(parsed: ParsedArgs) -> int:
     query = [("tail", parse_tail(parsed.get_str("tail"))), ("follow", str(int(follow)))]
     query += search_query(parsed).items()
     query += [("ref", reference) for reference in parsed.args]
-    client = Client(parsed.host)
-    chunks = open_search(client, parsed, f"{REQUESTS_PATH}?{urlencode(query)}", {})
-    for line in read_lines(chunks or client.stream(f"/swarmpy/v1/routes/logs?{urlencode(query)}", {})):
+    path = REQUESTS_PATH if search_query(parsed) else "/swarmpy/v1/routes/logs"
+    for line in read_lines(Client(parsed.host).stream(f"{path}?{urlencode(query)}", {})):
         entry = json.loads(line)
         if "warning" in entry:
             warn(f"Warning: {entry['warning']}")

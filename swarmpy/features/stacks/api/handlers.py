@@ -36,7 +36,6 @@ from swarmpy.model.specs import (
     service_view,
 )
 from swarmpy.model.warning_keys import MAX_KEYS, about, warning_key
-from swarmpy.plan import levels
 from swarmpy.plan.access.admission import admit_step
 from swarmpy.plan.access.roles import DEPLOY
 from swarmpy.plan.releases import history
@@ -46,10 +45,10 @@ from swarmpy.state.cluster_state import ClusterState
 MAX_BODY_BYTES = 32 * 1024 * 1024
 MAX_BUILDS = 1000
 MAX_VARIABLES = 1000
-"""The number of variables that a release records. With more, or a longer name, it records none."""
+"""A release records the names of its variables only if there are at most this many, and none is too long."""
 MAX_VARIABLE_LENGTH = 200
 MAX_OPTIONAL_KEYS = 1000
-"""The same number for the services and their optional keys."""
+"""A release records its services and their optional keys only if there are at most this many."""
 
 
 class _DeployBody(msgspec.Struct, frozen=True, rename="pascal"):
@@ -65,7 +64,7 @@ class _DeployBody(msgspec.Struct, frozen=True, rename="pascal"):
     declared: frozenset[str] = frozenset()
     binds: dict[str, stacks.Bind] = msgspec.field(default_factory=dict)
     optional: dict[str, stacks.OptionalKeys] = msgspec.field(default_factory=dict)
-    """By service name. A client that knows of them lists every service."""
+    """By service name, with an entry for every service."""
     atomic: bool = False
     message: Annotated[str, msgspec.Meta(max_length=MAX_MESSAGE_LENGTH)] = ""
     commit: Annotated[str, msgspec.Meta(pattern=r"^[0-9a-f]{0,64}\Z")] = ""
@@ -139,9 +138,6 @@ class StacksApi:
             control, await control.read_state(), stack, self._context.local.view().node_id
         )
         state = await control.read_state()
-        if params.atomic or params.message:
-            with plain_errors():
-                levels.require(state, [levels.RELEASES])
         if last := history.last_deployment(state, stack.name):
             stack = replace(stack, known_keys=frozenset(last.optional_keys))
         applied: list[stacks.Step] = []
@@ -174,17 +170,15 @@ class StacksApi:
     ) -> int | None:
         """Apply the steps, and return the number of their release if they make one.
 
-        An upgraded cluster keeps no history until something else uses its feature level, or the request asks
-        for a release. A deployment that changes nothing is one only if the last did not succeed, or if it
-        does without one of its variables.
+        A deployment that changes nothing is a release only if the last release did not succeed, or if it
+        lacks a variable that the last one had.
         """
-        recorded = params.atomic or params.message or levels.is_in_use(state, levels.RELEASES)
         last = history.latest(state, name)
         unproven = last is None or last.state == "failed" or (last.state == "running" and params.atomic)
         has_fewer = params.variables is not None and not params.variables.issuperset(
             history.variables_in_use(state, name) or ()
         )
-        if not recorded or not (unproven or has_fewer or any(step.command for step in steps)):
+        if not (unproven or has_fewer or any(step.command for step in steps)):
             await apply(self._context, steps, applied)
             return None
         release = Release(
@@ -195,12 +189,10 @@ class StacksApi:
             commit=params.commit,
             dirty=params.dirty,
             atomic=params.atomic,
+            variables=_variables(params),
+            warnings=_warning_keys(state, params, steps),
+            optional_keys=_optional_keys(params),
         )
-        if levels.is_in_use(state, levels.RELEASE_RECORDS):
-            warnings = _warning_keys(state, params, steps)
-            release = msgspec.structs.replace(
-                release, variables=_variables(params), warnings=warnings, optional_keys=_optional_keys(params)
-            )
         return await apply_as_release(self._context, state, release, steps, applied)
 
     async def _with_volume_warnings(self, step: stacks.Step) -> stacks.Step:
@@ -223,7 +215,7 @@ def _optional_keys(params: _DeployBody) -> tuple[str, ...]:
 
 
 def _warning_keys(state: ClusterState, params: _DeployBody, steps: list[stacks.Step]) -> tuple[str, ...]:
-    """Return the keys of the client's own warnings, the steps', and those that follow its wait."""
+    """Return the keys of all warnings that the client prints for this deployment."""
     texts = [about(step.kind, step.name, text) for step in steps for text in step.warnings + step.remaining]
     for service in filter(None, (state.services.get(step.id) for step in steps if step.action != "leave")):
         texts += deployment_warnings(state, service)

@@ -25,18 +25,12 @@ from swarmpy.features.stacks.streams import read_logs
 from swarmpy.model.kinds import REGISTRY
 from swarmpy.model.objects import Release, ReleaseSpec
 from swarmpy.model.specs import FileReference, network_view, parse_spec, service_view
-from swarmpy.plan import levels
 from swarmpy.plan.access.admission import admit_step
 from swarmpy.plan.access.roles import DEPLOY, LOGS, READ
 from swarmpy.plan.dependencies.conditions import awaits_promotion
 from swarmpy.plan.diagnostics import earlier_failures, release_outcome
 from swarmpy.plan.releases import history, specs
 from swarmpy.state.cluster_state import ClusterState
-
-NOT_RECORDED = (
-    "this cluster was upgraded and records no releases yet: once every manager has 0.3.0, run 'swarmpy swarm "
-    "update --release-history-limit 10', after which managers cannot be downgraded"
-)
 
 
 class _RollbackBody(msgspec.Struct, frozen=True, rename="pascal"):
@@ -92,8 +86,7 @@ class ReleasesApi:
         for restored in (item for item in releases if item.number == releases[-1].restores):
             listed[-1]["left_out"] = route_verdict.kept_services(state, restored)
         target = await self._default_target(state, stack) if releases else None
-        notice = "" if levels.is_in_use(state, levels.RELEASES) else NOT_RECORDED
-        reply = {"releases": listed, "rollback_target": target.number if target else None, "notice": notice}
+        reply = {"releases": listed, "rollback_target": target.number if target else None, "notice": ""}
         deployment = history.last_deployment(state, stack)
         recorded = {
             "variables": history.variables_in_use(state, stack),
@@ -198,8 +191,6 @@ class ReleasesApi:
 def _latest(state: ClusterState, stack: str) -> Release:
     if (release := history.latest(state, stack)) is not None:
         return release
-    if not levels.is_in_use(state, levels.RELEASES):
-        raise HttpError(400, NOT_RECORDED)
     raise HttpError(404, f"stack {stack} has no releases: see 'swarmpy stack ls'")
 
 

@@ -110,7 +110,7 @@ def deploy(parsed: ParsedArgs) -> int:
         stack = compose.convert(project, name)
     record = _read_record(client, name, stack)
     shows_all = parsed.get_bool("all-warnings") or parsed.get_bool("plan")
-    with WarningLog(() if shows_all else record.get("warnings", ())) as log:
+    with WarningLog(() if shows_all else record["warnings"]) as log:
         lost = _unconfirmed_losses(client, project, stack, record, parsed)
         for warning in variables.other_warnings(stack.warnings, lost):
             log.add(warning)
@@ -142,17 +142,14 @@ def deploy(parsed: ParsedArgs) -> int:
 
 
 def _read_record(client: Client, name: str, stack: compose.Stack) -> dict[str, Any]:
-    """Return the stack's history, or {} from a daemon before 0.3.0. Without an answer, print the warnings."""
+    """Return the stack's history. If that fails, print the file's warnings before the error."""
     try:
         check_may_change(client, [name])
-        record: dict[str, Any] = client.get(f"/swarmpy/v1/stacks/{name}/releases")
-    except CommandError as error:
-        if isinstance(error, ApiError) and error.status == 404:
-            return {}
+        return releases.read_history(client, name)
+    except CommandError:
         for warning in stack.warnings:
             warn(f"Warning: {warning}")
         raise
-    return record
 
 
 def _unconfirmed_losses(
@@ -161,7 +158,7 @@ def _unconfirmed_losses(
     if all(use.is_set for use in project.variables):
         return []
     name = parsed.args[0]
-    recorded = record.get("variables")
+    recorded = record["variables"]
     deployed = {item["Spec"]["Name"]: item["Spec"] for item in list_stack_objects(client, name, "/services")}
     lost = lost_variables(project, stack, name, deployed, recorded, builds=parsed.get_bool("build"))
     return [item for item in lost if item.name not in parsed.get_list("allow-unset")]
@@ -174,8 +171,6 @@ def _submit(
     name = parsed.args[0]
     resolve = parsed.get_str("resolve-image", "always")
     auth = _registry_auth(stack.services) if parsed.get_bool("with-registry-auth") else {}
-    if parsed.get_bool("atomic") or parsed.get_str("message"):
-        releases.read_history(client, name)  # an older daemon would ignore both
     external.check_networks(lambda: client.get("/networks"), project, name)
     built = _build(client, project, name, parsed)
     existing = list_stack_objects(client, name, "/services")
@@ -191,7 +186,6 @@ def _submit(
     if parsed.get_bool("recreate") and not parsed.get_bool("plan"):
         _announce_downtime(_send_deploy(client, name, stack, request, plan=True)[0])
     steps, release = _send_deploy(client, name, stack, request, plan=parsed.get_bool("plan"))
-    steps += _unreported_orphans(deployed, steps)
     report.print_warnings(stack, steps, log)
     _warn_of_paused_updates(existing, steps)
     if not parsed.get_bool("plan"):
@@ -284,15 +278,6 @@ def _warn_of_paused_updates(services: list[dict[str, Any]], steps: list[Step]) -
             )
 
 
-def _unreported_orphans(deployed: Collection[str], steps: list[Step]) -> list[Step]:
-    """Return steps for the services that are no longer in the file, which a 0.2.0 daemon does not report."""
-    warning = "is no longer in the file and keeps running: --prune removes it"
-    return [
-        {"kind": "service", "name": name, "id": "", "action": "leave", "warnings": [warning], "differs": True}
-        for name in sorted({*deployed} - {step["name"] for step in steps if step["kind"] == "service"})
-    ]
-
-
 def _announce_downtime(steps: list[Step]) -> None:
     """Say what the request is about to wait for."""
     services = [step for step in steps if step["kind"] == "service"]
@@ -318,7 +303,7 @@ def _request(
 
 
 def _origin(project: compose.Project, parsed: ParsedArgs) -> dict[str, str | bool]:
-    """Return the release's commit. No commit has the text on standard input, but one may have the rest."""
+    """Return the release's commit. A file from standard input is in no commit, so it counts as dirty."""
     files = set(parsed.get_list("compose-file"))
     if files == {"-"} and not parsed.get_bool("build"):
         return {}
@@ -335,29 +320,16 @@ def _send_deploy(
         reply = client.call("POST", f"/swarmpy/v1/stacks/{name}/deploy", request, query=query)
     except ApiError as error:
         if "kind" not in error.details:
-            if error.status == 404:
-                raise CommandError("the daemon is too old for 'swarmpy stack': upgrade it to 0.2.0") from None
             raise
         applied = [step for step in error.details["steps"] if step["action"] != "keep"]
         report.print_steps(applied)
-        maybe_partial = (
-            applied or error.status == 503
-        )  # without a leader, the last write may still be committed
+        # Without a leader, the last write may still be committed.
+        maybe_partial = applied or error.status == 503
         outcome = (
             "The stack may be partly deployed: deploy it again." if maybe_partial else "Nothing was changed."
         )
         raise CommandError(f"{report.describe_error(stack, error)}\n{outcome}") from None
-    if "leftovers" not in reply:
-        if request["Recreate"]:
-            raise CommandError("the daemon is too old for --recreate: upgrade it to 0.3.0")
-        if request["Binds"] or request["PruneFiles"]:
-            warn("Warning: a daemon before 0.3.0 checks no bind sources, and prunes only services")
-    if any(stack.optional.values()) and "optional" not in reply:
-        warn(
-            "Warning: a daemon before 0.4.0 ignores container_name, links, platform and a list under "
-            "depends_on, and takes no route's port from ports or expose"
-        )
-    return [*reply["steps"], *reply.get("leftovers", ())], reply.get("release")
+    return [*reply["steps"], *reply["leftovers"]], reply["release"]
 
 
 def _container_spec(spec: Spec) -> Spec:

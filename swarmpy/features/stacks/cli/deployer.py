@@ -46,5 +46,6 @@ def check(client: Client, project: compose.Project, name: str, stack: compose.St
     try:
         client.call("POST", f"/swarmpy/v1/stacks/{name}/check", request)
     except ApiError as error:
-        if "kind" in error.details:  # a daemon before 0.5.0 checks only after the build
-            raise CommandError(f"{report.describe_error(stack, error)}\nNothing was changed.") from None
+        if "kind" not in error.details:
+            raise
+        raise CommandError(f"{report.describe_error(stack, error)}\nNothing was changed.") from None

@@ -20,7 +20,7 @@ HEADERS = {
 
 
 def by_stack(client: Client) -> dict[str, dict[str, Any]]:
-    """Return the status of each followed stack, or nothing from a daemon or socket that has none."""
+    """Return the status of each followed stack, or nothing if the daemon refuses the request."""
     try:
         return {item["stack"]: item for item in client.get("/swarmpy/v1/follows")["follows"]}
     except ApiError:

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from swarmpy.cli.commands.service.log_search import OUTPUT_PATH, open_search
+from swarmpy.cli.commands.service.log_search import OUTPUT_PATH, search_query
 from swarmpy.cli.commands.service.logs import build_query, print_frames, slot_width
 from swarmpy.cli.commands.service.table import LOGS_FLAGS
 from swarmpy.cli.format.output import echo_lines
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
-from swarmpy.client.api import ApiError, Client
+from swarmpy.client.api import Client
 from swarmpy.features.stacks.cli.handlers import list_stack_objects, validate_stack_name
 from swarmpy.features.stacks.cli.releases import failure_logs
 
@@ -19,9 +19,8 @@ def logs(parsed: ParsedArgs) -> int:
     client, query, (stack, *keys) = Client(parsed.host), build_query(parsed), parsed.args
     services = {item["Spec"]["Name"]: item for item in list_stack_objects(client, stack, "/services")}
     width = max((slot_width("services", item) for item in services.values()), default=1)
-    if found := open_search(
-        client, parsed, OUTPUT_PATH, query | {"stack": stack, "services": ",".join(keys)}
-    ):
+    if search_query(parsed):
+        found = client.stream(OUTPUT_PATH, query | {"stack": stack, "services": ",".join(keys)})
         print_frames(client, parsed, found, width)
         return 0
     if not services:
@@ -30,12 +29,7 @@ def logs(parsed: ParsedArgs) -> int:
     if unknown := [name for name in names if name not in services]:
         raise CommandError(f"stack {stack} has no service {unknown[0]}: see 'swarmpy stack services {stack}'")
     chunks = client.stream(f"/swarmpy/v1/stacks/{stack}/logs", query | {"services": ",".join(names)})
-    try:
-        print_frames(client, parsed, chunks, width)
-    except ApiError as error:
-        if error.status == 404 and stack not in error.message.split():
-            raise CommandError("the daemon is too old for 'stack logs': upgrade it to 0.3.0") from None
-        raise
+    print_frames(client, parsed, chunks, width)
     return 0
 
 

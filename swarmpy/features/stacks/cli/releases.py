@@ -39,19 +39,14 @@ _COLUMNS = ("Number", "CreatedSince", "Author", "Commit", "State", "FailedReques
 
 def read_history(client: Client, name: str) -> dict[str, Any]:
     """Return the reply of GET /swarmpy/v1/stacks/{name}/releases."""
-    try:
-        reply: dict[str, Any] = client.get(f"/swarmpy/v1/stacks/{name}/releases")
-    except ApiError as error:
-        if error.status == 404:
-            raise CommandError("the daemon is too old for stack releases: upgrade it to 0.3.0") from None
-        raise
+    reply: dict[str, Any] = client.get(f"/swarmpy/v1/stacks/{name}/releases")
     return reply
 
 
 def _releases(client: Client, name: str) -> list[Release]:
     reply = read_history(client, name)
     if not reply["releases"]:
-        raise CommandError(reply["notice"] or f"stack {name} has no releases: see 'swarmpy stack ls'")
+        raise CommandError(f"stack {name} has no releases: see 'swarmpy stack ls'")
     return list(reply["releases"])
 
 
@@ -76,8 +71,7 @@ def _failed_requests(client: Client, name: str) -> dict[str, str]:
     try:
         counted = client.get(f"/swarmpy/v1/stacks/{name}/requests")["releases"]
     except ApiError as error:
-        if error.status != 404:  # a daemon before 0.5.0 has no history
-            warn(escape_control(f"Warning: failed requests are not shown: {error.text}"))
+        warn(escape_control(f"Warning: failed requests are not shown: {error.text}"))
         return {}
     return {str(one["number"]): f"{one['failed_requests']} of {one['requests']}" for one in counted}
 
@@ -262,16 +256,12 @@ def failure_logs(client: Client, name: str, number: int) -> list[str]:
 
 
 def report_failure_logs(client: Client, name: str, number: int) -> None:
-    """Print the logs of a release's failed tasks on stderr, or why they cannot be read.
-
-    A daemon before 0.5.0 keeps none.
-    """
+    """Print the logs of a release's failed tasks on stderr, or why they cannot be read."""
     try:
         for line in failure_logs(client, name, number):
             warn(line)
     except CommandError as error:
-        if not isinstance(error, ApiError) or error.status != 404:
-            warn(escape_control(f"Cannot read the logs of release {number}: {error.message}"))
+        warn(escape_control(f"Cannot read the logs of release {number}: {error.message}"))
 
 
 def _report_warnings(client: Client, name: str, log: WarningLog) -> None:

@@ -21,7 +21,7 @@ from swarmpy.model.lifecycle import TERMINAL, TaskState
 from swarmpy.model.objects import Service
 from swarmpy.model.specs import Mount, ServiceSpec
 from swarmpy.model.streams.bind_sources import Source
-from swarmpy.plan import constraints, levels
+from swarmpy.plan import constraints
 from swarmpy.plan.api_socket import is_docker_socket
 from swarmpy.plan.scheduler import filters
 from swarmpy.plan.volumes import affinity
@@ -175,7 +175,8 @@ class ServiceBinds:
         )
         reason = "it keeps data in" if pinned and data else "it binds"
         note = f"it runs only on {self._names(allowed)}, because {reason} {', '.join(paths or usable)}"
-        return self._placement(self._constraints(allowed), created, note + self._read_only_hint(data))
+        constraint = f"node.id=={'|'.join(sorted(allowed))}"
+        return self._placement((constraint,), created, note + self._read_only_hint(data))
 
     def _placement(
         self, added: tuple[str, ...], created: Iterable[tuple[str, str]] = (), *notes: str
@@ -360,13 +361,6 @@ class ServiceBinds:
                     f"its volume {min(volumes)} is on {self._names([task.node_id])}, but its bind sources "
                     f"are on {self._names(allowed)}: copy them, or use 'swarmpy volume move'"
                 )
-
-    def _constraints(self, allowed: set[str]) -> tuple[str, ...]:
-        try:
-            levels.require(self._state, [levels.NODE_SETS] if len(allowed) > 1 else [])
-        except FailedPrecondition:  # an older leader understands only single IDs
-            return tuple(f"node.id!={key}" for key in sorted(self.nodes - allowed))
-        return (f"node.id=={'|'.join(sorted(allowed))}",)
 
     def _read_only_hint(self, data: list[Mount]) -> str:
         files = [bind.project_path for mount in data if (bind := self._bind(mount)).has_content]

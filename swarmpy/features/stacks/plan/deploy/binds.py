@@ -21,7 +21,6 @@ from swarmpy.features.stacks.plan.deploy.model import Bind, OptionalKeys, Stack,
 from swarmpy.model.project_mounts import below
 from swarmpy.model.specs import Mount, ServiceSpec, compact_json, parse_spec, service_view
 from swarmpy.model.streams.bind_sources import Source
-from swarmpy.plan import levels
 from swarmpy.state.cluster_state import ClusterState
 
 _TIME_ZONE_FILES = ("/etc/localtime", "/etc/timezone", "/etc/TZ")
@@ -67,7 +66,7 @@ def resolve(state: ClusterState, stack: Stack, survey: Survey) -> Resolution:
         spec = parse_spec(texts[name])
         notes = list(_leave_out_time_zones(service, spec)) if stack.name in state.follows else []
         for mount, bind in _deliverable(stack, service.spec):
-            if _needs_shipping(state, stack.name, service, mount, bind):
+            if _needs_shipping(stack.name, service, mount, bind):
                 service.mounts.remove(mount)
                 notes.append(delivery.replace_mount(spec, mount.target, bind))
         placement = service.place()
@@ -137,16 +136,17 @@ def _is_written(stack: Stack, reader: ServiceSpec, mount: Mount) -> bool:
     return False
 
 
-def _needs_shipping(state: ClusterState, stack: str, service: ServiceBinds, mount: Mount, bind: Bind) -> bool:
-    """Return whether a node may lack a small file, or all lack another source. Once shipped it stays so, or
-    losing a node would restart the service.
+def _needs_shipping(stack: str, service: ServiceBinds, mount: Mount, bind: Bind) -> bool:
+    """Return whether to send the source: a small file if any node lacks it, anything else if all nodes do.
+
+    A source that was sent once is always sent. Otherwise the loss of a node could restart the service.
     """
     if service.old and was_delivered(stack, bind, service.old.view.task_template.container):
         return True
     having = {key for key in service.nodes if _has_source(service, key, mount, bind)}
     if is_small_file(bind):
         return not service.nodes or having != service.nodes
-    return not having and levels.is_available(state, levels.PROJECT_MOUNTS)
+    return not having
 
 
 def _has_source(service: ServiceBinds, node_id: str, mount: Mount, bind: Bind) -> bool:

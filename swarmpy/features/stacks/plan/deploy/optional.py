@@ -21,7 +21,7 @@ from swarmpy.model.labels import ROUTES_LABEL, completion, dependencies
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service
 from swarmpy.model.specs import ServiceSpec, compact_json, service_view
-from swarmpy.plan import constraints, levels
+from swarmpy.plan import constraints
 from swarmpy.plan.admission.placement import placement_warnings
 from swarmpy.plan.orchestrator.slots import is_template_dirty, new_task, spec_parts
 from swarmpy.plan.volumes.homes import home_node_id
@@ -291,7 +291,7 @@ def _completion(
         return
     if old is None:
         follow = draft.state.follows.get(draft.stack.name)
-        applies = bool(follow and follow.branch) and levels.is_available(draft.state, levels.COMPLETION)
+        applies = bool(follow and follow.branch)
     else:
         applies = completion.LABEL in old.view.labels
     if applies:

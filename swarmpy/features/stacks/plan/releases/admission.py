@@ -8,7 +8,6 @@ from swarmpy.features.stacks.plan.releases import execution, recording, route_ve
 from swarmpy.features.stacks.plan.releases.ledger import Ledger
 from swarmpy.model import commands as c
 from swarmpy.model.audit import Caller
-from swarmpy.plan import levels
 from swarmpy.plan.access.roles import calling_user
 from swarmpy.plan.declaration import ROUTINE, AdmitStep, Admitted, Compound, Declaration, Permission
 from swarmpy.state.cluster_state import ClusterState
@@ -43,12 +42,8 @@ def _judge(now: int, state: ClusterState, command: c.JudgeRelease) -> Admitted:
 def with_record(
     now: int, state: ClusterState, command: c.AnyCommand, admitted: Admitted, caller: Caller | None
 ) -> Admitted:
-    """Return the outcome of a command that is no step of a release, with the changes that record it as one.
-
-    Commands are recorded only once the cluster uses the feature level of releases, so that an ordinary update
-    never rules out a downgrade.
-    """
-    if not isinstance(command, recording.RECORDED) or not levels.is_in_use(state, levels.RELEASES):
+    """Add the changes that record a command as a release, for a command that is not a step of one."""
+    if not isinstance(command, recording.RECORDED):
         return admitted
     changes, result = admitted
     ledger = Ledger(now, state)
@@ -58,9 +53,7 @@ def with_record(
 
 
 COMMANDS = (
-    Declaration(
-        c.StartRelease, Compound(_start), Permission.OWN_STACK, feature=levels.RELEASES, audit=ROUTINE
-    ),
+    Declaration(c.StartRelease, Compound(_start), Permission.OWN_STACK, audit=ROUTINE),
     Declaration(c.AdvanceRelease, Compound(_advance), audit=ROUTINE),
-    Declaration(c.JudgeRelease, _judge, feature=levels.ROUTE_CHECKS, audit=ROUTINE),
+    Declaration(c.JudgeRelease, _judge, audit=ROUTINE),
 )

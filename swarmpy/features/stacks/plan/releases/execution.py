@@ -19,7 +19,6 @@ from swarmpy.model.errors import ClusterError, FailedPrecondition, InvalidArgume
 from swarmpy.model.lifecycle import TaskState, holds_resources
 from swarmpy.model.objects import Release, Service, User
 from swarmpy.model.specs import SECOND
-from swarmpy.plan import levels
 from swarmpy.plan.access.roles import calling_user
 from swarmpy.plan.admission.held_services import without_hold
 from swarmpy.plan.declaration import AdmitStep
@@ -46,10 +45,6 @@ def check_idle(state: ClusterState, stack: str) -> None:
 def start(ledger: Ledger, release: Release, admit: AdmitStep, follows: int | None = None) -> None:
     """Number a release and apply its first steps. Raises ClusterError if one of those is rejected."""
     check_idle(ledger.state, release.stack)
-    if release.overrides:
-        ledger.apply(levels.require(ledger.state, [levels.OVERRIDES]))
-    if release.route_check:
-        ledger.apply(levels.require(ledger.state, [levels.ROUTE_CHECKS]))
     number = ledger.close_latest(release.stack)
     if follows not in (None, number):
         raise FailedPrecondition(

@@ -11,7 +11,6 @@ from swarmpy.features.stacks.plan.releases.steps import MAX_BYTES
 from swarmpy.model.ids import derive_id
 from swarmpy.model.kinds import NETWORK
 from swarmpy.model.objects import Release, ReleaseSpec
-from swarmpy.plan import levels
 from swarmpy.plan.diagnostics import earlier_failures, release_outcome
 from swarmpy.plan.lookup.stacks import owned
 from swarmpy.plan.releases import history, specs
@@ -77,13 +76,9 @@ class Ledger:
             self.put(replace(release, route_check=replace(release.route_check, state="cancelled", reason="")))
 
     def with_earlier_failures(self, release: Release) -> Release:
-        """Return a new release with the services that are failing now, if all managers can store that."""
-        if not levels.is_available(self.state, levels.EARLIER_FAILURES):
-            return release
+        """Return a new release with the services that are failing now."""
         failing = earlier_failures.survey(self.now, self.state, release)
         failing = tuple(sorted({*failing, *run_once.left_failing(self.now, self.state, release)}))
-        if failing:
-            self.apply(levels.require(self.state, [levels.EARLIER_FAILURES]))
         return replace(release, already_failing=failing)
 
     def end(self, release: Release, verdict: release_outcome.Verdict) -> Release:

@@ -14,7 +14,6 @@ from msgspec.structs import replace
 from swarmpy.model.labels import cron, routes
 from swarmpy.model.objects import Override, Release
 from swarmpy.model.specs import ServiceSpec, compact_json, parse_spec, service_view
-from swarmpy.plan import levels
 from swarmpy.plan.orchestrator.autoscale_policy import policy_of
 from swarmpy.plan.releases import history, specs
 from swarmpy.state.cluster_state import ClusterState
@@ -63,14 +62,12 @@ def of_release(state: ClusterState, release: Release) -> tuple[Override, ...]:
         if kept.id in base.specs:
             found += (item for item in base.overrides if item.service == name)
         elif name in declared:
-            found += between(state, undo(specs.text_of(declared[name]), base.overrides), specs.text_of(kept))
+            found += between(undo(specs.text_of(declared[name]), base.overrides), specs.text_of(kept))
     return tuple(found)
 
 
-def between(state: ClusterState, declared: str, actual: str) -> list[Override]:
+def between(declared: str, actual: str) -> list[Override]:
     """Return the overrides by which a service's `actual` spec departs from the one in its file."""
-    if not levels.is_available(state, levels.OVERRIDES):
-        return []
     spec = service_view(actual)
     possible = _possible(service_view(declared), list(_limits(spec)))
     return [item for item in possible if _is_set(spec, item)]

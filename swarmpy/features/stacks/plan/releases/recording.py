@@ -10,7 +10,6 @@ from swarmpy.model import commands as c
 from swarmpy.model.audit import Caller
 from swarmpy.model.objects import Release, RouteCheck, Service
 from swarmpy.model.specs import SECOND
-from swarmpy.plan import levels
 from swarmpy.plan.diagnostics import release_outcome
 from swarmpy.plan.orchestrator.update_failures import ROLLBACK_STARTED
 from swarmpy.plan.releases import history, specs
@@ -89,8 +88,6 @@ def _open(ledger: Ledger, stack: str, names: set[str], caller: Caller | None) ->
     author = author_of(ledger.state, caller)
     key = ledger.new_id(stack, number)
     release = Release(id=key, stack=stack, number=number, source="api", author=author, process=process)
-    if not levels.is_in_use(ledger.state, levels.EARLIER_FAILURES):  # an ordinary update raises no level
-        return release
     return ledger.with_earlier_failures(release)
 
 
@@ -107,7 +104,6 @@ def _judged(ledger: Ledger, release: Release, names: set[str]) -> Release:
     """Return the release with a check of its stack's routes, whose baselines the leader takes next."""
     check = release.route_check
     if check is None and baseline.queries(ledger.state, release, names.union(release.changed)):
-        ledger.apply(levels.require(ledger.state, [levels.ROUTE_CHECKS]))
         check = RouteCheck(baselines=())
     elif check is not None and check.state == "passed":
         check = replace(check, state="judging")

@@ -12,7 +12,6 @@ from swarmpy.features.stacks.plan.releases.ledger import Ledger
 from swarmpy.features.stacks.plan.route_check.sample import serving_tasks
 from swarmpy.model.commands import JudgeRelease
 from swarmpy.model.objects import Release, Service
-from swarmpy.plan import levels
 from swarmpy.plan.lookup.needs import declared_behind
 from swarmpy.plan.orchestrator.update import COMPLETED
 from swarmpy.plan.orchestrator.update_failures import (
@@ -37,7 +36,7 @@ def record(ledger: Ledger, command: JudgeRelease) -> None:
     tasks = tuple(task.id for service in suspects for task in serving_tasks(ledger.state, service)[:1])
     check = replace(release.route_check, state=command.state, reason=command.reason, tasks=tasks)
     check = replace(check, baselines=check.baselines or command.baselines)
-    if command.answered_after is not None and levels.is_in_use(ledger.state, levels.ANSWER_TIMES):
+    if command.answered_after is not None:
         check = replace(check, answered_after=command.answered_after)
     ledger.put(replace(release, route_check=check))
     for service in suspects:

@@ -12,7 +12,6 @@ from swarmpy.model.labels import cron
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Release
 from swarmpy.model.specs import ServiceSpec, service_view
-from swarmpy.plan import levels
 from swarmpy.plan.diagnostics import earlier_failures
 from swarmpy.plan.orchestrator import completion, failures
 from swarmpy.plan.orchestrator.progress import count_finished_slots
@@ -53,7 +52,7 @@ def finished_services(state: ClusterState, latest: Release) -> tuple[str, ...] |
     """Return `Release.finished` for a stack's latest release. A migration that has failed remains one."""
     services = filter(None, map(state.service_named, sorted(history.specs_of(state, latest))))
     candidates = [service for service in services if _may_finish(service.view)]
-    if not candidates or not levels.is_in_use(state, levels.FINISHED_SERVICES):
+    if not candidates:
         return None
     known = {name for item in history.releases_of(state, latest.stack) for name in item.finished or ()}
     found = []

@@ -16,7 +16,6 @@ from swarmpy.model.objects import PassedProbe, Release, RouteBaseline, Service
 from swarmpy.model.route_probes import passes
 from swarmpy.model.specs import SECOND
 from swarmpy.model.streams.traffic import CHECKPOINT_INTERVAL, CHECKPOINTS, Outcomes, TaskTraffic
-from swarmpy.plan import levels
 from swarmpy.plan.lookup.needs import serves_routes
 from swarmpy.plan.lookup.stacks import owned
 from swarmpy.plan.orchestrator.update import ROLLBACK_COMPLETED
@@ -35,7 +34,7 @@ def queries(state: ClusterState, release: Release, changed: set[str]) -> dict[st
 
     One that changes alone is left out, because its own update is judged.
     """
-    if release.restores or not levels.is_available(state, levels.ROUTE_CHECKS):
+    if release.restores:
         return {}
     return {
         service.name: query_for(state, service, probed_routes(service))
