@@ -191,8 +191,6 @@ class LogBroker:
         source = subscription.sources[node]
         complete = False
         try:
-            with suppress(TransportError):  # it may have sent a short log and closed the channel
-                await channel.send({"batches": True})
             while True:
                 body = await channel.recv()
                 for frame in _parse_frames(node, body, services):

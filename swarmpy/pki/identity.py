@@ -243,7 +243,7 @@ def base_context(protocol: int) -> ssl.SSLContext:
     """Create a TLS 1.3 context that uses P-256 for key exchange.
 
     That costs a third as much as OpenSSL's default, X25519, and runs on the manager's event loop for every
-    connection. Older nodes prefer X25519 but support both.
+    connection.
     """
     context = ssl.SSLContext(protocol)
     context.minimum_version = ssl.TLSVersion.TLSv1_3

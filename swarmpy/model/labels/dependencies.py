@@ -40,7 +40,7 @@ def to_label(conditions: Mapping[str, str]) -> str:
 
 
 def from_labels(labels: Mapping[str, str]) -> dict[str, str]:
-    """Return a service's conditions. An invalid label, which only an older leader admits, has none."""
+    """Return a service's conditions. An invalid label, which an older version may have stored, has none."""
     try:
         return parse(labels[LABEL]) if LABEL in labels else {}
     except ValueError:

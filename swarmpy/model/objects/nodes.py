@@ -115,9 +115,7 @@ class NodeDescription(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     disk: DiskPressure | None = None
     """Set while a disk of the Engine or of swarmpy is filling up."""
     unconfirmed: bool = False
-    """Whether the node has not reported its tasks since the cluster was restored. Only the leader sets it. It
-    is part of the description so that older managers can read the node.
-    """
+    """Whether the node has not reported its tasks since the cluster was restored. Only the leader sets it."""
     replication: ReplicaSupport | None = None
     """None for a node that knows no replicated volumes."""
     has_route_findings: bool = False

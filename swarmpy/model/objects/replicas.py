@@ -10,7 +10,7 @@ from swarmpy.model.objects.base import Object
 ReplicaState = Literal["", "connecting", "syncing", "failed", "unverified"]
 """A copy is unverified if both are listed as current, and only the other can tell whether it still is."""
 DAMAGED = "its file system has errors"
-"""How the error of such a primary begins. Older managers can store and show that, unlike a new field."""
+"""How the error of such a primary begins."""
 
 
 class Replica(StrictStruct, frozen=True, kw_only=True):
