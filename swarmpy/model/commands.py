@@ -942,7 +942,7 @@ class RecordSnapshot(Command, frozen=True, kw_only=True, tag="record-snapshot"):
 
 
 class IsolateSnapshots(Command, frozen=True, kw_only=True, tag="isolate-snapshots"):
-    """Stop giving the repository's credentials to the workers that can do without. The leader sends it."""
+    """Stop giving the repository's credentials to workers. The leader sends it."""
 
 
 SnapshotCommand = ConfigureSnapshots | StartSnapshot | RecordSnapshot | IsolateSnapshots

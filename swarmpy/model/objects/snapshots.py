@@ -53,7 +53,12 @@ class SnapshotSettings(StrictStruct, frozen=True, kw_only=True):
     verify_weeks: int = 0
     """In how many weekly parts the repository is read back; 0 for the default, -1 for never."""
     legacy_nodes: tuple[str, ...] | None = None
-    """The IDs of the nodes with 0.3.0 that still get the credentials; None while all nodes do."""
+    """None in settings that 0.3.0 stored, until the gateway first works. The IDs are no longer used."""
+
+    @property
+    def uses_gateway(self) -> bool:
+        """Whether nodes store volumes through the leader. Otherwise all of them get the credentials."""
+        return self.legacy_nodes is not None
 
 
 class VolumeSnapshot(StrictStruct, frozen=True, kw_only=True, gc=False):

@@ -106,7 +106,7 @@ async def test_a_path_on_the_only_nodes_disk_is_refused(api, run, tmp_path):  # 
     others = [
         Delete("node", one.id) for one in api.control.current.nodes if one.id != api.local.view().node_id
     ]
-    api.control.evolve([*others, Put(replace(api.control.current.cluster, feature_level=2))])
+    api.control.evolve(others)
     before, path = api.control.current, tmp_path / "backups" / "repository"
     code, said = await run("snapshot", "configure", "--repo", str(path), "--password-file", "password")
     assert (code, len(before.nodes), api.control.current, path.exists()) == (1, 1, before, False)

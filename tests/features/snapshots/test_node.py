@@ -15,7 +15,7 @@ import pytest
 from msgspec.structs import replace
 
 from swarmpy.features.snapshots.leader import capture
-from swarmpy.features.snapshots.plan import isolation, schedule, status, verification
+from swarmpy.features.snapshots.plan import schedule, status, verification
 from swarmpy.features.snapshots.plan.problems import snapshot_problems
 from swarmpy.features.snapshots.port.live_volumes import Writer
 from swarmpy.features.snapshots.port.restic import IncompleteListingError, ResticError, Saved
@@ -524,44 +524,27 @@ def test_no_worker_is_sent_the_credentials(db):
     db.run(scenario)
 
 
-@pytest.mark.slow
-def test_a_worker_with_0_3_keeps_its_snapshots_until_it_is_upgraded_and_cannot_go_back(db, monkeypatch):
-    async def snapshot_with_version(level):
-        levels[db.source] = level
+def test_settings_of_0_3_keep_their_snapshots_until_the_leader_has_rclone(db):
+    async def missing(_storage):
+        raise ResticError("rclone is not installed")
+
+    async def snapshot():
         informed = record_credentials(db)
         assert (await db.snapshot()).state == "complete"
         (manifest,) = db.check_manifests()
         assert len(db.stored) == 1 + len(manifest.restic_ids), "both layouts expire by the one policy"
-        warned = any(one.subject == "credentials" for one in snapshot_problems(await facts()))
-        return informed & {"w1", "w2"}, {bool(one.directory) for one in manifest.volumes}, warned
-
-    async def facts():
-        return SimpleNamespace(state=await db.state(), wall=db.now())
+        problems = snapshot_problems(SimpleNamespace(state=await db.state(), wall=db.now()))
+        layouts = {bool(one.directory) for one in manifest.volumes}
+        return informed & {"w1", "w2"}, layouts, [one.subject for one in problems]
 
     async def scenario():
         await db.deploy()
         await db.configure()
-        assert await snapshot_with_version(2) == ({db.source}, {False}, True)
-        assert await snapshot_with_version(3) == (set(), {True}, False)
-        assert await snapshot_with_version(2) == (set(), {True}, False)
+        installed, db.gateway.check = db.gateway.check, missing
+        assert await snapshot() == ({db.source}, {False}, ["credentials"])
+        db.gateway.check = installed
+        assert await snapshot() == (set(), {True}, [])
 
-    levels = {}
-    monkeypatch.setattr(isolation, "_is_legacy", lambda node: levels.get(node.hostname) == 2)
-    db.run(scenario)
-
-
-def test_an_upgraded_cluster_whose_leader_lacks_rclone_still_takes_snapshots(db):
-    async def missing(_storage):
-        raise ResticError("rclone is not installed")
-
-    async def scenario():
-        await db.deploy()
-        await db.configure()
-        assert (await db.snapshot()).state == "complete"
-        (problem,) = snapshot_problems(SimpleNamespace(state=await db.state(), wall=db.now()))
-        assert problem.fix.startswith("install rclone")
-
-    db.gateway.check = missing
     db.run(scenario)
 
 

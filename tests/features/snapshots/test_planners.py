@@ -7,7 +7,6 @@ from swarmpy.api.errors import HttpError
 from swarmpy.features.snapshots.api.settings import Update, updated
 from swarmpy.features.snapshots.plan import (
     admission,
-    isolation,
     retention,
     schedule,
     selection,
@@ -19,8 +18,6 @@ from swarmpy.model.commands import ConfigureSnapshots, IsolateSnapshots, RecordS
 from swarmpy.model.errors import InvalidArgument
 from swarmpy.model.objects import (
     Cluster,
-    Node,
-    NodeDescription,
     Repository,
     Snapshot,
     SnapshotSettings,
@@ -140,20 +137,13 @@ def test_a_volume_that_no_engine_would_report_is_not_stored(volume):
     assert (found.groups, list(found.errors)) == ([], [(volume.name, "m")])
 
 
-def test_the_workers_that_get_the_credentials_are_recorded_once_and_only_become_fewer():
-    def after(state, command, **levels):
-        nodes = [Node(id=key, description=NodeDescription(feature_level=n)) for key, n in levels.items()]
-        state = state.with_changes([Put(node) for node in nodes], state.version + 1, NOON)
+def test_new_settings_cannot_turn_the_gateway_off():
+    state = state_with(GOOD)
+    assert not state.cluster.snapshots.uses_gateway
+    for command in (IsolateSnapshots(), ConfigureSnapshots(settings=SETTINGS)):
         changes, _ = RULES.table.find(command).admit(NOON, state, command)
         state = state.with_changes(changes, state.version + 1, NOON)
-        settings = state.cluster.snapshots
-        return state, {node.id for node in state.nodes if isolation.gets_credentials(settings, node)}
-
-    state, informed = after(state_with(GOOD), IsolateSnapshots(), a=2, b=2, c=3)
-    assert (informed, state.cluster.feature_level) == ({"a", "b"}, 3)
-    state, informed = after(state, ConfigureSnapshots(settings=SETTINGS), b=3, c=2, d=2)
-    assert informed == {"a"}
-    assert after(state, IsolateSnapshots(), b=2)[1] == {"a"}
+        assert state.cluster.snapshots.uses_gateway
 
 
 def test_retention_keeps_what_a_manifest_or_a_restore_needs():

@@ -15,6 +15,7 @@ from swarmpy.model.errors import ClusterError, FailedPrecondition, InvalidArgume
 from swarmpy.model.lifecycle import NodeState, Role, TaskState
 from swarmpy.model.objects import Snapshot, SnapshotSettings, VolumeSnapshot, VolumeUser
 from swarmpy.model.snapshots import Manifest, SavedVolume
+from swarmpy.plan.levels import FEATURE_LEVEL
 from swarmpy.plan.pipeline import reconcile
 from swarmpy.plan.problem_types import Facts
 from swarmpy.plan.restore import restore
@@ -35,7 +36,8 @@ class Cluster(VolumeHarness):
 
     def __init__(self):
         super().__init__(new=True)
-        self.put(Put(replace(self.state.cluster, snapshots=SnapshotSettings(repository=REPOSITORY))))
+        settings = SnapshotSettings(repository=REPOSITORY)
+        self.put(Put(replace(self.state.cluster, snapshots=settings, feature_level=FEATURE_LEVEL)))
         self.content = {}
 
     def snapshot(self, *unused, without=()):
@@ -83,14 +85,14 @@ class Cluster(VolumeHarness):
         self.recovery = prepare(self.state, self.manifest, REPOSITORY, grace=grace)
         manager = c.JoinNode(
             id=f"node-new-{first}", role=Role.MANAGER, address="192.0.2.9", certificate="", hostname=first,
-            feature_level=2,
+            feature_level=FEATURE_LEVEL,
         )  # fmt: skip
         self.state = restore(self.now, self.recovery.state, manager, "192.0.2.9:2377", grace, RULES)
         self._incremental = reconcile.Planner()
         self.join(first)
 
     def join(self, name, **fields):
-        self.put(Put(replace(make_node(name, feature_level=2, **fields), id=f"node-new-{name}")))
+        self.put(Put(replace(make_node(name, **fields), id=f"node-new-{name}")))
         self.settle()
 
     def advance_restores(self):
@@ -535,14 +537,8 @@ def test_copy_on_a_lost_node_is_not_suggested_when_the_next_node_fails(cluster):
     assert "volume use" not in cluster.reasons()
 
 
-def at_level(cluster, level):
-    cluster.put(Put(replace(cluster.state.cluster, feature_level=level)))
-
-
-@pytest.mark.parametrize("level", [2, 3])
 @pytest.mark.parametrize("snapshot_is_newer", [False, True])
-def test_advice_recommends_the_newest_data_and_following_it_works(cluster, level, snapshot_is_newer):
-    at_level(cluster, level)
+def test_advice_recommends_the_newest_data_and_following_it_works(cluster, snapshot_is_newer):
     old = deploy_database(cluster)
     cluster.advance(3600)
     home = cluster.move(old, other_than(old))
@@ -558,7 +554,7 @@ def test_advice_recommends_the_newest_data_and_following_it_works(cluster, level
     assert recommended.endswith(f"if it is gone, run {restore if snapshot_is_newer else use}")
     assert listed.endswith(f"with {use if snapshot_is_newer else restore}")
     assert ("(10 minutes before the loss)" if snapshot_is_newer else "(2 hours before the loss)") in listed
-    assert ("(70 minutes before the loss)" if level == 3 else "UTC or earlier") in listed
+    assert "(70 minutes before the loss)" in listed
     cluster.request(source=home)
     cluster.finish_restores()
     assert len(cluster.data()) == 1
@@ -582,9 +578,7 @@ def test_no_snapshot_is_recommended_that_was_never_taken(cluster):
     assert "snapshot restore" not in cluster.reasons()
 
 
-@pytest.mark.parametrize("level", [2, 3])
-def test_restored_task_is_not_said_to_lack_its_data(cluster, level):
-    at_level(cluster, level)
+def test_restored_task_is_not_said_to_lack_its_data(cluster):
     home = deploy_database(cluster)
     cluster.lose(home)
     cluster.request()
@@ -608,15 +602,12 @@ def test_restored_cluster_has_its_data_and_knows_its_snapshot(cluster):
     assert protection.entry.taken_at == later[0].taken_at
 
 
-@pytest.mark.parametrize("level", [2, 3])
-def test_moved_volume_keeps_its_last_snapshot(cluster, level):
-    at_level(cluster, level)
+def test_moved_volume_keeps_its_last_snapshot(cluster):
     old = deploy_database(cluster)
     home = cluster.move(old, other_than(old))
-    if level == 3:
-        cluster.set_node(old, state=NodeState.DOWN)
-        cluster.remove_node(old)
-        assert cluster.state.volume_on("data", f"node-{old}") is None
+    cluster.set_node(old, state=NodeState.DOWN)
+    cluster.remove_node(old)
+    assert cluster.state.volume_on("data", f"node-{old}") is None
     protection = status.protections(cluster.now, cluster.state)["data", f"node-{home}"]
     assert (protection.health, protection.entry.restic_id) == ("ok", f"data@{old}")
     assert protection.entry.directory == old, "where that restic snapshot is"

@@ -11,24 +11,23 @@ from msgspec.structs import asdict, replace
 from swarmpy.api.context import ApiContext
 from swarmpy.api.errors import HttpError
 from swarmpy.features.snapshots.api.repository import parse_repository
-from swarmpy.features.snapshots.plan import isolation
 from swarmpy.features.snapshots.plan.admission import NOT_CONFIGURED, check_settings
 from swarmpy.features.snapshots.plan.schedule import DEFAULT_SCHEDULE, settings_of
 from swarmpy.features.snapshots.port.restic import Restic, ResticError
 from swarmpy.features.snapshots.streams.nodes import probe_gateway, probe_repository, remove_copies
 from swarmpy.features.snapshots.streams.volume_repositories import VolumeRepositories
 from swarmpy.model.commands import ConfigureSnapshots
+from swarmpy.model.lifecycle import Role
 from swarmpy.model.objects import Repository, SnapshotSettings
 from swarmpy.model.snapshots import host_of
 from swarmpy.model.streams.snapshots import ProbeParams
-from swarmpy.plan import levels
 from swarmpy.plan.admission.cluster import require_cluster
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.streams.fan_out import ask_each
 
 DEFAULT_KEEP_LAST = 5
-"""restic keeps only the latest of each hour or day. Without this, a snapshot taken just after an accident
-would remove the one from before it.
+"""How many of the newest snapshots are always kept. restic's other rules keep one for each hour or day, so a
+snapshot taken just after an accident would remove the one from before it.
 """
 
 
@@ -79,7 +78,6 @@ def updated(now: int, old: SnapshotSettings | None, update: Update) -> SnapshotS
 async def configure(context: ApiContext, restic: Restic, update: Update, request_id: str) -> dict[str, Any]:
     """Apply an update, and return what the test of the repository found. Raises HttpError or ClusterError."""
     state = await context.control().read_state()
-    levels.require(state, [levels.SNAPSHOTS])
     old = settings_of(state)
     new = updated(context.clock.now(), old, update)
     result: dict[str, Any] = {"created": False, "tested": [], "failed": []}
@@ -87,9 +85,8 @@ async def configure(context: ApiContext, restic: Restic, update: Update, request
         is_new = old is None or old.repository.location != new.repository.location
         if is_new and not update.force:
             await _refuse_own_disk(restic, state, new.repository)
-        if levels.is_available(state, levels.ISOLATED_SNAPSHOTS):
-            new = replace(new, legacy_nodes=isolation.legacy_nodes(state))
-        result = await _test(context, restic, state, new, may_create=is_new)
+        result = await _test(context, restic, state, new.repository, may_create=is_new)
+        new = replace(new, legacy_nodes=())  # the test has shown that the gateway works
     if result["failed"] and not update.force:
         raise HttpError(
             400,
@@ -109,7 +106,7 @@ async def _follow_password(
     restic: Restic, state: ClusterState, old: SnapshotSettings | None, new: SnapshotSettings
 ) -> None:
     """Give the volumes' repositories the main repository's password, if the user has changed that."""
-    if old is None or old.legacy_nodes is None or old.repository.location != new.repository.location:
+    if old is None or not old.uses_gateway or old.repository.location != new.repository.location:
         return
     if old.repository.password == new.repository.password:
         return
@@ -140,16 +137,14 @@ async def _refuse_own_disk(restic: Restic, state: ClusterState, repository: Repo
 
 
 async def _test(
-    context: ApiContext, restic: Restic, state: ClusterState, settings: SnapshotSettings, *, may_create: bool
+    context: ApiContext, restic: Restic, state: ClusterState, repository: Repository, *, may_create: bool
 ) -> dict[str, Any]:
     """Test the repository from this manager and the nodes, and create it if it is missing and `may_create`.
 
     A repository in use is never created again: it may be missing only because its mount is.
     """
-    repository = settings.repository
     created = False
-    direct = [node for node in state.nodes if isolation.gets_credentials(settings, node)]
-    relayed = [node for node in state.nodes if isolation.uses_gateway(settings, node)]
+    managers = [node for node in state.nodes if node.role is Role.MANAGER]
     cluster_id = require_cluster(state).id
     open_stream = context.control().open_stream
     params = ProbeParams(repository=repository, host=host_of(cluster_id), snapshot_id=context.new_id())
@@ -163,15 +158,13 @@ async def _test(
                 await restic.gateway.discard_unfinished(repository)
             await restic.init(repository)
             created = True
-        problems = await probe_repository(open_stream, restic, direct, params)
-        if settings.legacy_nodes is not None:
-            problems = (
-                await probe_gateway(open_stream, restic.gateway, relayed, params, cluster_id) | problems
-            )
+        direct = await probe_repository(open_stream, restic, managers, params)
+        relayed = await probe_gateway(open_stream, restic.gateway, list(state.nodes), params, cluster_id)
     except ResticError as error:
         name = state.nodes[context.local.view().node_id].hostname
         advice = "; to start a new one there, use --disable first" if error.missing else ""
         raise HttpError(400, f"cannot use the repository from node {name}: {error}{advice}") from None
+    problems = relayed | direct
     names = sorted((node.hostname, node.id) for node in state.nodes)
     return {
         "created": created,
@@ -190,8 +183,7 @@ async def disable(context: ApiContext, request_id: str) -> dict[str, Any]:
     state = await control.read_state()
     if settings_of(state) is not None:
         await context.submit(ConfigureSnapshots(request_id=request_id, settings=None))
-    nodes = [node for node in state.nodes if levels.node_level(node.description) >= levels.SNAPSHOTS.level]
-    problems = await ask_each(nodes, lambda node: remove_copies(control.open_stream, node))
+    problems = await ask_each(state.nodes, lambda node: remove_copies(control.open_stream, node))
     return {
         "failed": [{"node": state.nodes[key].hostname, "error": error} for key, error in problems.items()]
     }

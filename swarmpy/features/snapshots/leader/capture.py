@@ -15,7 +15,6 @@ from msgspec.structs import replace
 
 from swarmpy.features.images.port import BlobStore
 from swarmpy.features.snapshots.plan import selection
-from swarmpy.features.snapshots.plan.isolation import uses_gateway
 from swarmpy.features.snapshots.plan.manifest import Results, conclude
 from swarmpy.features.snapshots.plan.schedule import DEFAULT_COMMAND_TIMEOUT, DEFAULT_FREEZE_TIMEOUT
 from swarmpy.features.snapshots.port.gateway import Access, Grant
@@ -65,10 +64,9 @@ MAX_ABSENCE = 30.0
 RETRY_INTERVAL = 2.0
 MAX_PROGRESS_LENGTH = 200
 MAX_CLEANUP_WAIT = 30.0
-"""Seconds for which a stored snapshot waits for the nodes to remove unused copies. The next one goes on."""
+"""Seconds to wait for the nodes to remove unused local copies. The next snapshot removes the rest."""
 MAX_SILENCE = 1800.0
-"""Seconds without progress after which a node is given up, so that its hung disk stops no other's snapshots.
-"""
+"""Seconds without progress after which a node fails, so that its hung disk cannot block all snapshots."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -111,7 +109,7 @@ class Capture:
         self._previous: Manifest | None = None
         self._previous_id = ""
         self._listed: dict[str, ResticSnapshot] = {}
-        """What any listing of this attempt had, so that one that lacks something drops no entry."""
+        """The union of this attempt's listings, so that an incomplete listing cannot drop an entry."""
         self._parents = defaultdict[str, dict[str, ss.Parent]](dict)
         """By node ID and volume name."""
         self._opened = asyncio.Event()
@@ -196,7 +194,7 @@ class Capture:
             self._previous_id = found[-1].id
             self._previous = await read_manifest(self._restic, self._repository, self._previous_id)
         entries = self._previous.volumes if self._previous else ()
-        if self._settings.legacy_nodes is not None or any(entry.directory for entry in entries):
+        if self._settings.uses_gateway or any(entry.directory for entry in entries):
             repositories = await VolumeRepositories.find(self._restic, self._repository, self._cluster_id)
             self._listed = {item.id: item for item in repositories.snapshots()} | self._listed
         return sorted(self._listed.values(), key=lambda item: (item.time, item.id))
@@ -206,12 +204,7 @@ class Capture:
         present = {item.id for item in await self._read_repository()}
         previous_entries = self._previous.volumes if self._previous else ()
         for entry in previous_entries:
-            node = self._state.nodes.get(entry.node_id)
-            if (
-                entry.restic_id in present
-                and node
-                and bool(entry.directory) == uses_gateway(self._settings, node)
-            ):
+            if entry.restic_id in present and bool(entry.directory) == self._settings.uses_gateway:
                 self._parents[entry.node_id][entry.name] = ss.Parent(entry.restic_id, entry.method)
         self._opened.set()
         self._activities[""] = "storing the cluster state"
@@ -268,7 +261,7 @@ class Capture:
             needs_command=tuple(sorted(selection.needing_command(self._state, node_id).intersection(names))),
             changing=tuple(sorted(changing)),
         )
-        if not uses_gateway(self._settings, node):
+        if not self._settings.uses_gateway:
             return _Part(node, replace(params, repository=self._repository), (), self._activities)
         grants = [
             Grant(self._repository, volume_directory(self._cluster_id, node_id, name)) for name in names
@@ -385,7 +378,7 @@ class _Part:
             raise Unavailable(f"node {self.node.hostname} sent an unexpected message")
 
     async def _receive(self) -> Body:
-        """Return the next message. Without the gateway, restic would go on trying for many minutes."""
+        """Return the next message. Fail at once if the relay ends, since restic would retry for minutes."""
         message = asyncio.ensure_future(self._stream.recv())
         cut_off = [asyncio.ensure_future(one.ended.wait()) for one in islice(self._access.values(), 1)]
         try:

@@ -1,6 +1,6 @@
 """Starts the scheduled snapshots, and carries out snapshots, retention and verifications one at a time.
 
-A new leader begins an unfinished snapshot again. What the last one stored is not transferred twice.
+A new leader begins an unfinished snapshot again. What the previous leader stored is not transferred twice.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from swarmpy.state.cluster_state import ClusterState
 logger = logging.getLogger(__name__)
 
 MAX_ATTEMPTS = 3
-"""How many leaders begin one snapshot. It could be the reason why they fail."""
+"""A snapshot fails after this many leaders have begun it, since it may be what makes them fail."""
 CLOCK_INTERVAL = 60.0
 """Seconds between readings of the wall clock, which can be set at any time."""
 PROGRESS_INTERVAL = 3.0
@@ -127,7 +127,7 @@ class SnapshotDriver:
 
     async def _volume_repositories(self, settings: SnapshotSettings) -> VolumeRepositories:
         assert self._leader.state.cluster is not None
-        if settings.legacy_nodes is None:
+        if not settings.uses_gateway:
             return VolumeRepositories(self._restic, settings.repository, self._leader.state.cluster.id, {})
         return await VolumeRepositories.find(self._restic, settings.repository, self._leader.state.cluster.id)
 

@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 
-from swarmpy.features.snapshots.plan.isolation import gets_credentials
 from swarmpy.features.snapshots.port.gateway import Gateway, Grant
 from swarmpy.features.snapshots.port.restic import ResticError
 from swarmpy.features.snapshots.streams.gateway import granted, with_cause
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.ids import derive_id
+from swarmpy.model.lifecycle import Role
 from swarmpy.model.objects import Node, Repository, SnapshotSettings, VolumeRestore
 from swarmpy.model.snapshots import within
 from swarmpy.streams.calls import OpenStream
@@ -30,7 +30,8 @@ async def readable(
     if restore.directory:
         with suppress(ResticError):  # restic may succeed all the same, and otherwise says what is wrong
             damaged = await gateway.damaged_indexes(storage, restore.directory)
-    if gets_credentials(settings, node) and not damaged:
+    gets_credentials = node.role is Role.MANAGER or not settings.uses_gateway
+    if gets_credentials and not damaged:
         yield within(storage, restore.directory), restore.snapshot
         return
     async with AsyncExitStack() as stack:

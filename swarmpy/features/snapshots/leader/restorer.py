@@ -19,7 +19,7 @@ from swarmpy.features.snapshots.port.restic import Restic
 from swarmpy.features.snapshots.streams.gateway import isolate
 from swarmpy.manager.leader_loop import LeaderContext
 from swarmpy.model.commands import AdvanceRestores, ReportRestore
-from swarmpy.model.errors import AlreadyExists, ClusterError, FailedPrecondition, Unavailable, Unimplemented
+from swarmpy.model.errors import AlreadyExists, ClusterError, FailedPrecondition, Unavailable
 from swarmpy.model.objects import Node, Repository, RestorePhase, Volume
 from swarmpy.model.specs import SECOND
 from swarmpy.model.streams import volumes as vs
@@ -91,8 +91,6 @@ class _Attempt:
             raise AlreadyExists(
                 f"node {node.hostname} has a volume {status.name} that is not empty: {advice}"
             ) from None
-        except Unimplemented:
-            raise Unimplemented(f"node {node.hostname} cannot restore snapshots: upgrade it") from None
 
     async def _source(
         self, state: ClusterState, node: Node

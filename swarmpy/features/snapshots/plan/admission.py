@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from swarmpy.features.snapshots.plan import isolation
 from swarmpy.features.snapshots.plan.schedule import settings_of
 from swarmpy.model import commands as c
 from swarmpy.model import restic
@@ -14,13 +13,12 @@ from swarmpy.model.objects import Snapshot, SnapshotSettings
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.admission.cluster import require_cluster
 from swarmpy.plan.declaration import ROUTINE, Admitted, Declaration
-from swarmpy.plan.levels import ISOLATED_SNAPSHOTS, SNAPSHOTS, VERIFY_WEEKS, FeatureGate
 from swarmpy.plan.volumes.saved import history
 from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.cluster_state import ClusterState
 
 HISTORY_LENGTH = 20
-"""How many snapshots and verifications the cluster state keeps, besides the latest of each sort."""
+"""How many snapshots and verifications the cluster state keeps, besides the latest of each kind."""
 MIN_FREEZE_TIMEOUT = SECOND // 10
 MAX_FREEZE_TIMEOUT = 300 * SECOND
 MAX_COMMAND_TIMEOUT = 24 * 3600 * SECOND
@@ -35,18 +33,6 @@ SUSPENDED = (
 
 def _admit_configure(_now: int, state: ClusterState, command: c.ConfigureSnapshots) -> Admitted:
     return _configure(state, command.settings), c.Result()
-
-
-def _settings_features(command: c.ConfigureSnapshots) -> list[FeatureGate]:
-    if command.settings and command.settings.verify_weeks:
-        return [VERIFY_WEEKS]
-    if command.settings and command.settings.legacy_nodes is not None:
-        return [ISOLATED_SNAPSHOTS]
-    return [SNAPSHOTS]
-
-
-def _admit_start(_now: int, state: ClusterState, command: c.StartSnapshot) -> Admitted:
-    return _start(state, command.snapshot)
 
 
 def _admit_record(_now: int, state: ClusterState, command: c.RecordSnapshot) -> Admitted:
@@ -101,29 +87,26 @@ def check_settings(settings: SnapshotSettings) -> None:
 def _configure(state: ClusterState, settings: SnapshotSettings | None) -> list[Change]:
     """Store the snapshot settings, and forget the known snapshots if the repository has changed.
 
-    Any value of `legacy_nodes` turns the gateway on for good. Which nodes it lists is decided here.
+    Once the gateway is in use, new settings cannot turn it off.
     """
     cluster = require_cluster(state)
     old = settings_of(state)
     if settings is not None:
         check_settings(settings)
-        if settings.legacy_nodes is not None or (old is not None and old.legacy_nodes is not None):
-            settings = replace(settings, legacy_nodes=isolation.legacy_nodes(state))
-    is_isolated = settings is not None and settings.legacy_nodes is not None
-    feature = ISOLATED_SNAPSHOTS if is_isolated else SNAPSHOTS
-    level = max(cluster.feature_level, feature.level)
-    cluster = replace(cluster, snapshots=settings, feature_level=level)
-    changes: list[Change] = [Put(cluster, "snapshot settings")]
+        if old is not None and old.uses_gateway:
+            settings = replace(settings, legacy_nodes=())
+    changes: list[Change] = [Put(replace(cluster, snapshots=settings), "snapshot settings")]
     if settings is None or old is None or old.repository.location != settings.repository.location:
         changes += [Delete("snapshot", item.id, "another repository") for item in state.snapshots]
     return changes
 
 
-def _start(state: ClusterState, snapshot: Snapshot) -> Admitted:
+def _admit_start(_now: int, state: ClusterState, command: c.StartSnapshot) -> Admitted:
     """Queue a snapshot or a verification, or return the ID of an equivalent one that is queued.
 
     A request never joins a running one, which has older data than the caller expects.
     """
+    snapshot = command.snapshot
     if (settings := settings_of(state)) is None:
         raise FailedPrecondition(NOT_CONFIGURED)
     if settings.suspended and not snapshot.verify:
@@ -159,8 +142,8 @@ def _record(state: ClusterState, snapshot: Snapshot) -> list[Change]:
 
 
 COMMANDS = (
-    Declaration(c.ConfigureSnapshots, _admit_configure, feature=_settings_features),
-    Declaration(c.StartSnapshot, _admit_start, feature=SNAPSHOTS, audit=ROUTINE),
+    Declaration(c.ConfigureSnapshots, _admit_configure),
+    Declaration(c.StartSnapshot, _admit_start, audit=ROUTINE),
     Declaration(c.RecordSnapshot, _admit_record, audit=ROUTINE),
-    Declaration(c.IsolateSnapshots, _admit_isolate, feature=ISOLATED_SNAPSHOTS),
+    Declaration(c.IsolateSnapshots, _admit_isolate),
 )

@@ -7,11 +7,8 @@ from datetime import UTC, datetime
 from functools import partial
 
 from swarmpy.model.lifecycle import Role
-from swarmpy.model.objects import SnapshotSettings
 from swarmpy.model.specs import SECOND
-from swarmpy.plan.levels import ISOLATED_SNAPSHOTS, is_available
 from swarmpy.plan.problem_types import Facts, Problem
-from swarmpy.state.cluster_state import ClusterState
 
 MAX_DETAIL_LENGTH = 500
 
@@ -59,25 +56,15 @@ def snapshot_problems(facts: Facts) -> Iterator[Problem]:
             detail=cleanup.retention_error[:MAX_DETAIL_LENGTH],
             fix="check that the credentials may delete from the repository; the next snapshot tries again",
         )
-    yield from _exposed_credentials(state, settings)
-
-
-def _exposed_credentials(state: ClusterState, settings: SnapshotSettings) -> Iterator[Problem]:
-    from swarmpy.features.snapshots.plan.isolation import gets_credentials
-
-    workers = (node for node in state.nodes if node.role is not Role.MANAGER)
-    names = sorted(node.hostname for node in workers if gets_credentials(settings, node))
-    if names and is_available(state, ISOLATED_SNAPSHOTS):
-        first = "install rclone on the managers" if settings.legacy_nodes is None else "upgrade these workers"
-        yield Problem(
-            kind="snapshot",
-            name="Snapshots",
-            link="volumes",
+    workers = sorted(node.hostname for node in state.nodes if node.role is not Role.MANAGER)
+    if workers and not settings.uses_gateway:
+        yield problem(
             subject="credentials",
             severity="warning",
             label="Workers get the repository's credentials",
-            detail=f"{', '.join(names)} can read and delete all snapshots"[-MAX_DETAIL_LENGTH:],
-            fix=f"{first}, run 'swarmpy snapshot configure --test', and then replace the credentials",
+            detail=f"{', '.join(workers)} can read and delete all snapshots"[-MAX_DETAIL_LENGTH:],
+            fix="install rclone on the managers, run 'swarmpy snapshot configure --test', and then replace "
+            "the credentials",
         )
 
 

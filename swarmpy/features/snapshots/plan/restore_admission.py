@@ -14,7 +14,6 @@ from swarmpy.model.commands import (
 )
 from swarmpy.model.errors import AlreadyExists, FailedPrecondition, NotFound
 from swarmpy.model.objects import Volume
-from swarmpy.plan import levels
 from swarmpy.plan.admission.cluster import require_node
 from swarmpy.plan.admission.volume.commands import require_hold
 from swarmpy.plan.admission.volume.moves import MAX_TEXT
@@ -45,11 +44,6 @@ def _admit_report(now: int, state: ClusterState, command: ReportRestore) -> Admi
         return [_report(now, state, command)], Result()
     require_hold(now, state, command.restore.name, command.restore.target, command.holder)
     return complete(state, command), Result()
-
-
-def _features(command: RestoreVolumes) -> list[levels.FeatureGate]:
-    is_isolated = any(restore.directory for restore in command.restores.values())
-    return [levels.ISOLATED_SNAPSHOTS if is_isolated else levels.VOLUME_RESTORES]
 
 
 def _request(now: int, state: ClusterState, command: RestoreVolumes) -> list[Change]:
@@ -201,7 +195,7 @@ def complete(state: ClusterState, command: ReportRestore) -> list[Change]:
             found=False,
             restored_from=0,
             restore=None,
-            dismissed=levels.is_in_use(state, levels.VOLUME_CHOICES),
+            dismissed=True,
         )
         left = as_old_copy(state, left) if old.users else left
         changes.append(Delete("volume", old.id, cause) if old.provisional else Put(left, cause))
@@ -212,8 +206,8 @@ def complete(state: ClusterState, command: ReportRestore) -> list[Change]:
 
 
 COMMANDS = (
-    Declaration(RestoreVolumes, _admit_request, feature=_features, audit=ROUTINE),
-    Declaration(CancelRestore, _admit_cancel, feature=levels.VOLUME_RESTORES, audit=ROUTINE),
+    Declaration(RestoreVolumes, _admit_request, audit=ROUTINE),
+    Declaration(CancelRestore, _admit_cancel, audit=ROUTINE),
     Declaration(AdvanceRestores, _admit_advance, audit=ROUTINE),
     Declaration(ReportRestore, _admit_report, audit=ROUTINE),
 )

@@ -1,18 +1,16 @@
-"""Opens the gateway for a node, and has the cluster start using it. See docs/design/snapshots.md."""
+"""Opens the gateway for a node, and switches an upgraded cluster to it. See docs/design/snapshots.md."""
 
 from __future__ import annotations
 
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import asynccontextmanager
 
-from swarmpy.features.snapshots.plan import isolation
 from swarmpy.features.snapshots.plan.schedule import settings_of
 from swarmpy.features.snapshots.port.gateway import Access, Gateway, Grant
 from swarmpy.features.snapshots.port.restic import ResticError
 from swarmpy.model.calls import Empty
 from swarmpy.model.commands import AnyCommand, IsolateSnapshots, Result
-from swarmpy.model.errors import FailedPrecondition, Unimplemented
 from swarmpy.model.objects import Node
 from swarmpy.model.streams.snapshots import RELAY
 from swarmpy.state.cluster_state import ClusterState
@@ -26,14 +24,10 @@ async def granted(
     open_stream: OpenStream, gateway: Gateway, node: Node, grants: Sequence[Grant]
 ) -> AsyncIterator[list[Access]]:
     """Put the grants into effect for the duration of the block. Raises ClusterError."""
-    async with open_call(open_stream, node, RELAY, Empty()) as stream, AsyncExitStack() as stack:
-        try:
-            access = await stack.enter_async_context(gateway.serve(stream, grants))
-        except Unimplemented:
-            raise FailedPrecondition(
-                f"node {node.hostname} runs a swarmpy older than 0.4.0, which would need the repository's "
-                "credentials: upgrade the node"
-            ) from None
+    async with (
+        open_call(open_stream, node, RELAY, Empty()) as stream,
+        gateway.serve(stream, grants) as access,
+    ):
         yield access
 
 
@@ -47,15 +41,14 @@ def with_cause(error: str, access: Access | None) -> str:
 async def isolate(
     state: ClusterState, gateway: Gateway, submit: Callable[[AnyCommand], Awaitable[Result]]
 ) -> None:
-    """Stop sending credentials to the workers that can do without. Raises ClusterError.
+    """Switch settings of 0.3.0 to the gateway, so that workers get no more credentials. Raises ClusterError.
 
-    An upgraded cluster goes on as before until its gateway works, since it would otherwise have no snapshots.
+    The switch waits until rclone can reach the storage, because snapshots would otherwise stop.
     """
-    if (settings := settings_of(state)) is None or not isolation.is_due(state):
+    if (settings := settings_of(state)) is None or settings.uses_gateway:
         return
     try:
-        if settings.legacy_nodes is None:
-            await gateway.check(settings.repository)
+        await gateway.check(settings.repository)
     except ResticError as error:
         logger.warning("workers still get the repository's credentials: error=%r", str(error))
     else:
