@@ -197,7 +197,10 @@ def complete(state: ClusterState, command: ReportRestore) -> list[Change]:
             restore=None,
             dismissed=True,
         )
-        left = as_old_copy(state, left) if old.users else left
+        if old.users:
+            left = as_old_copy(state, left)
+            # It was in use when the snapshot was taken, even if a restored cluster dates its node earlier.
+            left = replace(left, used_until=max(left.used_until, restore_of(old).taken_at))
         changes.append(Delete("volume", old.id, cause) if old.provisional else Put(left, cause))
     waiting = (task for task in state.unassigned_tasks() if user_of(task) in users or not users)
     # They have waited for this data, so they go to it whatever their affinity.
