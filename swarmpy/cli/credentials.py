@@ -18,6 +18,7 @@ from docker import auth, credentials, errors
 from docker.utils.proxy import ProxyConfig
 
 from swarmpy.cli.parser.definitions import CommandError
+from swarmpy.model.text import decode_text
 
 AUTH_CONFIG_ENV = "DOCKER_AUTH_CONFIG"
 _SECTIONS = {"auths": dict, "credHelpers": dict, "credsStore": str}
@@ -70,7 +71,7 @@ def _config_path() -> Path:
 
 def _read_config() -> str:
     path = _config_path()
-    return path.read_text(encoding="utf-8-sig") if path.exists() else "{}"
+    return decode_text(path.read_bytes(), path.name) if path.exists() else "{}"
 
 
 def _stored_registries(store: str) -> list[str]:
@@ -97,7 +98,7 @@ def _login(registry: str) -> dict[str, str]:
             auth_config = _find_credentials(text, registry)
         source = str(path)
         if not auth_config and path.exists():
-            auth_config = _find_credentials(path.read_text(encoding="utf-8-sig"), registry)
+            auth_config = _find_credentials(_read_config(), registry)
     except (OSError, ValueError, RecursionError, errors.DockerException) as error:
         raise CommandError(f"cannot read the registry credentials in {source}: {error}") from None
     if auth_config:

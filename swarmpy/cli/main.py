@@ -25,6 +25,7 @@ from swarmpy.cli.parser.definitions import (
 )
 from swarmpy.cli.parser.suggestions import did_you_mean, suggest
 from swarmpy.client import contexts
+from swarmpy.model.text import TextError
 
 EXIT_BAD_FLAG = 125
 EXIT_INTERRUPTED = 130
@@ -50,6 +51,9 @@ def main(argv: list[str] | None = None) -> int:
         # The reader closed the pipe, as `| head` does.
         _discard_stdout()
         code = EXIT_BROKEN_PIPE
+    except TextError as error:
+        warn(f"swarmpy: {error}")
+        code = 1
     except OSError as error:
         _discard_stdout()
         context = error.filename or "I/O error (the operation may have succeeded)"

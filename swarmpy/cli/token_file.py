@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from swarmpy.cli.parser.definitions import CommandError
+from swarmpy.model.text import decode_text
 
 MAX_TOKEN_LENGTH = 1024
 
@@ -11,6 +12,6 @@ def read_token_file(path: str) -> str:
     """Return the first line of a file, or of stdin for "-". Raises CommandError."""
     try:
         with open(0 if path == "-" else path, "rb", closefd=path != "-") as file:
-            return file.readline(MAX_TOKEN_LENGTH).decode(errors="replace").strip()
+            return decode_text(file.readline(MAX_TOKEN_LENGTH), "--token-file").strip()
     except OSError as error:
         raise CommandError(f'cannot read --token-file "{path}": {error.strerror}') from None

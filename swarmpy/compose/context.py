@@ -10,6 +10,7 @@ from typing import Any, Protocol
 
 from swarmpy.compose.errors import ComposeError, message
 from swarmpy.compose.problems import Problems, strict
+from swarmpy.model.text import NOT_UTF8, TextError, decode_text
 
 PROJECT_NAME = "COMPOSE_PROJECT_NAME"
 MAX_FILE_BYTES = 2 * 1024 * 1024
@@ -172,11 +173,10 @@ class Context:
             raise ComposeError(f"{name}:1", f"the file is larger than {MAX_FILE_BYTES >> 20} MiB; split it")
         self.budget.spend(where or f"{name}:1", 20, len(data))
         try:
-            text = data.decode("utf-16" if data[:2] in (b"\xff\xfe", b"\xfe\xff") else "utf-8")
-        except UnicodeDecodeError as error:
-            line = data.count(b"\n", 0, error.start) + 1
-            raise ComposeError(f"{name}:{line}", "the file is not valid UTF-8; save it as UTF-8") from None
-        return text.removeprefix("\ufeff").replace("\r\n" if "\n" in text else "\r", "\n")
+            text = decode_text(data, name)
+        except TextError as error:
+            raise ComposeError(error.where, NOT_UTF8) from None
+        return text.replace("\r\n" if "\n" in text else "\r", "\n")
 
 
 def display_name(path: str) -> str:

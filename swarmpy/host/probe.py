@@ -16,6 +16,7 @@ from pathlib import Path
 
 from swarmpy.host.changes import InstallError, run
 from swarmpy.host.installation import SHUTDOWN_UNIT, UNIT
+from swarmpy.model.text import TextError, decode_text
 
 MODULES = {
     "bridge": "BRIDGE",
@@ -40,14 +41,13 @@ def files(paths: Iterable[Path]) -> dict[Path, str]:
     found = {}
     for path in paths:
         try:
-            data = path.read_bytes()
-            found[path] = data.decode("utf-16" if data[:2] in (b"\xff\xfe", b"\xfe\xff") else "utf-8-sig")
+            found[path] = decode_text(path.read_bytes(), str(path))
         except FileNotFoundError:
             continue
         except OSError as error:
             raise InstallError(f"cannot read {path}: {error.strerror}") from None
-        except UnicodeDecodeError:
-            raise InstallError(f"{path} is not UTF-8 text. Correct it and try again") from None
+        except TextError as error:
+            raise InstallError(str(error)) from None
     return found
 
 

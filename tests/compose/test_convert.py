@@ -192,7 +192,7 @@ def test_keys_without_effect_are_warnings(key: str) -> None:
         ("deploy:\n  mode: global\n  replicas: 2", ":6: `replicas` cannot be used"),
         ("cpus: 1\ndeploy: {resources: {limits: {cpus: 2}}}", ":4: cpus and deploy.resources.limits.cpus differ"),
         ('"\\e[2J": 1', ':4: unknown key "\\x1b[2J"'),
-        ("user: \x00", ":4: invalid YAML"),
+        ("user: \x01", ":4: invalid YAML"),
         ("user:\xa0a\ntty: true", ":5: invalid YAML: could not find expected ':' while scanning a simple key; replace the no-break"),
         ("user: a: b", ":4: invalid YAML"),
         ("user: *none", ':4: alias "*none" has no anchor'),

@@ -175,7 +175,7 @@ def test_non_empty_directory_is_not_removed(tmp_path: Path) -> None:
     assert (tmp_path / "data").exists()
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 def test_files_saved_on_windows_are_read(tmp_path: Path, encoding: str) -> None:
     path = tmp_path / "daemon.json"
     path.write_bytes('{"a": "é"}\r\n'.encode(encoding))

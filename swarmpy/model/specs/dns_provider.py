@@ -8,6 +8,7 @@ from urllib.parse import quote, quote_plus
 import msgspec
 
 from swarmpy.model import decoding
+from swarmpy.model.text import TextError, decode_text
 
 _Zone = Annotated[str, msgspec.Meta(pattern=r"\A[a-z0-9-]+(\.[a-z0-9-]+)*\Z", max_length=253)]
 EXAMPLE = '{"provider": "cloudflare", "zones": ["example.com"], "options": {"auth_token": "..."}}'
@@ -40,7 +41,7 @@ class DnsProvider(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
 def read_dns_provider(data: bytes) -> DnsProvider:
     """Decode a secret. Raises ValueError, whose message quotes none of its values."""
     try:
-        return decoding.from_json(data.removeprefix(b"\xef\xbb\xbf"), DnsProvider)
-    except (msgspec.DecodeError, UnicodeError, RecursionError) as error:
-        reason = str(error) if isinstance(error, msgspec.DecodeError) else "JSON is malformed"
+        return decoding.from_json(decode_text(data, "secret"), DnsProvider)
+    except (msgspec.DecodeError, TextError, RecursionError) as error:
+        reason = "JSON is malformed" if isinstance(error, RecursionError) else str(error)
         raise ValueError(f"{reason}; expected JSON such as {EXAMPLE}") from None

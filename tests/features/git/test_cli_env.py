@@ -31,7 +31,7 @@ def run(monkeypatch):
     ("words", "stdin", "values"),
     [
         ("A=$b=c B=", b"", {"A": "$b=c", "B": ""}),
-        ("--env-file - B=3", 'export A="é 1"\r\nB=2\r\n'.encode("utf-16"), {"A": "é 1", "B": "3"}),
+        ("--env-file - B=3", 'export A="é 1"\r\nB=2\r\n'.encode("utf-8-sig"), {"A": "é 1", "B": "3"}),
         ("--value-file - A", b"'one'\n$two\n", {"A": "'one'\n$two"}),
         ("--path empty.env --env-file -", b"", {}),
     ],

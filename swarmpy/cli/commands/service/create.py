@@ -17,6 +17,7 @@ from swarmpy.cli.parser.structured_values import mount_notes
 from swarmpy.cli.parser.values import parse_key_values
 from swarmpy.client.api import Client
 from swarmpy.model.syntax.grammar import merge_capabilities
+from swarmpy.model.text import TextError, decode_text
 
 HEALTH_FLAGS = (
     "health-cmd",
@@ -166,12 +167,11 @@ def build_env(parsed: ParsedArgs) -> list[str]:
 def _read_env_file(path: str) -> Iterable[str]:
     """Read an env file: `KEY=VALUE` lines, bare `KEY` to inherit from this process, and `#` comments."""
     try:
-        with open(path, encoding="utf-8-sig") as file:
-            lines = file.read().split("\n")
-    except UnicodeDecodeError as error:
-        number = error.object.count(b"\n", 0, error.start) + 1
+        with open(path, "rb") as file:
+            lines = decode_text(file.read(), path).split("\n")
+    except TextError as error:
         raise CommandError(
-            f"invalid env file ({path}): invalid utf8 bytes at line {number}; save the file as UTF-8"
+            f"invalid env file ({path}): invalid utf8 bytes at line {error.line}; save the file as UTF-8"
         ) from None
     except OSError as error:
         raise CommandError(f"open {path}: {(error.strerror or str(error)).lower()}") from None

@@ -17,6 +17,7 @@ from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.client.api import ApiError, Client
 from swarmpy.client.conflicts import update_cluster
 from swarmpy.client.outage import outlast_outage
+from swarmpy.model.text import decode_text
 
 PHASES = {
     "trust": "nodes that trust the new root",
@@ -106,7 +107,7 @@ def _read_pem(flag: str, path: str) -> str:
         raise CommandError(
             f"invalid --{flag} {path}: it must be a PEM file of at most {MAX_FILE_BYTES} bytes"
         )
-    return data.decode(errors="replace")
+    return decode_text(data, path)
 
 
 def _follow(client: Client, *, quiet: bool) -> str:

@@ -10,6 +10,7 @@ from swarmpy.cli.format.output import echo
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.client.api import Client
 from swarmpy.client.conflicts import update_cluster
+from swarmpy.model.text import decode_text
 
 MAX_LINE_BYTES = 1024
 ENABLE_HINT = "enable it with `swarmpy swarm update --autolock=true`"
@@ -32,7 +33,7 @@ def unlock(parsed: ParsedArgs) -> int:
 
 def _read_key() -> str:
     if not sys.stdin.isatty():
-        return sys.stdin.buffer.readline(MAX_LINE_BYTES).decode(errors="replace").strip()
+        return decode_text(sys.stdin.buffer.readline(MAX_LINE_BYTES), "<stdin>").strip()
     try:
         return getpass.getpass("Enter unlock key: ").strip()
     except (EOFError, UnicodeError):

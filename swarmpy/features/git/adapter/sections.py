@@ -14,6 +14,7 @@ from pathlib import Path
 
 from swarmpy.compose import ComposeError
 from swarmpy.compose.build import Build
+from swarmpy.compose.context import Context
 from swarmpy.features.git.adapter import placeholders
 from swarmpy.features.git.plan import instructions
 from swarmpy.features.git.plan.builds import Section
@@ -101,8 +102,7 @@ def _secrets(build: Build) -> dict[str, bytes]:
 
 
 def _read(path: str) -> str:
-    with open(path, encoding="utf-8-sig", errors="replace") as file:
-        return file.read(instructions.MAX_LENGTH + 1)
+    return Context().read(path, "")
 
 
 class ContextDigests:

@@ -18,6 +18,7 @@ from swarmpy.features.stacks.cli.handlers import list_stack_objects, validate_st
 from swarmpy.features.stacks.cli.report import indented
 from swarmpy.features.stacks.cli.warning_log import WarningLog
 from swarmpy.model.labels import ROUTES_LABEL
+from swarmpy.model.text import decode_text
 
 Json = dict[str, Any]
 REQUEST_TIMEOUT = 900.0
@@ -65,7 +66,7 @@ def _token(path: str) -> str:
         return ""
     try:
         with open(path, "rb") as file:
-            token = file.read(8192).decode("utf-8-sig", errors="replace").strip()
+            token = decode_text(file.read(8192), path).strip()
     except OSError as error:
         raise CommandError(f"cannot read the file with the token: {error.strerror}") from None
     if not token:

@@ -81,7 +81,7 @@ def rewrite(
     """Return what building the stage `target`, or else the last one, takes. Raises ValueError."""
     preamble: list[Instruction] = []
     stages: list[list[Instruction]] = []
-    _check_directives(text[: instructions.MAX_LENGTH].removeprefix("\ufeff"))
+    _check_directives(text[: instructions.MAX_LENGTH])
     for instruction in instructions.parse(text):
         if instruction.keyword == "FROM":
             stages.append([])

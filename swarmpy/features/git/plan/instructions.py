@@ -52,7 +52,7 @@ def parse(text: str) -> Iterator[Instruction]:
     """Yield the instructions, without comments and directives."""
     if len(text) > MAX_LENGTH:
         raise ValueError(f"it is larger than {MAX_LENGTH >> 10} KiB")
-    lines = text.removeprefix("\ufeff").split("\n")
+    lines = text.split("\n")
     possible_ends = {line.strip() for line in lines}
     remaining = enumerate(lines, 1)
     for number, line in _joined(remaining):

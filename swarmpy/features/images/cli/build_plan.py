@@ -16,6 +16,7 @@ from pathlib import Path
 from swarmpy.cli.commands.service.image_registry import with_default_tag
 from swarmpy.cli.parser.definitions import CommandError
 from swarmpy.compose.build import IMAGE_CONTEXT, Build
+from swarmpy.model.text import decode_text
 
 PLATFORM_REPOSITORY = "swarmpy.invalid/built"
 _BASE = re.compile(r"(?im)^[ \t]*(?:FROM(?:\s+--\S+)*\s+|COPY\s+(?:--\S+\s+)*--from=)(\S+)")
@@ -23,10 +24,10 @@ _STAGE = re.compile(r"(?im)^[ \t]*FROM\s.*\sAS\s+(\S+)")
 
 
 def read_dockerfile(build: Build) -> str:
-    """Return the text of the Dockerfile, or "" if it is in a remote context. Raises OSError."""
+    """Return the text of the Dockerfile, or "" if it is in a remote context. Raises OSError or TextError."""
     if build.dockerfile_inline or build.is_remote:
         return build.dockerfile_inline
-    return Path(build.dockerfile).read_text(encoding="utf-8-sig", errors="replace")
+    return decode_text(Path(build.dockerfile).read_bytes(), build.dockerfile).replace("\r\n", "\n")
 
 
 def sources(build: Build) -> dict[str, str]:

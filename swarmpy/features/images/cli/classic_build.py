@@ -20,6 +20,7 @@ from swarmpy.client.api import Client
 from swarmpy.client.http1 import Response, send_request
 from swarmpy.compose.build import Build
 from swarmpy.features.images.cli import dockerignore
+from swarmpy.model.text import decode_text
 
 ADDED_DOCKERFILE = ".swarmpy.Dockerfile"
 """The name of a Dockerfile that is not in the context. A random name would defeat the build cache."""
@@ -34,7 +35,7 @@ _DIFFERENCES = {
 
 def _ignore_text(build: Build) -> str:
     path = Path(build.context, IGNORE_FILE)
-    return path.read_bytes().decode(errors="surrogateescape") if not build.is_remote and path.exists() else ""
+    return decode_text(path.read_bytes(), str(path)) if not build.is_remote and path.exists() else ""
 
 
 def differences(build: Build, dockerfile: str) -> Iterator[str]:
@@ -69,7 +70,7 @@ def pack_context(build: Build, dockerfile: str, target: IO[bytes]) -> str:
             if member not in added:
                 tar.add(context / member, member, recursive=False, filter=_owned_by_root)
         for member, text in added.items():
-            info, data = tarfile.TarInfo(member), text.encode(errors="surrogateescape")
+            info, data = tarfile.TarInfo(member), text.encode()
             info.size = len(data)
             tar.addfile(info, io.BytesIO(data))
     return name

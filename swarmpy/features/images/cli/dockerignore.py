@@ -34,7 +34,7 @@ class Rule:
 def parse(text: str) -> list[Rule]:
     """Return the rules of a `.dockerignore` file. Raises ValueError for a malformed pattern."""
     rules = []
-    for number, line in enumerate(text.removeprefix("\ufeff").split("\n"), 1):
+    for number, line in enumerate(text.split("\n"), 1):
         if line.startswith("#") or not (pattern := line.strip()):
             continue
         prefix, path = ("!", pattern[1:].strip()) if pattern.startswith("!") else ("", pattern)
@@ -43,8 +43,6 @@ def parse(text: str) -> list[Rule]:
         exception = pattern.startswith("!")
         pattern = pattern.removeprefix("!")
         try:
-            if "\0" in line:
-                raise ValueError("the file is not UTF-8, so nothing would be ignored; save it as UTF-8")
             if not pattern:
                 raise ValueError("`!` must be followed by a path in the context")
             rules.append(Rule(pattern, exception, _compile(pattern)))

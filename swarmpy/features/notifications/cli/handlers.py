@@ -12,6 +12,7 @@ from swarmpy.cli.format.human import time_ago
 from swarmpy.cli.format.output import echo, print_list, warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.client.api import Client
+from swarmpy.model.text import decode_text
 
 PATH = "/swarmpy/v1/receivers"
 MAX_FILE_BYTES = 8192
@@ -41,11 +42,9 @@ def add(parsed: ParsedArgs) -> int:
 def _read(path: str) -> str:
     try:
         with nullcontext(sys.stdin.buffer) if path == "-" else open(path, "rb") as file:
-            return file.read(MAX_FILE_BYTES).decode("utf-8-sig").strip()
+            return decode_text(file.read(MAX_FILE_BYTES), "--url-file").strip()
     except OSError as error:
         raise CommandError(f"cannot read the file with the URL: {error.strerror}") from None
-    except UnicodeError:
-        raise CommandError("the file with the URL is not UTF-8 text") from None
 
 
 def _row(receiver: dict[str, Any]) -> dict[str, str]:

@@ -8,6 +8,7 @@ from typing import Any
 
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.model import restic
+from swarmpy.model.text import TextError, decode_text
 
 MAX_FILE_BYTES = 256 << 10
 _FIELDS = {
@@ -45,8 +46,8 @@ def _read(flag: str, path: str) -> str:
             raise CommandError(
                 f"--{flag} {path} is larger than {MAX_FILE_BYTES >> 10} KiB: is it the right file?"
             )
-        return data.decode("utf-8-sig")
+        return decode_text(data, path)
     except OSError as error:
         raise CommandError(f"cannot read --{flag} {path}: {error.strerror}") from None
-    except UnicodeError:
-        raise CommandError(f"--{flag} {path} is not UTF-8 text: encode a binary key with base64") from None
+    except TextError:
+        raise CommandError(f"--{flag} {path} is not UTF-8 text: save it as UTF-8 or as base64") from None
