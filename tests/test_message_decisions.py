@@ -14,7 +14,6 @@ OTHER_PROGRAMS = {"adapters", "adapter", "lab", "sim"}
 EXEMPT = {
     "model/status_text.py": "translates stored messages",
     "client/errors.py": "translates the errors of Docker's API",
-    "features/maintenance/plan/older_replies.py": "translates the replies of older managers",
 }
 ALLOWED = {
     # The words of other programs and libraries

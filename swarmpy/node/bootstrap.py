@@ -11,8 +11,6 @@ from msgspec.structs import replace
 from swarmpy.model.commands import InitCluster
 from swarmpy.model.errors import InvalidArgument
 from swarmpy.model.ids import random_id
-from swarmpy.model.labels.disks import DEFAULT_THRESHOLD
-from swarmpy.model.labels.volumes import AUTO
 from swarmpy.model.network.host_usage import HostUsage
 from swarmpy.model.network.keys import KeyRing
 from swarmpy.model.network.tables import PROBE_PORT, encrypted_port
@@ -27,10 +25,9 @@ from swarmpy.pki.tokens import make_token, make_unlock_key
 from swarmpy.plan.admission.cluster import validate_pools, validate_spec
 from swarmpy.plan.admission.node import AVAILABILITIES
 from swarmpy.plan.allocator.pools import DEFAULT_POOL
-from swarmpy.plan.cluster import disk_settings as disks
-from swarmpy.plan.cluster.switches import HEALTH_GRACE
+from swarmpy.plan.cluster import defaults, disk_settings
 from swarmpy.plan.levels import FEATURE_LEVEL
-from swarmpy.plan.network import host_usage, isolation
+from swarmpy.plan.network import host_usage
 from swarmpy.ports import Clock, Entropy, InitRequest, Sockets
 from swarmpy.state.cluster_state import ClusterState
 
@@ -69,13 +66,9 @@ def cluster(clock: Clock, entropy: Entropy, request: InitRequest) -> NewCluster:
         subnet_size=size,
         data_path_port=request.data_path_port or 4789,
         network_keys=KeyRing(seed=entropy.token(32).hex()),
-        volume_affinity=AUTO,
-        disk_threshold=DEFAULT_THRESHOLD,
-        log_rotation=True,
-        ingress_isolation=True,
         feature_level=FEATURE_LEVEL,
     )
-    cluster_object = HEALTH_GRACE.for_new_cluster(cluster_object)
+    cluster_object = defaults.adopt(cluster_object)
     if request.auto_lock:
         cluster_object = _with_autolock(cluster_object, entropy)
     return NewCluster(node_id, cluster_object, NodeIdentity(certificate, key, authority.cert_pem))
@@ -131,8 +124,7 @@ def init_command(
 
 def _validate(request: InitRequest) -> None:
     validate_spec(request.spec)
-    for admit in (disks.admit, isolation.admit):
-        admit(ClusterState(), Cluster(id="", spec=request.spec))
+    disk_settings.check_log_driver(ClusterState(), Cluster(id="", spec=request.spec))
     if request.availability not in AVAILABILITIES:
         raise InvalidArgument(f"invalid Availability: {request.availability!r} is not active, pause or drain")
     if request.data_path_port and not 1024 <= request.data_path_port <= 49151:

@@ -5,18 +5,16 @@ import re
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from msgspec.structs import replace
 
 from swarmpy.features.history.plan import events
 from swarmpy.manager.dispatcher.session import build_assignment
 from swarmpy.model import commands as c
-from swarmpy.model.errors import FailedPrecondition, InvalidArgument
-from swarmpy.model.lifecycle import Role, TaskState
+from swarmpy.model.errors import InvalidArgument
+from swarmpy.model.lifecycle import TaskState
 from swarmpy.plan import pause
 from swarmpy.plan.network.tables import serving_tasks
-from swarmpy.state.changes import Put
 from tests.conventions import ROOT
-from tests.plan.harness import GIB, SECOND, make_node, spec
+from tests.plan.harness import GIB, SECOND, spec
 from tests.plan.nodes.outages import Outages
 
 HOUR = 3600
@@ -201,17 +199,3 @@ def test_no_fault_of_a_machine_that_lives_stops_or_moves_its_task(steps):
 def test_a_pause_has_a_limit(seconds):
     with pytest.raises(InvalidArgument, match="at most 168h"):
         Cluster().pause(seconds)
-
-
-def test_a_pause_needs_upgraded_managers_but_ending_none_does_not():
-    h = Cluster()
-    h.put(
-        Put(make_node("old", role=Role.MANAGER, feature_level=5)),
-        Put(replace(h.state.cluster, feature_level=5)),
-    )
-    h.pause(0)
-    with pytest.raises(FailedPrecondition, match="upgrade or demote old"):
-        h.pause()
-    h.put(Put(make_node("old", role=Role.MANAGER, feature_level=6)))
-    h.pause()
-    assert h.state.cluster.feature_level == 6

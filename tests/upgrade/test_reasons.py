@@ -7,7 +7,6 @@ from pathlib import Path
 import pytest
 
 from swarmpy.client.errors import error_reason
-from swarmpy.features.maintenance.plan.older_replies import departure_reason, finding_reason
 from swarmpy.model import status_text
 from tests.upgrade.status_samples import samples
 
@@ -16,8 +15,6 @@ READERS = {
     "pending": status_text.pending_reason,
     "update": status_text.update_reason,
     "duplicate": status_text.duplicate_address,
-    "finding": finding_reason,
-    "departure": departure_reason,
     "error": partial(error_reason, 500),
 }
 
@@ -31,18 +28,6 @@ def current():
 def test_reasons_are_found(kind, current):
     for statuses in (RELEASED[kind], current[kind]):
         assert [READERS[kind](status) for status in statuses.values()] == list(statuses)
-
-
-@pytest.mark.parametrize("kind", ["finding", "departure"])
-def test_rewording_a_reply_keeps_its_reason(kind, current):
-    for reason, reply in current[kind].items():
-        assert READERS[kind](reply | {"label": "Reworded", "error": "reworded"}) == reason
-
-
-@pytest.mark.parametrize("kind", ["finding", "departure"])
-def test_the_cli_of_0_4_still_finds_its_phrases(kind, current):
-    for reason, reply in current[kind].items():
-        assert READERS[kind]({key: reply[key] for key in RELEASED[kind][reason]}) == reason
 
 
 def test_stored_messages_that_serve_as_codes_are_unchanged(current):

@@ -72,7 +72,7 @@ async def prepare_rotation(
             new = ca.CertificateAuthority.create(now)
         if new.cert_pem.decode() == target and not forced:
             return None
-        ca_rotation.check_start(state)  # also here, because an older leader could not name the nodes
+        ca_rotation.check_start(state)  # first, as its error says more than the next check's
         roots.check_distinct(current.cert_pem, new.cert_pem)
         return new_rotation(current, new, context.entropy.token)
     except PkiError as error:

@@ -17,7 +17,6 @@ from swarmpy.model.network.tunnels import UnderlaySpec
 from swarmpy.model.objects import Cluster
 from swarmpy.model.specs import SwarmSpec, compact_json, normalize_keys, swarm_view
 from swarmpy.pki import ca, tokens
-from swarmpy.plan import levels
 from swarmpy.ports import InitRequest, JoinRequest
 from swarmpy.ports.cluster import ALREADY_MEMBER, LEAVE_LAST_MANAGER
 from swarmpy.state.cluster_state import ClusterState
@@ -190,8 +189,6 @@ class SwarmApi:
         autolock = view.encryption_config.auto_lock_managers
         had_autolock = bool(cluster.active_unlock_key)
         needs_key = autolock and (rotate_key or not had_autolock)
-        if needs_key:  # an older leader could not name the nodes to upgrade
-            levels.require(state, [levels.AUTOLOCK])
         command = UpdateCluster(
             request_id=self._context.request_id(request),
             version=version,

@@ -4,18 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Collection
 from dataclasses import dataclass, field
-from typing import Any
 
 import msgspec
 from msgspec.structs import replace
 
-from swarmpy.model.calls import Empty, NodeCall
-from swarmpy.model.errors import FailedPrecondition, Unavailable
+from swarmpy.model.calls import Empty
+from swarmpy.model.errors import Unavailable
 from swarmpy.model.lifecycle import NodeState
 from swarmpy.model.objects import Node
 from swarmpy.model.streams import disks as m
-from swarmpy.plan import levels
-from swarmpy.streams.calls import OpenStream, call_node, open_call, supports
+from swarmpy.streams.calls import OpenStream, call_node, open_call
 from swarmpy.streams.fan_out import MAX_ERROR_LENGTH
 
 STEP_TIMEOUT = 180.0
@@ -32,15 +30,8 @@ class PruneReport:
     summary: m.PruneSummary | None = None
 
 
-def _require_support(node: Node, call: NodeCall[Any, Any]) -> None:
-    if not supports(node, call):
-        version = levels.VERSIONS[call.level]
-        raise FailedPrecondition(f"node {node.hostname} runs a swarmpy older than {version}: upgrade it")
-
-
 async def read_usage(open_stream: OpenStream, node: Node) -> m.NodeUsage:
     """Return what the node's host uses. Raises what `fan_out.ask_each` handles."""
-    _require_support(node, m.USAGE)
     if node.status.state is not NodeState.READY:  # `node ls` must not wait for it
         raise Unavailable(f"node {node.hostname} is {node.status.state.api_name}")
     return await call_node(open_stream, node, m.USAGE, Empty())
@@ -50,7 +41,6 @@ async def prune(
     open_stream: OpenStream, node: Node, params: m.PruneParams, needed: Collection[str], report: PruneReport
 ) -> None:
     """Have the node remove its images except the `needed` ones. Raises what `fan_out.ask_each` handles."""
-    _require_support(node, m.PRUNE)
     keys = tuple(sorted(needed))
     async with open_call(open_stream, node, m.PRUNE, params) as stream:
         for start in range(0, len(keys), KEYS_PER_MESSAGE):

@@ -6,8 +6,6 @@ from collections.abc import Callable, Sequence
 from functools import cached_property
 from typing import TYPE_CHECKING
 
-from msgspec.structs import replace
-
 from swarmpy.node.feature import Feature
 
 if TYPE_CHECKING:
@@ -19,14 +17,12 @@ if TYPE_CHECKING:
     from swarmpy.features.history.port.records import RecordStore
     from swarmpy.features.history.port.usage import KernelUsage
     from swarmpy.manager.parts import ManagerContext, ManagerPart
-    from swarmpy.model.objects import Cluster, Node
     from swarmpy.model.streams.kept_logs import Holding
     from swarmpy.plan.rules import Rules
-    from swarmpy.ports import InitRequest
 
 
 class History(Feature):
-    """The history's setting and purges, and the logs that it keeps.
+    """The history's purges, and the logs that it keeps.
 
     The simulator has no `open_logs`, because its Engines write no files. Only the rules apply then.
     """
@@ -41,7 +37,7 @@ class History(Feature):
 
     @staticmethod
     def rules() -> Rules:
-        """Return the admission of the setting and of purges."""
+        """Return the admission of purges."""
         from swarmpy.features.history.plan import admission
         from swarmpy.plan.rules import Rules
 
@@ -69,13 +65,6 @@ class History(Feature):
 
     async def _own_holdings(self) -> list[Holding]:
         return (await self._recorder.holdings()).holdings if self._recorder else []
-
-    def configure_cluster(self, cluster: Cluster, first: Node, request: InitRequest) -> Cluster:
-        """Turn the history on in a new cluster, unless its spec says otherwise."""
-        from swarmpy.features.history.plan import settings
-        from swarmpy.model.labels.history import DEFAULT_BYTES
-
-        return settings.with_label_applied(replace(cluster, history_bytes=DEFAULT_BYTES))
 
 
 class Charts(Feature):

@@ -14,9 +14,7 @@ if TYPE_CHECKING:
     from swarmpy.features.routes.port.acme import Acme
     from swarmpy.features.routes.port.proxy import ProxyHost
     from swarmpy.manager.parts import ManagerContext, ManagerPart
-    from swarmpy.model.objects import Cluster, Node
     from swarmpy.plan.rules import Rules
-    from swarmpy.ports import InitRequest
 
 
 class Routes(Feature):
@@ -32,12 +30,6 @@ class Routes(Feature):
         from swarmpy.features.routes.plan.rules import RULES
 
         return RULES
-
-    def configure_cluster(self, cluster: Cluster, first: Node, request: InitRequest) -> Cluster:
-        """Have a new cluster replace ejected tasks, unless its spec says otherwise."""
-        from swarmpy.features.routes.plan.health_admission import REPLACEMENT
-
-        return REPLACEMENT.for_new_cluster(cluster)
 
     def manager_part(self, manager: ManagerContext) -> ManagerPart:
         """Return the part that issues certificates and judges the routes' health."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Literal
 
 from swarmpy.model.codec import StrictStruct
+from swarmpy.model.labels.settings import Setting, Value
 from swarmpy.model.network.keys import KeyRing
 from swarmpy.model.network.tunnels import UnderlayChange, WireGuard
 from swarmpy.model.objects.base import Object
@@ -75,7 +76,7 @@ class Cluster(Object, frozen=True, kw_only=True, tag="cluster"):
     unlock_key: str = ""
     address_pools: tuple[str, ...] = ("10.0.0.0/8",)
     explicit_pools: bool = False
-    """Whether `init` was given the pools. Only `init` sets it, so no node is too old to read it."""
+    """Whether `init` was given the pools."""
     subnet_size: int = 24
     data_path_port: int = 4789
     network_keys: KeyRing = KeyRing()
@@ -83,17 +84,13 @@ class Cluster(Object, frozen=True, kw_only=True, tag="cluster"):
     longest_certificate_ns: int = 0
     """The longest node certificate lifetime configured before the current one, in ns."""
     feature_level: int = 0
-    """The highest feature level that was ever used. A node below it cannot read the Raft log."""
+    """The level that the cluster works at; see plan/levels.py. A node below it cannot read the Raft log."""
     root_rotation: RootRotation | None = None
     volume_affinity: str = ""
-    """The volume affinity if no label sets one; "" in a cluster from before 0.3.0. It is not in the spec,
-    because some clients send a spec without its labels.
-    """
+    """The volume affinity if no label sets one. model/labels/settings.py describes these settings."""
     disk_threshold: int = 0
     log_rotation: bool = False
-    """Like `disk_threshold`, off in a cluster from before 0.3.0. `plan.cluster.disk_settings` reads both."""
     ingress_isolation: bool = False
-    """Off in a cluster from before 0.4.0. Read it with `plan.network.isolation`."""
     acme: AcmeAccount | None = None
     internal_ca: InternalCA | None = None
     api: ApiListener | None = None
@@ -101,14 +98,14 @@ class Cluster(Object, frozen=True, kw_only=True, tag="cluster"):
     wireguard: WireGuard | None = None
     underlay_change: UnderlayChange | None = None
     replace_ejected: bool = False
-    """Whether a task that stays ejected from its route is replaced. Off in a cluster from before 0.6.0."""
+    """Whether a task that stays ejected from its route is replaced."""
     health_grace: bool = False
-    """Whether the leader decides when an unhealthy task is stopped. Off in a cluster from before 0.7.0."""
+    """Whether the leader decides when an unhealthy task is stopped."""
     history_bytes: int = 0
-    """The size of the logs that each node keeps. 0 turns the history off, as in a cluster before 0.5.0."""
+    """The size of the logs that each node keeps. 0 turns the history off."""
     history_purges: tuple[HistoryPurge, ...] = ()
     memory_guard: bool = False
-    """Whether nodes kill what is about to exhaust their memory. Off in a cluster from before 0.6.0."""
+    """Whether nodes kill what is about to exhaust their memory."""
     repairs_paused_until: int = 0
     """When the operator's pause of repairs ends (cluster time, ns), or 0. Read it with `plan.pause`."""
 
@@ -116,6 +113,11 @@ class Cluster(Object, frozen=True, kw_only=True, tag="cluster"):
     def view(self) -> SwarmSpec:
         """Typed view of the spec."""
         return swarm_view(self.spec)
+
+    def value_of(self, setting: Setting) -> Value:
+        """Return a setting's value. The label comes first, as old releases stored it without copying it."""
+        chosen = setting.chosen(self.view.labels)
+        return getattr(self, setting.field) if chosen is None else chosen
 
     @property
     def active_unlock_key(self) -> str:

@@ -29,7 +29,6 @@ from swarmpy.plan.admission import (
 )
 from swarmpy.plan.admission.volume import commands, moves
 from swarmpy.plan.cluster import ca_rotation
-from swarmpy.plan.cluster.switches import HEALTH_GRACE
 from swarmpy.plan.declaration import Admitted, Compound, WithVoters
 from swarmpy.plan.rules import Rules
 from swarmpy.state.cluster_state import ClusterState
@@ -53,7 +52,7 @@ _COMMANDS = (
     *commands.COMMANDS,
     *moves.COMMANDS,
 )
-CORE = Rules(commands=_COMMANDS, amendments=(HEALTH_GRACE.amend,))
+CORE = Rules(commands=_COMMANDS)
 """The rules of a cluster without features."""
 
 

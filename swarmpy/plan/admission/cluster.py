@@ -12,16 +12,14 @@ from swarmpy.model.lifecycle import NodeState, Role
 from swarmpy.model.network import addressing
 from swarmpy.model.objects import Cluster, Node, NodeStatus
 from swarmpy.model.specs import compact_json, swarm_view
-from swarmpy.plan import levels, pause
+from swarmpy.plan import pause
 from swarmpy.plan.admission import limits, network
 from swarmpy.plan.allocator import pools, ports
-from swarmpy.plan.cluster import ca_rotation
+from swarmpy.plan.cluster import ca_rotation, defaults
 from swarmpy.plan.cluster import disk_settings as disks
 from swarmpy.plan.declaration import Admitted, Declaration
-from swarmpy.plan.network import isolation
 from swarmpy.plan.problem_types import HOUR
 from swarmpy.plan.releases import history
-from swarmpy.plan.volumes import affinity
 from swarmpy.state.changes import Put
 from swarmpy.state.cluster_state import ClusterState
 
@@ -46,7 +44,7 @@ def init(now: int, state: ClusterState, command: InitCluster) -> Admitted:
     if state.cluster is not None:
         raise FailedPrecondition("this cluster is already initialised")
     validate_spec(command.cluster.spec)
-    affinity.check_default(state, command.cluster.view.labels)
+    disks.check_log_driver(state, command.cluster)
     _check_routes(state, command.cluster.spec)
     validate_pools(command.cluster.address_pools, command.cluster.subnet_size)
     spec = compact_json({"Role": "manager", "Availability": command.availability})
@@ -65,8 +63,7 @@ def init(now: int, state: ClusterState, command: InitCluster) -> Admitted:
     )
     cause = "swarm init"
     ingress = network.initial_ingress(command.cluster, now, node)
-    created = isolation.admit(state, disks.admit(state, command.cluster))
-    return [Put(item, cause) for item in (created, node, ingress)], Result(id=command.node_id)
+    return [Put(item, cause) for item in (command.cluster, node, ingress)], Result(id=command.node_id)
 
 
 def _check_routes(state: ClusterState, text: str) -> None:
@@ -80,6 +77,7 @@ def _check_routes(state: ClusterState, text: str) -> None:
 def validate_spec(text: str) -> None:
     """Raise InvalidArgument if a SwarmSpec is invalid or unsupported."""
     view = swarm_view(text)
+    defaults.check_choices(text)
     if view.name not in ("", "default"):
         raise InvalidArgument('invalid swarm name: the name cannot be changed and must be "" or "default"')
     if view.certificate_ns < MIN_CERTIFICATE_NS:
@@ -106,44 +104,34 @@ def validate_spec(text: str) -> None:
 
 
 def update(_now: int, state: ClusterState, command: UpdateCluster) -> Admitted:
-    """Admit POST /swarm/update: replace the whole spec, and rotate the tokens for which new values are
-    given.
-    """
+    """Admit POST /swarm/update: replace the spec, and rotate the tokens that have new values."""
     cluster = require_cluster(state)
     if command.version != cluster.version:
         raise OutOfSequence
     validate_spec(command.spec)
-    affinity.check_default(state, swarm_view(command.spec).labels)
+    history.check_limit(swarm_view(command.spec).labels)
     _check_routes(state, command.spec)
     updated = replace(
-        cluster,
-        spec=command.spec,
+        defaults.with_spec(cluster, command.spec),
         worker_token=command.new_worker_token or cluster.worker_token,
         manager_token=command.new_manager_token or cluster.manager_token,
         longest_certificate_ns=max(cluster.longest_certificate_ns, cluster.view.certificate_ns),
     )
-    if levels.require(state, levels.used_by_affinity(updated.view.labels)):
-        updated = replace(updated, feature_level=levels.AUTO_AFFINITY.level)
-    if history.check_limit(updated.view.labels) and levels.require(state, [levels.RELEASES]):
-        updated = replace(updated, feature_level=levels.RELEASES.level)
-    updated = isolation.admit(state, disks.admit(state, updated))
-    updated = _with_autolock(state, updated, command.new_unlock_key or cluster.active_unlock_key)
+    disks.check_log_driver(state, updated)
+    updated = _with_autolock(updated, command.new_unlock_key or cluster.active_unlock_key)
     if command.root_rotation is not None:
-        updated = ca_rotation.start(state, updated, command.root_rotation)
-    elif updated.view.ca_config.rotations not in (0, cluster.view.ca_config.rotations):
-        ca_rotation.check_start(state)  # a 0.1.0 manager took the request, and this error names it
+        ca_rotation.check_start(state)
+        updated = replace(updated, root_rotation=command.root_rotation)
     return [Put(updated, "swarm update")], Result(id=cluster.id)
 
 
-def _with_autolock(state: ClusterState, cluster: Cluster, unlock_key: str) -> Cluster:
+def _with_autolock(cluster: Cluster, unlock_key: str) -> Cluster:
     """Return the cluster with `unlock_key` if its spec enables autolock, and otherwise without a key."""
     if not cluster.view.encryption_config.auto_lock_managers:
         return replace(cluster, unlock_key="")
-    levels.require(state, [levels.AUTOLOCK])
     if not unlock_key:
         raise InvalidArgument("autolock cannot be enabled without an unlock key")
-    level = max(cluster.feature_level, levels.AUTOLOCK.level)
-    return replace(cluster, unlock_key=unlock_key, feature_level=level)
+    return replace(cluster, unlock_key=unlock_key)
 
 
 def add_pools(_now: int, state: ClusterState, command: AddPools) -> Admitted:
@@ -165,9 +153,7 @@ def pause_repairs(now: int, state: ClusterState, command: PauseRepairs) -> Admit
         )
     if not command.duration and not pause.is_paused(state):
         return [], Result(id=cluster.id)
-    levels.require(state, [levels.REPAIR_PAUSES])
-    level = max(cluster.feature_level, levels.REPAIR_PAUSES.level)
-    paused = replace(cluster, repairs_paused_until=now + command.duration, feature_level=level)
+    paused = replace(cluster, repairs_paused_until=now + command.duration)
     return [Put(paused, "swarm update --pause-repairs")], Result(id=cluster.id)
 
 

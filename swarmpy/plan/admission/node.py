@@ -28,7 +28,6 @@ from swarmpy.plan import devices, levels
 from swarmpy.plan.admission.cluster import require_cluster, require_node
 from swarmpy.plan.admission.node_warnings import node_warnings
 from swarmpy.plan.allocator import pools, ports
-from swarmpy.plan.cluster import ca_rotation
 from swarmpy.plan.declaration import ROUTINE, Admitted, Declaration, WithVoters
 from swarmpy.plan.network import host_usage
 from swarmpy.plan.nodes import duplicates
@@ -46,7 +45,7 @@ REVOCATION_GRACE_NS = 7 * 24 * 3600 * 1_000_000_000
 
 def join(now: int, state: ClusterState, command: JoinNode) -> Admitted:
     """Add a node whose token has been verified and whose certificate has been issued."""
-    cluster = require_cluster(state)
+    require_cluster(state)
     if command.availability not in AVAILABILITIES:
         raise InvalidArgument(f"invalid Availability: {command.availability!r} is not active, pause or drain")
     _check_underlay(state, command.id, command.data_address or command.address)
@@ -63,7 +62,6 @@ def join(now: int, state: ClusterState, command: JoinNode) -> Admitted:
         data_address=command.data_address,
         listen_port=command.listen_port,
     )
-    ca_rotation.check_join(cluster, node)
     if command.role is Role.MANAGER:
         levels.check_manager(state, node)
         _check_listen_port(state, node, "join with a different --listen-addr")

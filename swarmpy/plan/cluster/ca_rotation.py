@@ -22,14 +22,12 @@ from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.lifecycle import NodeState
 from swarmpy.model.objects import Cluster, Node, RootRotation
 from swarmpy.plan.declaration import ROUTINE, Admitted, Declaration
-from swarmpy.plan.levels import CA_ROTATION, VERSIONS, node_level
 from swarmpy.plan.network import key_rotation
 from swarmpy.plan.types import EMPTY_PLAN, Plan
 from swarmpy.state.changes import Put
 from swarmpy.state.cluster_state import ClusterState
 
 PHASES = ("trust", "issue", "retire")
-_VERSION = VERSIONS[CA_ROTATION.level]
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,8 +88,6 @@ def advice(node: Node) -> str:
         remove = f"demote and {remove}"
     if node.status.state is not NodeState.READY:
         return f"it is {node.status.state.api_name}: start it, or {remove}"
-    if node_level(node.description) < CA_ROTATION.level:
-        return f"it runs an older swarmpy: upgrade it to {_VERSION} or later"
     return ""
 
 
@@ -100,35 +96,12 @@ def check_start(state: ClusterState) -> None:
 
     One that is still in its first phase is replaced, because no certificate depends on its root yet.
     """
-    outdated = [node for node in participants(state) if node_level(node.description) < CA_ROTATION.level]
-    if outdated:
-        raise FailedPrecondition(
-            f"{CA_ROTATION.name} need swarmpy {_VERSION} or later on every node: upgrade or remove "
-            f"{_names(outdated)}"
-        )
     rotation = state.cluster.root_rotation if state.cluster else None
     if rotation is not None and rotation.phase != "trust":
         waiting = waiting_for(state, rotation)
         raise FailedPrecondition(
             "a root CA rotation is in progress and nodes already use its certificates: rotate again when it "
             "has finished" + (f"; it is waiting for {_names(waiting)}" if waiting else "")
-        )
-
-
-def start(state: ClusterState, cluster: Cluster, rotation: RootRotation) -> Cluster:
-    """Return `cluster` with the rotation begun. Raises FailedPrecondition."""
-    check_start(state)
-    return replace(
-        cluster, root_rotation=rotation, feature_level=max(cluster.feature_level, CA_ROTATION.level)
-    )
-
-
-def check_join(cluster: Cluster, node: Node) -> None:
-    """Reject a node that would be stranded with the old root. Raises FailedPrecondition."""
-    if cluster.root_rotation is not None and node_level(node.description) < CA_ROTATION.level:
-        raise FailedPrecondition(
-            f"node {node.hostname} cannot join during a root CA rotation: upgrade it to swarmpy {_VERSION} "
-            "or later, or join with the new token when the rotation has finished"
         )
 
 

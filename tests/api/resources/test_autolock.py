@@ -30,7 +30,7 @@ async def update(rig: Rig, *, autolock: bool, rotate: bool = False) -> str:
 async def test_enabling_makes_a_key_and_disabling_drops_it(rig: Rig) -> None:
     assert await update(rig, autolock=False, rotate=True) == ""
     first = await update(rig, autolock=True)
-    assert (first[:9], stored(rig).feature_level) == ("SWMKEY-1-", 1)
+    assert first.startswith("SWMKEY-1-")
     assert await update(rig, autolock=True) == first
     assert await update(rig, autolock=True, rotate=True) not in ("", first)
     for path in ("/swarm", "/info", "/swarmpy/v1/status", "/swarmpy/v1/summary"):
@@ -42,18 +42,6 @@ async def test_key_stored_by_0_1_without_autolock_is_never_used(rig: Rig) -> Non
     rig.control.evolve([Put(replace(stored(rig), unlock_key="SWMKEY-1-old"))])
     assert await rig.call("GET", "/swarm/unlockkey") == (200, {"UnlockKey": ""})
     assert await update(rig, autolock=True) not in ("", "SWMKEY-1-old")
-
-
-async def test_enabling_needs_upgraded_managers(rig: Rig) -> None:
-    nodes = [
-        replace(node, description=replace(node.description, feature_level=0, swarmpy_version="0.1.0"))
-        for node in rig.control.current.nodes
-    ]
-    rig.control.evolve([Put(item) for item in (*nodes, replace(stored(rig), feature_level=0))])
-    path = f"/swarm/update?version={stored(rig).version}"
-    status, reply = await rig.call("POST", path, {"EncryptionConfig": {"AutoLockManagers": True}})
-    assert (status, stored(rig).unlock_key) == (400, "")
-    assert "autolocked managers need swarmpy 0.2.0" in reply["message"]
 
 
 @pytest.mark.parametrize(

@@ -23,7 +23,6 @@ from swarmpy.features.disks.plan.ledger import CacheRecord, EngineImage, removab
 from swarmpy.features.disks.port import DiskPorts
 from swarmpy.features.images.feature import Images
 from swarmpy.features.images.port import ImagePorts
-from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.objects import NodeDescription
 from swarmpy.model.specs import LogDriver
 from swarmpy.model.streams.disks import ENGINE, DiskUsage, NodeUsage, PruneParams
@@ -53,8 +52,8 @@ class Host:
                 self.present[name] = EngineImage(id=name, tags=(f"{name}:latest",), size=10)
             await self.monitor.poll()
 
-    async def prune(self, *needed: str, level: int = 2, **params) -> str:
-        report, node = disks.PruneReport(), make_node("w1", feature_level=level)
+    async def prune(self, *needed: str, **params) -> str:
+        report, node = disks.PruneReport(), make_node("w1")
         await disks.prune(self.open_stream, node, PruneParams(**params), needed, report)
         return "".join(item.name[0] for item in report.removals)
 
@@ -147,11 +146,6 @@ async def test_a_damaged_ledger_gives_all_images_to_the_user(host: Host, tmp_pat
     (path := tmp_path / "agent/disks").write_bytes(path.read_bytes()[:-1])
     await host.start()
     assert await host.prune() == ""
-
-
-async def test_an_older_node_is_not_asked(host: Host) -> None:
-    with pytest.raises(FailedPrecondition, match=r"w1 runs a swarmpy older than 0\.3\.0"):
-        await host.prune(level=1)
 
 
 async def test_the_engines_log_options_are_read_once_for_each_of_its_runs() -> None:

@@ -31,11 +31,10 @@ def update(stage: Cluster, **fields: object) -> tuple[int, bool]:
     return disk_settings.threshold(stage.state), disk_settings.rotates_logs(stage.state)
 
 
-def test_an_upgraded_cluster_has_both_off_and_a_spec_without_labels_changes_neither() -> None:
+def test_a_spec_without_labels_changes_neither_setting() -> None:
     stage = Cluster(feature_level=2, role=Role.MANAGER)
-    assert (update(stage), stage.state.cluster.feature_level) == ((0, False), 0)
+    assert update(stage) == (0, False)
     assert update(stage, Labels={THRESHOLD_LABEL: "70%", ROTATION_LABEL: "on"}) == update(stage) == (70, True)
-    assert stage.state.cluster.feature_level == 2
     assert (
         update(stage, Labels={THRESHOLD_LABEL: "off", ROTATION_LABEL: "off"}) == update(stage) == (0, False)
     )
@@ -53,13 +52,6 @@ def test_an_upgraded_cluster_has_both_off_and_a_spec_without_labels_changes_neit
 def test_bad_settings_are_refused(fields: dict) -> None:
     with pytest.raises(InvalidArgument):
         update(Cluster(feature_level=2), **fields)
-
-
-def test_older_nodes_are_named() -> None:
-    with pytest.raises(FailedPrecondition, match="every manager: upgrade or demote w1"):
-        update(Cluster(role=Role.MANAGER), Labels={THRESHOLD_LABEL: "85"})
-    with pytest.raises(FailedPrecondition, match="every node: upgrade or remove w1"):
-        update(Cluster(), TaskDefaults=SYSLOG)
 
 
 def with_log_drivers(*names: str, state: NodeState = NodeState.READY) -> Cluster:
@@ -129,13 +121,11 @@ def test_rotation_yields_to_any_other_setting(requested: str, engine: str, rotat
     assert logs.needs_rotation(driver(requested), driver(engine)) is rotated
 
 
-@pytest.mark.parametrize(
-    ("level", "reported", "unlimited"), [(2, True, True), (2, False, False), (1, False, True)]
-)
-def test_unlimited_logs_are_reported_or_presumed(level: int, reported: bool, unlimited: bool) -> None:
-    stage = Cluster(feature_level=level)
+@pytest.mark.parametrize("reported", [True, False])
+def test_unlimited_logs_are_reported(reported: bool) -> None:
+    stage = Cluster()
     key = stage.create(spec("app"))
     stage.run_agents()
     (task,) = stage.running(key)
     stage.put(Put(replace(task, status=replace(task.status, unlimited_logs=reported))))
-    assert logs.has_unlimited_logs(stage.state, stage.state.services[key]) is unlimited
+    assert logs.has_unlimited_logs(stage.state, stage.state.services[key]) is reported

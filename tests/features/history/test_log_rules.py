@@ -18,7 +18,7 @@ from swarmpy.features.history.plan.log_retention import evictions, is_own
 from swarmpy.features.history.plan.rights import Rights
 from swarmpy.features.history.streams.log_search import merged
 from swarmpy.model import commands as c
-from swarmpy.model.errors import FailedPrecondition, InvalidArgument
+from swarmpy.model.errors import InvalidArgument
 from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.labels.history import CLUSTER_LABEL
 from swarmpy.model.lifecycle import Role
@@ -35,15 +35,12 @@ def update(stage: Cluster, value: str | None = None) -> int:
     return settings.limit(stage.state)
 
 
-def test_an_upgraded_cluster_has_it_off_and_a_spec_without_labels_keeps_the_setting():
-    stage = Cluster(feature_level=4, role=Role.MANAGER)
-    assert (update(stage), stage.state.cluster.feature_level) == (0, 0)
-    assert (update(stage, "2GiB"), update(stage), stage.state.cluster.feature_level) == (2 << 30, 2 << 30, 4)
+def test_a_spec_without_labels_keeps_the_setting():
+    stage = Cluster(role=Role.MANAGER)
+    assert (update(stage), update(stage, "2GiB"), update(stage)) == (0, 2 << 30, 2 << 30)
     assert update(stage, "off") == 0
     with pytest.raises(InvalidArgument, match="at least 16MiB"):
         update(stage, "7")
-    with pytest.raises(FailedPrecondition, match="upgrade or demote w1"):
-        update(Cluster(feature_level=3, role=Role.MANAGER), "on")
 
 
 def test_a_purge_replaces_those_that_it_covers():

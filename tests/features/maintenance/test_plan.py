@@ -8,13 +8,14 @@ from swarmpy.features.maintenance.plan import downtime, order
 from swarmpy.features.maintenance.plan.cluster import Cluster, Node, Service
 from swarmpy.model.labels import ROUTES_LABEL, reboot
 from swarmpy.model.labels.reboot import Reboot
+from swarmpy.model.reasons import ProblemReason
 
 DATA = {"Type": "volume", "Source": "data"}
 NFS = DATA | {"VolumeOptions": {"DriverConfig": {"Options": {"type": "nfs", "o": "addr=nas"}}}}
 ROUTED = {"Labels": {ROUTES_LABEL: "shop.test"}}
 
 
-def cluster_of(*roles, version="0.4.0", running=1):
+def cluster_of(*roles, version="0.7.0", running=1):
     nodes = {f"n{n}": Node(f"n{n}", f"n{n}", manager=role, version=version) for n, role in enumerate(roles)}
     return Cluster(0, nodes, {"s": Service("s", "app", running, running)})
 
@@ -75,8 +76,8 @@ def test_a_continued_run_waits_only_for_copies_that_can_catch_up():
         (2, workload(DATA), None),
         (2, workload(here=2), None),
         (2, workload(here=2, UpdateConfig={"Parallelism": 0}), "it stops before it starts on another node"),
-        (2, workload(findings=[{"name": "app", "label": "Would stay down: no room", "detail": "x"}]), "x"),
-        (2, workload(findings=[{"name": "app", "label": "Would stay down: lost quorum"}]), None),
+        (2, workload(findings=[{"name": "app", "reason": ProblemReason.STAYS_DOWN, "detail": "x"}]), "x"),
+        (2, workload(findings=[{"name": "app", "reason": ProblemReason.DOWN_WITHOUT_QUORUM}]), None),
     ],
 )
 def test_what_goes_down(running, load, reason):
@@ -84,27 +85,9 @@ def test_what_goes_down(running, load, reason):
     assert downtime.outages(cluster, cluster.nodes["n0"], load, move_volumes=False).get("app") == reason
 
 
-def test_an_older_leader_drains_only_a_node_without_data():
-    old, new, alone = (
-        cluster_of("", "leader", version="0.3.0"),
-        cluster_of("", "leader"),
-        cluster_of("leader"),
-    )
-    cases = [(old, workload()), (old, workload(DATA)), (new, workload()), (alone, workload())]
-    found = [downtime.availability_for(cluster, cluster.nodes["n0"], load) for cluster, load in cases]
-    assert found == ["drain", "pause", "pause", "active"]
-
-
-def test_an_older_leader_may_not_separate_a_task_from_its_data():
-    node = Node("n", "n")
-    downtime.require_safe_data(node, workload(DATA), "auto", ())
-    downtime.require_safe_data(node, workload(DATA, replicas=2), "required", ())
-    downtime.require_safe_data(node, workload(NFS), "preferred", ())
-    for load, affinity in ((workload(DATA), "preferred"), (workload(DATA, replicas=2), "auto")):
-        with pytest.raises(order.Refusal, match="would leave volume data behind"):
-            downtime.require_safe_data(node, load, affinity, ())
-    with pytest.raises(order.Refusal, match="only its image declares"):
-        downtime.require_safe_data(node, workload(), "auto", ["t"])
+def test_a_node_is_paused_unless_no_other_could_take_its_tasks():
+    clusters = (cluster_of("", "leader"), cluster_of("leader"))
+    assert [downtime.availability_for(one, one.nodes["n0"]) for one in clusters] == ["pause", "active"]
 
 
 def test_the_label_is_read_back_and_an_invalid_one_is_ignored():

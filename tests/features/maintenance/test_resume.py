@@ -59,15 +59,14 @@ def test_a_plain_run_of_0_4_is_continued():
 
 
 @pytest.mark.parametrize(
-    ("version", "now", "restore", "expected"),
+    ("now", "restore", "expected"),
     [
-        ("0.4.0", "pause", "active", "active"),
-        ("0.4.0", "active", "pause", "pause"),
-        ("0.4.0", "drain", "active", "drain"),
-        ("0.3.0", "drain", "active", "active"),
-        ("0.4.0", "pause", "", "pause"),
+        ("pause", "active", "active"),
+        ("active", "pause", "pause"),
+        ("drain", "active", "drain"),
+        ("pause", "", "pause"),
     ],
 )
-def test_the_availability_that_an_unfinished_node_gets_back(version, now, restore, expected):
-    node = Node("a", "a", manager="leader", version=version, availability=now, reboot=Reboot("0", 0, restore))
-    assert resume.original_availability(Cluster(0, {"a": node}, {}), node) == expected
+def test_the_availability_that_an_unfinished_node_gets_back(now, restore, expected):
+    node = Node("a", "a", availability=now, reboot=Reboot("0", 0, restore))
+    assert resume.original_availability(node) == expected

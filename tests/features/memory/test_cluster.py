@@ -11,7 +11,7 @@ from swarmpy.features.memory.plan import problems, reports
 from swarmpy.features.memory.plan.pressure import MIB, Reading
 from swarmpy.model import conditions
 from swarmpy.model.commands import UpdateCluster
-from swarmpy.model.errors import FailedPrecondition, InvalidArgument
+from swarmpy.model.errors import InvalidArgument
 from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.labels.memory import GUARD_LABEL
 from swarmpy.model.lifecycle import UNHEALTHY, Role, TaskState
@@ -34,14 +34,11 @@ def set_guard(stage: Cluster, value: str | None) -> bool:
     return stage.state.cluster.memory_guard
 
 
-def test_an_upgraded_cluster_has_it_off_and_a_spec_without_the_label_changes_nothing():
+def test_a_spec_without_the_label_changes_nothing():
     stage = Cluster(feature_level=5, role=Role.MANAGER)
     assert [set_guard(stage, value) for value in (None, "on", None, "off")] == [False, True, True, False]
-    assert stage.state.cluster.feature_level == 5
     with pytest.raises(InvalidArgument, match="use on or off"):
         set_guard(stage, "yes")
-    with pytest.raises(FailedPrecondition, match="upgrade or demote w1"):
-        set_guard(Cluster(feature_level=4, role=Role.MANAGER), "on")
 
 
 def running(**fields) -> PlanHarness:

@@ -11,6 +11,7 @@ from swarmpy.features.status.api import probes, survey
 from swarmpy.features.status.plan import local
 from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import Ejection, Follow, RouteFailure, RouteHealth
+from swarmpy.plan.levels import FEATURE_LEVEL, PREVIOUS_LEVEL
 from swarmpy.plan.nodes.liveness import begin_term
 from swarmpy.plan.releases import history
 from swarmpy.state.changes import Put
@@ -128,11 +129,14 @@ async def test_a_new_leader_has_not_heard_from_the_nodes(site):
     assert (code, "the leader changed" in text) == (1, True)
 
 
-async def test_an_older_node_may_hide_problems(site):
-    node = site.node("host2")
-    site.control.evolve([Put(replace(node, description=replace(node.description, feature_level=4)))])
-    _, text, report = await site.status()
-    assert (report["verdict"], "swarmpy on host2 is older than 0.6.0" in text) == ("unknown", True)
+@pytest.mark.parametrize("level", [PREVIOUS_LEVEL, FEATURE_LEVEL])
+async def test_an_incomplete_upgrade_names_the_nodes_that_hold_it_up(site, level):
+    node, cluster = site.node("host2"), site.control.current.cluster
+    old = replace(node, description=replace(node.description, feature_level=PREVIOUS_LEVEL))
+    site.control.evolve([Put(old), Put(replace(cluster, feature_level=level))])
+    code, text, _ = await site.status()
+    is_incomplete = level == PREVIOUS_LEVEL
+    assert (code, "Upgrade incomplete" in text, "wait for host2" in text) == (is_incomplete,) * 3
 
 
 @pytest.mark.parametrize("hangs", [False, True])

@@ -12,6 +12,7 @@ from swarmpy.model.lifecycle import NodeState, Role
 from swarmpy.model.objects import Cluster, RootRotation
 from swarmpy.plan.admission.admit import admit
 from swarmpy.plan.cluster import ca_rotation
+from swarmpy.plan.levels import FEATURE_LEVEL
 from swarmpy.state.changes import Put
 from tests.plan.harness import PlanHarness, make_node
 
@@ -26,14 +27,8 @@ ROTATION = RootRotation(
 
 
 class Harness(PlanHarness):
-    def __init__(self, *, w2_level: int = 1) -> None:
-        levels = {"w1": 1, "w2": w2_level}
-        super().__init__(
-            *(
-                make_node(name, feature_level=level, features=("encryption",))
-                for name, level in levels.items()
-            )
-        )
+    def __init__(self) -> None:
+        super().__init__(*(make_node(name, features=("encryption",)) for name in ("w1", "w2")))
         self.put(Put(replace(self.cluster, root_cert="OLD\n", root_key="old key", worker_token="old worker")))
 
     @property
@@ -61,17 +56,16 @@ class Harness(PlanHarness):
     def waiting(self) -> list[str]:
         return [node.hostname for node in ca_rotation.waiting_for(self.state, self.rotation)]
 
-    def join(self, name: str, level: int) -> None:
+    def join(self, name: str) -> None:
         self.submit(
             JoinNode(id=name, role=Role.WORKER, address="192.168.9.9", certificate="pem", hostname=name,
-                     feature_level=level)
+                     feature_level=FEATURE_LEVEL)
         )  # fmt: skip
 
 
 def test_each_phase_waits_for_every_node() -> None:
     made = Harness()
     made.start()
-    assert made.cluster.feature_level == 1
     for issuer, bundle in (("OLD\n", "OLD\nNEW\n"), ("NEW\n", "OLD\nNEW\n"), ("NEW\n", "NEW\n")):
         made.confirm("w1")
         made.advance(3600)
@@ -106,27 +100,17 @@ def test_down_node_is_waited_for_until_it_is_removed() -> None:
     assert made.rotation.phase == "issue"
 
 
-def test_node_that_left_is_ignored_even_if_it_is_old() -> None:
-    made = Harness(w2_level=0)
-    with pytest.raises(FailedPrecondition, match=r"0\.2\.0 or later on every node: upgrade or remove w2$"):
-        made.start()
+def test_node_that_left_is_ignored() -> None:
+    made = Harness()
     made.submit(LeaveCluster(node=next(node.id for node in made.state.nodes if node.hostname == "w2")))
     made.start()
     assert made.waiting() == ["w1"]
 
 
-def test_request_taken_by_an_older_manager_is_refused() -> None:
-    made = Harness(w2_level=0)
-    with pytest.raises(FailedPrecondition, match="upgrade or remove w2"):
-        made.submit(UpdateCluster(version=made.cluster.version, spec='{"CAConfig":{"ForceRotate":1}}'))
-
-
-def test_joining_node_takes_part_unless_it_is_old() -> None:
+def test_joining_node_takes_part() -> None:
     made = Harness()
     made.start()
-    with pytest.raises(FailedPrecondition, match="node old cannot join during a root CA rotation"):
-        made.join("old", 0)
-    made.join("w3", 1)
+    made.join("w3")
     made.confirm("w1", "w2")
     assert made.waiting() == ["w3"]
 

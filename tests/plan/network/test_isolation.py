@@ -3,10 +3,9 @@
 import json
 
 import pytest
-from msgspec.structs import replace
 
 from swarmpy.model import commands as c
-from swarmpy.model.errors import FailedPrecondition, InvalidArgument
+from swarmpy.model.errors import InvalidArgument
 from swarmpy.model.labels.ingress import ISOLATION_LABEL
 from swarmpy.model.lifecycle import Role
 from swarmpy.model.network.dataplane import DnsQuery
@@ -24,8 +23,8 @@ PUBLISHED = {"Ports": [{"TargetPort": 80}]}
 class Upgraded(PlanHarness):
     """Two published services of different stacks, in a cluster from before the setting."""
 
-    def __init__(self, level=3, hostname="api"):
-        super().__init__(make_node("m1", role=Role.MANAGER, feature_level=level))
+    def __init__(self, hostname="api"):
+        super().__init__(make_node("m1", role=Role.MANAGER))
         self.ingress, self.own = self.create_ingress(), self.create_network("own")
         self.create(
             spec(
@@ -70,16 +69,13 @@ def test_an_upgraded_cluster_is_advised_to_turn_it_on_and_then_keeps_it():
     assert cluster.ingress in affected_networks(before, cluster.state)
     cluster.set()
     assert (cluster.peers(), cluster.advice()) == ((table.nodes[0].mac,), [])
-    assert cluster.tables()[cluster.ingress] == replace(table, isolated=True)
     cluster.set("off")
     assert cluster.peers() == ()
 
 
-def test_a_bad_value_or_an_older_manager_is_refused():
+def test_a_bad_value_is_refused():
     with pytest.raises(InvalidArgument, match="use on or off"):
         Upgraded().set("yes")
-    with pytest.raises(FailedPrecondition, match=r"need swarmpy 0\.4\.0"):
-        Upgraded(level=2).set("on")
 
 
 def test_only_names_without_a_dot_remain_on_the_ingress_network_until_it_is_isolated():

@@ -14,7 +14,7 @@ from swarmpy.cli.format.human import escape_control
 from swarmpy.cli.format.output import echo, warn
 from swarmpy.cli.format.progress import POLL_INTERVAL, ProgressWriter
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
-from swarmpy.client.api import ApiError, Client
+from swarmpy.client.api import Client
 from swarmpy.client.conflicts import update_cluster
 from swarmpy.client.outage import outlast_outage
 from swarmpy.model.text import decode_text
@@ -73,10 +73,6 @@ def _start(client: Client, parsed: ParsedArgs) -> None:
         for flag, field in (("ca-cert", "SigningCACert"), ("ca-key", "SigningCAKey"))
         if parsed.has(flag)
     }
-    if _is_older_daemon(client):
-        raise CommandError(
-            "this daemon cannot rotate the root CA: upgrade every node to swarmpy 0.2.0 or later"
-        )
 
     def edit(spec: dict[str, Any]) -> None:
         apply_fields(spec, (CERT_EXPIRY,), parsed)
@@ -84,17 +80,6 @@ def _start(client: Client, parsed: ParsedArgs) -> None:
         config.update(supplied or {"ForceRotate": config.get("ForceRotate", 0) + 1})
 
     update_cluster(client, edit)
-
-
-def _is_older_daemon(client: Client) -> bool:
-    """Version 0.1.0 would accept the request and do nothing."""
-    try:
-        client.get("/swarmpy/v1/ca")
-    except ApiError as error:
-        if error.status != 404:
-            raise
-        return True
-    return False
 
 
 def _read_pem(flag: str, path: str) -> str:

@@ -7,9 +7,9 @@ from typing import Any
 
 from swarmpy.cli.commands.node.log_loss import warn_of_log_loss
 from swarmpy.cli.commands.service.routes import apply_route_settings
-from swarmpy.cli.commands.service.spec import apply_fields, apply_volume_affinity, ensure_section
+from swarmpy.cli.commands.service.spec import apply_fields, ensure_section
 from swarmpy.cli.commands.swarm import acme, listener, underlay
-from swarmpy.cli.commands.swarm.disks import apply_disk_settings
+from swarmpy.cli.commands.swarm.settings import apply_settings
 from swarmpy.cli.commands.swarm.table import GROUP, SPEC_FLAGS
 from swarmpy.cli.format.output import echo, warn
 from swarmpy.cli.parser.definitions import ParsedArgs
@@ -24,10 +24,6 @@ from swarmpy.client.errors import (
 )
 from swarmpy.host.versions import kernel_problem
 from swarmpy.model.labels import releases
-from swarmpy.model.labels.ejection import REPLACE_LABEL
-from swarmpy.model.labels.health import GRACE_LABEL
-from swarmpy.model.labels.ingress import ISOLATION_LABEL
-from swarmpy.model.labels.memory import GUARD_LABEL
 
 DEFAULT_PORT = "2377"
 EXIT_INTERRUPTED = 130
@@ -78,13 +74,6 @@ def report_interrupted(action: str, advice: str = "") -> int:
     return EXIT_INTERRUPTED
 
 
-def _apply_switches(spec: dict[str, Any], parsed: ParsedArgs) -> None:
-    for label in (ISOLATION_LABEL, GUARD_LABEL, REPLACE_LABEL, GRACE_LABEL):
-        flag = label.removeprefix("io.swarmpy.")
-        if parsed.has(flag):
-            ensure_section(spec, "Labels")[label] = parsed.get_str(flag)
-
-
 def init(parsed: ParsedArgs) -> int:
     """Create a cluster."""
     availability = _availability(parsed)
@@ -92,8 +81,7 @@ def init(parsed: ParsedArgs) -> int:
     spec: dict[str, Any] = {}
     apply_fields(spec, SPEC_FLAGS, parsed)
     apply_route_settings(spec, parsed)
-    apply_disk_settings(spec, parsed)
-    _apply_switches(spec, parsed)
+    apply_settings(spec, parsed)
     if parsed.has("autolock"):
         spec["EncryptionConfig"] = {"AutoLockManagers": parsed.get_bool("autolock")}
     pools = [pool for text in parsed.get_list("default-addr-pool") for pool in text.split(",") if pool]
@@ -118,7 +106,6 @@ def init(parsed: ParsedArgs) -> int:
         return report_interrupted("create the cluster", _remaining_steps(parsed))
     except (ConnectionLostError, RequestTimeoutError) as error:
         raise CommandError(error.message + _remaining_steps(parsed)) from None
-    underlay.confirm_created(client, parsed)
     echo(f"Swarm initialized: current node ({node}) is now a manager.\n")
     _print_join_command(client, node, "worker")
     echo("To add a manager to this swarm, run 'swarmpy join-token manager' and follow the instructions.")
@@ -271,9 +258,7 @@ def update(parsed: ParsedArgs) -> int:
 
     def edit(spec: dict[str, Any]) -> None:
         apply_fields(spec, command.flags, parsed)
-        apply_volume_affinity(spec, parsed)
-        apply_disk_settings(spec, parsed)
-        _apply_switches(spec, parsed)
+        apply_settings(spec, parsed)
         apply_route_settings(spec, parsed)
         if parsed.has("release-history-limit"):
             ensure_section(spec, "Labels")[releases.LABEL] = str(parsed.values["release-history-limit"])

@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import suppress
 
 from swarmpy.cli.commands.service.routes import SETTING_FLAGS
-from swarmpy.cli.commands.swarm.disks import FLAGS as DISK_FLAGS
+from swarmpy.cli.commands.swarm.settings import FLAGS as DISK_FLAGS
 from swarmpy.cli.parser.definitions import Command, CommandGroup, Flag, FlagType
 from swarmpy.cli.parser.values import BOOL, DURATION, INT, LIST, STRING, STRINGS, UINT, UINT32, choice
 from swarmpy.model.labels import ejection, health, ingress, memory

@@ -26,14 +26,6 @@ def read_spec(parsed: ParsedArgs) -> dict[str, Any]:
     return {field: parsed.values[flag] for flag, field in _FIELDS.items() if parsed.has(flag)}
 
 
-def confirm_created(client: Client, parsed: ParsedArgs) -> None:
-    """Raise CommandError unless `init` has set the requested underlay. An older daemon ignores the field."""
-    if parsed.get_str("underlay") == "wireguard" and client.get(PATH)["Mode"] != "wireguard":
-        raise CommandError(
-            "the cluster does not use WireGuard: run 'swarmpy swarm update --underlay wireguard'"
-        )
-
-
 def await_tunnel(client: Client) -> None:
     """Wait until a manager answers through the tunnel of a node that has just joined. Warn if none does."""
     warn("Waiting for the WireGuard tunnel...")

@@ -11,7 +11,7 @@ from swarmpy.cli.commands.node.usage import percent_used
 from swarmpy.cli.format.human import escape_control, format_bytes, natural_sort_key
 from swarmpy.cli.format.output import align_columns, echo, echo_lines, echo_verbatim, warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
-from swarmpy.client.api import ApiError, Client
+from swarmpy.client.api import Client
 
 SYSTEM = "/swarmpy/v1/system"
 TIMEOUT = 3600.0
@@ -19,14 +19,7 @@ _DF_HEADER = ["NODE", "DIRECTORY", "SIZE", "FREE", "USE%", "INODES%", "TASK LOGS
 
 
 def _call(parsed: ParsedArgs, method: str, name: str, **query: str) -> Any:
-    try:
-        reply = Client(parsed.host, timeout=TIMEOUT).call(method, f"{SYSTEM}/{name}", query=query)
-    except ApiError as error:
-        if error.status != 404:
-            raise
-        raise CommandError(
-            f"'system {name}' needs swarmpy 0.3.0 or later on this manager: upgrade it"
-        ) from None
+    reply = Client(parsed.host, timeout=TIMEOUT).call(method, f"{SYSTEM}/{name}", query=query)
     reply["nodes"].sort(key=lambda node: natural_sort_key(node["name"]))
     return reply
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from swarmpy.features.disks.plan import needs
 from swarmpy.model.commands import ExpireImages, Result
-from swarmpy.plan import levels
 from swarmpy.plan.declaration import ROUTINE, Admitted, Declaration
 from swarmpy.state.cluster_state import ClusterState
 
@@ -13,4 +12,4 @@ def _admit_expire(now: int, state: ClusterState, _command: ExpireImages) -> Admi
     return needs.expire_pushed(now, state), Result()
 
 
-COMMANDS = (Declaration(ExpireImages, _admit_expire, feature=levels.DISKS, audit=ROUTINE),)
+COMMANDS = (Declaration(ExpireImages, _admit_expire, audit=ROUTINE),)

@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 from swarmpy.model.lifecycle import TaskState
-from swarmpy.model.objects import Service, Task
+from swarmpy.model.objects import Service
 from swarmpy.model.specs import LogDriver
 from swarmpy.model.specs.container import JSON_FILE
-from swarmpy.plan import levels
 from swarmpy.plan.cluster import disk_settings
 from swarmpy.state.cluster_state import ClusterState
 
@@ -30,19 +29,7 @@ def needs_rotation(requested: LogDriver, engine: LogDriver) -> bool:
 def has_unlimited_logs(state: ClusterState, service: Service) -> bool:
     """Return whether a running task of the service writes a log file that is never rotated."""
     running = (task for task in state.tasks_of(service.id) if task.status.state is TaskState.RUNNING)
-    return any(task.status.unlimited_logs or _is_presumed_unlimited(state, task) for task in running)
-
-
-def _is_presumed_unlimited(state: ClusterState, task: Task) -> bool:
-    """Return whether a task on an older node probably has no limit on its log size.
-
-    Such a node does not report its log settings, so its Engine is taken to have Docker's defaults.
-    """
-    node = state.nodes.get(task.node_id)
-    driver = task.view.log_driver or LogDriver()
-    if node is None or levels.node_level(node.description) >= levels.DISKS.level:
-        return False
-    return LogDriver(name=driver.name or JSON_FILE, options=driver.options).is_unlimited
+    return any(task.status.unlimited_logs for task in running)
 
 
 def remedy(state: ClusterState, service: Service) -> str:

@@ -18,7 +18,7 @@ from swarmpy.model.objects import HistoryPurge, Node
 from swarmpy.model.streams.kept_logs import END_OF_TIME, OUTPUT, PURGE, REQUESTS, Purges, Query
 from swarmpy.plan.access.ownership import stack_of
 from swarmpy.plan.access.roles import LOGS
-from swarmpy.streams.calls import call_node, supports
+from swarmpy.streams.calls import call_node
 from swarmpy.streams.fan_out import ask_each
 
 
@@ -62,7 +62,7 @@ class KeptLogsApi:
             await call_node(control.open_stream, node, PURGE, Purges(settings.purges(state)))
             return ""
 
-        errors = await ask_each((node for node in state.nodes if supports(node, PURGE)), ask)
+        errors = await ask_each(state.nodes, ask)
         pending = [
             {"node": key, "node_name": state.nodes[key].hostname, "error": error}
             for key, error in sorted(errors.items())

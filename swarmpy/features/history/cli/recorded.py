@@ -10,7 +10,7 @@ from swarmpy.cli.format.human import escape_control, parse_timestamp
 from swarmpy.cli.format.output import warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.cli.parser.times import parse_range
-from swarmpy.client.api import ApiError, Client
+from swarmpy.client.api import Client
 
 
 def asks_for_past(parsed: ParsedArgs, *dependent: str) -> bool:
@@ -31,12 +31,7 @@ def read(parsed: ParsedArgs, resource: str, **more: int) -> dict[str, Any]:
         query["until"] = max(until, 0)
     client = Client(parsed.host)
     path = f"/swarmpy/v1/history/{resource}"
-    try:
-        reply: dict[str, Any] = client.get(f"{path}?{urlencode(query, doseq=True)}")
-    except ApiError as error:
-        if error.reason == "unknown-route":
-            raise CommandError("the daemon is too old for --since: upgrade it to 0.5.0") from None
-        raise
+    reply: dict[str, Any] = client.get(f"{path}?{urlencode(query, doseq=True)}")
     for notice in reply["notices"]:
         warn(escape_control(f"Warning: {notice}"))
     return reply

@@ -21,7 +21,7 @@ from swarmpy.model.lifecycle import NodeState, Role
 from swarmpy.model.objects import Node
 from swarmpy.model.specs import SECOND
 from swarmpy.model.streams.records import BACKLOG, SAMPLES, TICK, Sample, Subscription
-from swarmpy.streams.calls import open_call, supports
+from swarmpy.streams.calls import open_call
 from swarmpy.streams.fan_out import ask_each
 from swarmpy.streams.task_group import TaskGroup
 
@@ -62,8 +62,7 @@ class Collector:
                 job.cancel()
 
     def _nodes(self) -> list[Node]:
-        nodes = self._leader.state.nodes
-        return [node for node in nodes if node.status.state is not NodeState.DOWN and supports(node, SAMPLES)]
+        return [node for node in self._leader.state.nodes if node.status.state is not NodeState.DOWN]
 
     def _other_managers(self) -> list[Node]:
         return [node for node in self._nodes() if node.role is Role.MANAGER and node.id != self._node_id]

@@ -16,11 +16,10 @@ from swarmpy.manager.dispatcher.session import Session
 from swarmpy.manager.parts import ManagerContext, ManagerPart
 from swarmpy.model import decoding
 from swarmpy.model.messages import LeaderMessage, LogSettings
-from swarmpy.model.streams.kept_logs import SEARCH, Copied, Copies
+from swarmpy.model.streams.kept_logs import Copied, Copies
 from swarmpy.ports import Body, CallHandler, Peer, RemoteError
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.state.table import changed_ids
-from swarmpy.streams.calls import supports
 
 COPY_BYTES_PER_SECOND = 4 << 20
 """For all nodes together, because the Raft log is on the same disk."""
@@ -44,12 +43,11 @@ class SettingsFeed(SessionFeed):
         return False
 
     def messages(self, state: ClusterState, session: Session) -> Iterable[LeaderMessage]:
-        """Yield the settings, unless the agent has them or is too old for them."""
+        """Yield the settings, unless the agent has them."""
         if state.cluster is not self._basis.cluster or self.affects_all(self._basis, state):
             self._settings = log_settings(state)
         self._basis = state
-        node = state.nodes.get(session.node_id)
-        if node is not None and supports(node, SEARCH) and self._sent.get(session) != self._settings:
+        if session.node_id in state.nodes and self._sent.get(session) != self._settings:
             self._sent[session] = self._settings
             yield self._settings
 

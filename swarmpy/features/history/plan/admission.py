@@ -1,14 +1,12 @@
-"""Admission of purges and of the history setting, and the record of when a user was given a stack."""
+"""Admission of purges, and the record of when a user was given a stack."""
 
 from __future__ import annotations
 
 from msgspec.structs import replace
 
-from swarmpy.features.history.plan import settings
-from swarmpy.model.commands import AnyCommand, PurgeHistory, Result, UpdateCluster, UpdateUser
+from swarmpy.model.commands import AnyCommand, PurgeHistory, Result, UpdateUser
 from swarmpy.model.errors import FailedPrecondition
-from swarmpy.model.objects import Cluster, User
-from swarmpy.plan import levels
+from swarmpy.model.objects import User
 from swarmpy.plan.admission.cluster import require_cluster
 from swarmpy.plan.declaration import Admitted, Declaration
 from swarmpy.state.changes import Change, Put
@@ -31,14 +29,13 @@ def _purge(_now: int, state: ClusterState, command: PurgeHistory) -> Admitted:
         raise FailedPrecondition(
             f"{MAX_PURGES} names were purged in the last 8 days, which is the limit: purge with --all"
         )
-    level = max(cluster.feature_level, levels.HISTORY.level)
-    updated = replace(cluster, history_purges=(*kept, new), feature_level=level)
+    updated = replace(cluster, history_purges=(*kept, new))
     return [Put(updated, "history purged")], Result()
 
 
 def amend(now: int, state: ClusterState, command: AnyCommand, admitted: Admitted) -> Admitted:
-    """Add the history's fields to an updated cluster or user. Raises ClusterError."""
-    if not isinstance(command, UpdateCluster | UpdateUser):
+    """Record when an updated user was given each stack."""
+    if not isinstance(command, UpdateUser):
         return admitted
     changes, result = admitted
     return [_amended(now, state, change) for change in changes], result
@@ -46,16 +43,11 @@ def amend(now: int, state: ClusterState, command: AnyCommand, admitted: Admitted
 
 def _amended(now: int, state: ClusterState, change: Change) -> Change:
     match change:
-        case Put(Cluster() as cluster, cause):
-            updated = settings.with_label_applied(cluster)
-            if updated.history_bytes and levels.require(state, [levels.HISTORY]):
-                updated = replace(updated, feature_level=levels.HISTORY.level)
-            return Put(updated, cause)
-        case Put(User() as user, cause) if levels.is_in_use(state, levels.HISTORY):
+        case Put(User() as user, cause):
             added = [(stack, at) for stack, at in user.stacks_added if stack in user.stacks]
             added += ((stack, now) for stack in user.stacks if stack not in state.users[user.id].stacks)
             return Put(replace(user, stacks_added=tuple(added)), cause)
     return change
 
 
-COMMANDS = (Declaration(PurgeHistory, _purge, feature=levels.HISTORY),)
+COMMANDS = (Declaration(PurgeHistory, _purge),)

@@ -29,10 +29,9 @@ from swarmpy.model.streams.kept_logs import (
     Survey,
 )
 from swarmpy.model.syntax.timestamps import parse_timestamp
-from swarmpy.plan import levels
 from swarmpy.ports import ControlPlane, LogQuery, TaskLogFrame
 from swarmpy.state.cluster_state import ClusterState
-from swarmpy.streams.calls import Exchange, open_call, supports
+from swarmpy.streams.calls import Exchange, open_call
 from swarmpy.streams.fan_out import ask_each
 
 REPLY_TIMEOUT = 30.0
@@ -86,11 +85,6 @@ class Search:
         surveys: dict[str, Survey] = {}
 
         async def begin(node: Node) -> str:
-            if not supports(node, SEARCH):
-                if settings.enabled(self._state):
-                    version = levels.VERSIONS[SEARCH.level]
-                    self.warnings.append(f"node {node.hostname} keeps no history: upgrade it to {version}")
-                return ""
             opening = open_call(self._control.open_stream, node, SEARCH, self.query)
             call = await self._stack.enter_async_context(opening)
             async with asyncio.timeout(REPLY_TIMEOUT):

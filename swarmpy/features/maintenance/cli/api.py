@@ -61,12 +61,7 @@ class Api:
 
     def findings(self, node_id: str) -> list[Json]:
         """Return what the doctor says of the node's loss."""
-        try:
-            return list(self.get("/swarmpy/v1/doctor", without=node_id)["findings"])
-        except ApiError as error:
-            if error.reason == "unknown-route":
-                raise CommandError("this needs 0.3.0 on the manager: upgrade it with install.sh") from None
-            raise
+        return list(self.get("/swarmpy/v1/doctor", without=node_id)["findings"])
 
     def workload(self, node_id: str) -> Workload:
         """Return what runs on a node."""
@@ -80,13 +75,8 @@ class Api:
         return list(self.get("/swarmpy/v1/volumes")["volumes"])
 
     def addresses(self) -> list[Json]:
-        """Return the floating addresses and DNS names. A manager before 0.5.0 has none."""
-        try:
-            return list(self.get("/swarmpy/v1/addresses")["addresses"])
-        except ApiError as error:
-            if error.status == 404:
-                return []
-            raise
+        """Return the floating addresses and DNS names."""
+        return list(self.get("/swarmpy/v1/addresses")["addresses"])
 
     def replicated_volumes(self) -> set[str]:
         """Return the names of the volumes that have two current copies."""

@@ -1,6 +1,6 @@
 """A lease that keeps two commands from running at once.
 
-It is a config, because 0.3.0 has those too: a name can be created only once, and an update is conditional on
+It is a config: a name can be created only once, and an update is conditional on
 the version. Its label has the expiry in cluster time, so the clients' clocks do not matter.
 """
 

@@ -20,7 +20,6 @@ from swarmpy.features.maintenance.cli.machine import Machine
 from swarmpy.features.maintenance.cli.rollout import Rollout, rollout
 from swarmpy.features.maintenance.plan import dns, downtime, order, resume
 from swarmpy.features.maintenance.plan.cluster import Cluster, Node
-from swarmpy.features.maintenance.plan.older_replies import departure_reason
 from swarmpy.host import kernels
 from swarmpy.host.installation import REBOOT_REQUIRED
 from swarmpy.model.labels.reboot import Reboot
@@ -29,11 +28,6 @@ from swarmpy.model.reasons import DepartureReason
 NOTICE_TIME = 5 * 10**9
 """The default of --load-balancer-wait."""
 RETRY_INTERVAL = 5.0
-_ANONYMOUS = (
-    "docker -H unix:///var/run/docker.sock ps --no-trunc --filter label=io.swarmpy.cluster --format "
-    """'{{.Label "com.docker.swarm.task.id"}} {{.Mounts}}' | grep -E '[ ,][0-9a-f]{64}(,|$)'"""
-    " | cut -d' ' -f1 | xargs"
-)
 _USER_COMMAND = """
 export DEBIAN_FRONTEND=noninteractive APT_CONFIG=/run/swarmpy-apt.conf
 echo 'DPkg::Options { "--force-confold"; }; DPkg::Lock::Timeout "600";' >"$APT_CONFIG" &&
@@ -112,7 +106,7 @@ def _finish_earlier_run(run: Rollout, work: resume.Work) -> None:
         before = replace(cluster, services={**cluster.services, **waiting})
         _await_node(run, node, state)
         replicated = downtime.paired_with(run.api.volumes(), cluster, key)
-        original = resume.original_availability(cluster, node)
+        original = resume.original_availability(node)
         _return_to_service(run, before, replace(node, availability=original), replicated)
         run.states[key] = "returned to service"
 
@@ -132,7 +126,7 @@ def _confirm(run: Rollout, cluster: Cluster, work: resume.Work, own: str) -> boo
         steps.append(f"{number}. {node.name}: move its tasks away, {action}")
         repaired = work.unfinished | {item.id for item in nodes[: number - 1]}
         outages.append(order.quorum_outage(cluster, node, repaired))
-        outages += _outages(run, cluster, node, run.api.workload(node.id))
+        outages += _outages(run, cluster, node)
     if own and run.unlock_key and cluster.nodes[own].manager:
         raise order.Refusal(
             f"this command runs on {cluster.nodes[own].name}, and could not unlock it after its reboot. Run "
@@ -145,12 +139,9 @@ def _confirm(run: Rollout, cluster: Cluster, work: resume.Work, own: str) -> boo
     return run.confirm(steps, list(filter(None, outages)))
 
 
-def _outages(run: Rollout, cluster: Cluster, node: Node, workload: downtime.Workload) -> list[str]:
+def _outages(run: Rollout, cluster: Cluster, node: Node) -> list[str]:
+    workload = run.api.workload(node.id)
     move_volumes = run.parsed.get_bool("move-volumes")
-    if not downtime.knows_reboots(cluster):
-        anonymous = run.machines[node.id].run("listing the containers", ["sh", "-c", _ANONYMOUS]).split()
-        affinity = run.api.get("/swarmpy/v1/status")["cluster"].get("volume_affinity", "preferred")
-        downtime.require_safe_data(node, workload, "required" if move_volumes else affinity, anonymous)
     found = downtime.outages(cluster, node, workload, move_volumes=move_volumes)
     found = {f"service {name}": reason for name, reason in found.items()}
     found |= dns.outages(run.api.addresses(), node.id)
@@ -256,19 +247,14 @@ def _prepare(run: Rollout, cluster: Cluster, node: Node) -> bool:
     """Empty the node and run the user's command. Returns whether the machine is to be rebooted."""
     machine = run.machines[node.id]
     await_replacement(run, node)
-    workload = run.api.workload(node.id)
-    outages = _outages(run, cluster, node, workload)  # tasks have moved since the plan
+    outages = _outages(run, cluster, node)  # tasks have moved since the plan
     run.require_consent(outages)
     for text in outages:
         machine.say(f"Down for a while: {text}")
     if run.parsed.get_bool("move-volumes"):
         move_all(run.parsed.host, node.id)
-        workload = run.api.workload(node.id)
-    if not downtime.knows_reboots(cluster):
-        affinity = run.api.get("/swarmpy/v1/status")["cluster"].get("volume_affinity", "preferred")
-        downtime.require_safe_data(node, workload, affinity, ())
     machine.say("Moving its tasks away")
-    availability = downtime.availability_for(cluster, node, workload)
+    availability = downtime.availability_for(cluster, node)
     run.api.announce(node.id, availability, _planned(run, node.availability))
     left_at = time.monotonic()
     wait_until(partial(_why_not_empty, run, node), run.timeout, f"the tasks did not leave {node.name}")
@@ -301,7 +287,7 @@ def _why_not_empty(run: Rollout, node: Node) -> str:
     """
     for task in run.api.client.get(f"/swarmpy/v1/nodes/{node.id}/progress")["tasks"]:
         is_unplaced = task["replacement"] in ("new", "pending")
-        is_held = departure_reason(task) == DepartureReason.SERVES_ROUTES
+        is_held = task["reason"] == DepartureReason.SERVES_ROUTES
         if not (is_unplaced and task["left"]) and not (is_held and run.parsed.get_bool("allow-downtime")):
             return f"{task['name']}: {task.get('error') or task['detail']}"
     return ""

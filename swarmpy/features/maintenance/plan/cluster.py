@@ -1,4 +1,4 @@
-"""The cluster as the commands see it, read from `/swarmpy/v1/summary`, which 0.3.0 serves too."""
+"""The cluster as the commands see it, read from `/swarmpy/v1/summary`."""
 
 from __future__ import annotations
 

@@ -6,14 +6,9 @@ from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 
-from swarmpy.features.maintenance.plan.cluster import Cluster, Json, Node, version_key
-from swarmpy.features.maintenance.plan.older_replies import finding_reason
-from swarmpy.features.maintenance.plan.order import Refusal
+from swarmpy.features.maintenance.plan.cluster import Cluster, Json, Node
 from swarmpy.model.labels import ROUTES_LABEL
 from swarmpy.model.reasons import ProblemReason
-
-PLANNED_REBOOTS = (0, 4, 0)
-"""The first version whose leader acts on the label of a planned reboot."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,20 +62,12 @@ def _is_local(mount: Json) -> bool:
     return is_named and driver.get("Name", "") in ("", "local") and not is_remote
 
 
-def knows_reboots(cluster: Cluster) -> bool:
-    """Return whether any manager, as the leader, would move only the tasks without local data."""
-    return all(version_key(node.version) >= PLANNED_REBOOTS for node in cluster.managers)
-
-
-def availability_for(cluster: Cluster, node: Node, workload: Workload) -> str:
-    """Return the availability that empties the node, but moves no volume.
-
-    For an older leader that is a drain, or with local data a pause: the shutdown then replaces the tasks.
-    """
+def availability_for(cluster: Cluster, node: Node) -> str:
+    """Return the availability with which the leader empties the node for a reboot, but moves no volume."""
     others = (item for item in cluster.nodes.values() if item.id != node.id)
     if node.availability == "drain" or not any(item.availability == "active" for item in others):
         return node.availability
-    return "pause" if knows_reboots(cluster) or workload.with_data else "drain"
+    return "pause"
 
 
 def outages(cluster: Cluster, node: Node, workload: Workload, *, move_volumes: bool) -> dict[str, str]:
@@ -88,10 +75,9 @@ def outages(cluster: Cluster, node: Node, workload: Workload, *, move_volumes: b
     found = {
         item["name"]: item["detail"]
         for item in workload.findings
-        if finding_reason(item) == ProblemReason.STAYS_DOWN
+        if item["reason"] == ProblemReason.STAYS_DOWN
     }
     is_alone = all(item.id == node.id or item.availability != "active" for item in cluster.nodes.values())
-    is_moved = knows_reboots(cluster) or move_volumes or not workload.with_data
     for key, count in Counter(task["ServiceID"] for task in workload.tasks).items():
         service, spec = cluster.services.get(key), workload.specs.get(key)
         if service is None or spec is None or count < service.running:
@@ -100,7 +86,7 @@ def outages(cluster: Cluster, node: Node, workload: Workload, *, move_volumes: b
             found[service.name] = "its volume is moved" if move_volumes else f"its data is on {node.name}"
         elif is_alone or "Global" in spec.get("Mode", {}):
             found.setdefault(service.name, "no other node runs it")
-        elif not is_moved or _stops_first(spec, count):
+        elif _stops_first(spec, count):
             found.setdefault(service.name, "it stops before it starts on another node")
         elif (spec["TaskTemplate"].get("Placement") or {}).get("Constraints") and _is_unsimulated(workload):
             found.setdefault(service.name, "its constraints may allow no other node")
@@ -108,7 +94,7 @@ def outages(cluster: Cluster, node: Node, workload: Workload, *, move_volumes: b
 
 
 def _is_unsimulated(workload: Workload) -> bool:
-    return any(finding_reason(item) == ProblemReason.LOSES_QUORUM for item in workload.findings)
+    return any(item["reason"] == ProblemReason.LOSES_QUORUM for item in workload.findings)
 
 
 def _stops_first(spec: Json, count: int) -> bool:
@@ -122,32 +108,6 @@ def _stops_first(spec: Json, count: int) -> bool:
     if (config.get("Order") or ("start-first" if may_overlap else "")) == "start-first":
         return False
     return (config.get("Parallelism", 1) or count) >= count
-
-
-def require_safe_data(node: Node, workload: Workload, affinity: str, anonymous: Collection[str]) -> None:
-    """Raise Refusal if a leader before 0.4.0 would start a task without its data.
-
-    `affinity` is the cluster's, and `anonymous` has the IDs of the tasks with a volume from their image.
-    """
-    for task in workload.tasks:
-        spec = workload.specs.get(task["ServiceID"])
-        if spec is None or "Replicated" not in spec.get("Mode", {}):
-            continue
-        name, is_single = spec["Name"], spec["Mode"]["Replicated"].get("Replicas", 1) == 1
-        own = (spec.get("Labels") or {}).get("io.swarmpy.volume-affinity", affinity)
-        for mount in filter(_is_local, _mounts(task["Spec"])):
-            waits = own == "required" or (own == "auto" and (is_single or "{{" in mount["Source"]))
-            if not waits and not mount.get("ReadOnly"):
-                raise Refusal(
-                    f"service {name} would leave volume {mount['Source']} behind on {node.name}. First run "
-                    "`swarmpy node upgrade --all`, or `swarmpy service update --volume-affinity required "
-                    f"{name}`"
-                )
-        if is_single and task["ID"] in anonymous:
-            raise Refusal(
-                f"service {name} would lose a volume on {node.name} that only its image declares. Run "
-                "`swarmpy node upgrade --all` first, which keeps it"
-            )
 
 
 def losses(findings: Iterable[Json]) -> Iterator[str]:

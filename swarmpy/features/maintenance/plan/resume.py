@@ -10,7 +10,6 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
 from swarmpy.features.maintenance.plan.cluster import Cluster, Node
-from swarmpy.features.maintenance.plan.downtime import knows_reboots
 
 RESUME_TIME = 24 * 3600 * 10**9
 """How long (ns) an interrupted reboot is continued. After that, the same command starts again."""
@@ -81,8 +80,8 @@ def plan(request: Request, cluster: Cluster, marks: Mapping[str, Marks]) -> Work
     )
 
 
-def original_availability(cluster: Cluster, node: Node) -> str:
+def original_availability(node: Node) -> str:
     """Return the availability that an unfinished node gets back. A drain that the user has set stays."""
-    if node.reboot is None or (node.availability == "drain" and knows_reboots(cluster)):
+    if node.reboot is None or node.availability == "drain":
         return node.availability
     return node.reboot.restore or node.availability

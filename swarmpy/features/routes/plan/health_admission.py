@@ -1,4 +1,4 @@
-"""Admission of the leader's records of failing routes and ejected tasks, and of their setting."""
+"""Admission of the leader's records of failing routes and ejected tasks."""
 
 from __future__ import annotations
 
@@ -6,16 +6,12 @@ from msgspec.structs import replace
 
 from swarmpy.model.commands import RecordRouteHealth, Result
 from swarmpy.model.errors import OutOfSequence
-from swarmpy.model.labels.ejection import REPLACE_LABEL
 from swarmpy.model.objects import RouteHealth
-from swarmpy.plan import levels, pause
-from swarmpy.plan.cluster.switches import Switch
+from swarmpy.plan import pause
 from swarmpy.plan.declaration import ROUTINE, Admitted, Declaration
 from swarmpy.plan.orchestrator.enforcer import evict
 from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.cluster_state import ClusterState
-
-REPLACEMENT = Switch(REPLACE_LABEL, levels.EJECTION, lambda cluster, on: replace(cluster, replace_ejected=on))
 
 
 def record(_now: int, state: ClusterState, command: RecordRouteHealth) -> Admitted:

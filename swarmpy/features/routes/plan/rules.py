@@ -36,7 +36,6 @@ RULES = Rules(
     commands=(*certificate_admission.COMMANDS, *health_admission.COMMANDS),
     amendments=(
         certificate_admission.check_secrets,
-        health_admission.REPLACEMENT.amend,
         route_protection.amend,
     ),
     notes=(_notes, health_problems.health_notes),

@@ -10,7 +10,7 @@ from swarmpy.model.objects import Node
 from swarmpy.model.streams import usage
 from swarmpy.model.streams.traffic import PROXY_STATUS
 from swarmpy.ports import ControlPlane, RemoteError, RpcTransport, TransportError
-from swarmpy.streams.calls import call_node, supports
+from swarmpy.streams.calls import call_node
 from swarmpy.streams.fan_out import MAX_ERROR_LENGTH, ask_each
 
 NODE_TIMEOUT = 2.0
@@ -30,7 +30,7 @@ async def silent_nodes(control: ControlPlane, nodes: Iterable[Node]) -> dict[str
         except TimeoutError:
             return f"its daemon or its Docker Engine did not answer within {NODE_TIMEOUT:g} s"
 
-    return await ask_each((node for node in nodes if supports(node, usage.READ)), ask)
+    return await ask_each(nodes, ask)
 
 
 async def proxies(control: ControlPlane, nodes: Iterable[Node]) -> tuple[dict[str, str], dict[str, str]]:
@@ -47,7 +47,7 @@ async def proxies(control: ControlPlane, nodes: Iterable[Node]) -> tuple[dict[st
             errors[node.id] = reply.problem[:MAX_ERROR_LENGTH]
         return ""
 
-    return errors, await ask_each((node for node in nodes if supports(node, PROXY_STATUS)), ask)
+    return errors, await ask_each(nodes, ask)
 
 
 async def absent_managers(transport: RpcTransport, addresses: Mapping[str, str]) -> dict[str, str]:

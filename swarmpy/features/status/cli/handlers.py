@@ -50,9 +50,6 @@ def _read(client: Client, stack: str) -> Json:
         detail = f"{client.host} took the request, but sent no answer; another manager may"
         return _unknown("Not responding", detail, _DAEMON_LOG, node)
     except ApiError as error:
-        if error.reason == "unknown-route":
-            detail = "this command needs swarmpy 0.6.0 there, which 'swarmpy node upgrade --all' installs"
-            return _unknown("Too old", detail, "swarmpy doctor --cluster")
         if error.status != 503:
             raise
         return _unknown("Not available", error.text, "swarmpy status", node)

@@ -82,7 +82,7 @@ def _category(state: ClusterState, problem: Problem, stack: str) -> Category:
         return "event"
     if problem.severity == "note":
         return "note"
-    return "unknown" if problem.kind in ("unchecked", "versions") else "open"
+    return "unknown" if problem.kind == "unchecked" else "open"
 
 
 def unserved_sites(facts: Facts, known: Sequence[Problem]) -> Iterator[Problem]:
@@ -107,15 +107,15 @@ def unserved_sites(facts: Facts, known: Sequence[Problem]) -> Iterator[Problem]:
             )
 
 
-def older_nodes(state: ClusterState) -> Iterator[Problem]:
-    """Yield a problem if some nodes are too old to report every kind of problem."""
+def incomplete_upgrade(state: ClusterState) -> Iterator[Problem]:
+    """Yield a problem while some nodes keep the cluster from using this version."""
+    if levels.gate_is_open(state):
+        return
     nodes = (node for node in state.nodes if node.description.engine_version)  # the others are still joining
-    if names := [one.hostname for one in nodes if levels.node_level(one.description) < levels.EJECTION.level]:
-        detail = (
-            f"swarmpy on {listed(names)} is older than {levels.VERSIONS[levels.EJECTION.level]}, so failing "
-            "requests, broken paths and a lack of memory may go unreported"
-        )
-        yield of_cluster("versions", "warning", "Older nodes", detail, "run 'swarmpy node upgrade --all'")
+    if names := [one.hostname for one in nodes if levels.node_level(one.description) < levels.FEATURE_LEVEL]:
+        detail = f"the defaults and features of {levels.VERSIONS[-1]} wait for {listed(sorted(names))}"
+        fix = "run 'swarmpy node upgrade --all'"
+        yield of_cluster("upgrade", "warning", "Upgrade incomplete", detail, fix)
 
 
 def probe_problems(

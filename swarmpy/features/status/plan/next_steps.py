@@ -80,7 +80,7 @@ STEPS = {
     "proxy": DAEMON_LOG,
     "unserved": EXPLAIN,
     "unchecked": HOST_DOCTOR,
-    "versions": Step("swarmpy version"),
+    "upgrade": Step("swarmpy node ls"),
 }
 """Templates by the kind of problem."""
 

@@ -1,4 +1,4 @@
-"""The flags of `swarm init` and `swarm update` for the disk threshold, the history and log defaults."""
+"""The flags of `swarm init` and `swarm update` for the cluster's settings and its default log driver."""
 
 from __future__ import annotations
 
@@ -6,7 +6,8 @@ from typing import Any
 
 from swarmpy.cli.parser.definitions import CommandError, Flag, ParsedArgs
 from swarmpy.cli.parser.values import LIST, STRING, choice, parse_key_values
-from swarmpy.model.labels import disks, history
+from swarmpy.model.labels import disks
+from swarmpy.model.labels.settings import SETTINGS
 
 FLAGS = (
     Flag(
@@ -27,22 +28,18 @@ FLAGS = (
         'Rotate the logs of tasks that have no log options ("on", "off"; swarmpy extension)',
     ),
 )
-_LABELS = {
-    "disk-threshold": (disks.THRESHOLD_LABEL, disks.parse_threshold),
-    "history": (history.CLUSTER_LABEL, history.parse_limit),
-    "log-rotation": (disks.ROTATION_LABEL, disks.parse_rotation),
-}
 
 
-def apply_disk_settings(spec: dict[str, Any], parsed: ParsedArgs) -> None:
+def apply_settings(spec: dict[str, Any], parsed: ParsedArgs) -> None:
     """Write the given flags into a cluster spec. Raises CommandError."""
-    for flag, (label, parse) in _LABELS.items():
-        if parsed.has(flag):
+    for setting in SETTINGS:
+        if parsed.has(setting.flag):
+            text = parsed.get_str(setting.flag)
             try:
-                parse(parsed.get_str(flag))
+                setting.parse(text)
             except ValueError as error:
                 raise CommandError(str(error)) from None
-            spec["Labels"] = {**(spec.get("Labels") or {}), label: parsed.get_str(flag)}
+            spec["Labels"] = {**(spec.get("Labels") or {}), setting.label: text}
     name = parsed.get_str("log-driver")
     options = parse_key_values(parsed.get_list("log-opt"))
     if options and not name:
