@@ -17,7 +17,6 @@ from swarmpy.model.errors import ClusterError, Unavailable
 from swarmpy.model.limits import SICK_NODE_TIMEOUT
 from swarmpy.model.objects import Node
 from swarmpy.model.specs import SECOND
-from swarmpy.plan import levels
 from swarmpy.plan.nodes import sickness
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.volumes.mounts import is_quiesced
@@ -61,7 +60,6 @@ class Lease:
     async def held(self) -> AsyncIterator[None]:
         """Keep the volumes' tasks stopped for the block, which begins once they have. Raises ClusterError."""
         state = await self._control.read_state()
-        levels.require(state, [levels.VOLUMES])
         self._check_engines(state)
         try:
             await self._submit(renew=False)

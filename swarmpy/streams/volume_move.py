@@ -1,4 +1,4 @@
-"""The steps of a volume move, as the leader runs them, or the API while a manager runs 0.2.0.
+"""The steps of a volume move, as the leader runs them.
 
 The source is only read, and one Raft entry hands its tasks to the target. Until then, any failure leaves the
 data where it was.
@@ -15,19 +15,11 @@ from functools import partial
 from msgspec.structs import replace
 
 from swarmpy.model.commands import ReleaseVolume
-from swarmpy.model.errors import (
-    AlreadyExists,
-    ClusterError,
-    FailedPrecondition,
-    NotFound,
-    Unavailable,
-    Unimplemented,
-)
+from swarmpy.model.errors import AlreadyExists, ClusterError, FailedPrecondition, NotFound, Unavailable
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import MovePhase, Node, Task, VolumeMove
 from swarmpy.model.streams import volumes as vs
 from swarmpy.model.streams.images import PREPARE, PrepareParams, image_copy_key
-from swarmpy.plan import levels
 from swarmpy.plan.agent.tasks.container import engine_image
 from swarmpy.plan.images import successors
 from swarmpy.plan.nodes import sickness
@@ -35,7 +27,7 @@ from swarmpy.plan.volume_lifecycle.moves import check_move, volumes_moving_with
 from swarmpy.plan.volumes.copies import is_superseded, occupied_message
 from swarmpy.plan.volumes.mounts import tasks_using
 from swarmpy.state.cluster_state import ClusterState
-from swarmpy.streams.calls import OpenStream, open_call, supports
+from swarmpy.streams.calls import OpenStream, open_call
 from swarmpy.streams.keep_alive import next_message
 from swarmpy.streams.volume_copy import VolumeCopy, expect, find_volumes, open_copy
 from swarmpy.streams.volume_lease import Control, Lease
@@ -132,10 +124,8 @@ class Move:
         return copies
 
     async def _prepare_images(self, names: tuple[str, ...], source: Node, target: Node) -> None:
-        """Have the target get the images of the tasks that the move will stop. An older one cannot."""
+        """Have the target get the images of the tasks that the move will stop."""
         state = await self._control.read_state()
-        if not supports(target, PREPARE) or not levels.is_available(state, levels.IMAGE_COPIES):
-            return
         tasks = (task for name in names for task in successors(state, name, source.id))
         for task in {image_copy_key(one.service_id, one.template): one for one in tasks}.values():
             try:
@@ -191,9 +181,8 @@ class Move:
     async def _write_mark(self, node: Node, name: str, mark: vs.Mark) -> None:
         params = vs.MarkParams(name=name, mark=mark)
         try:
-            with suppress(Unimplemented):  # a node on 0.2.0
-                async with open_call(self._open_stream, node, vs.MARK, params) as stream:
-                    await expect(stream, "end")
+            async with open_call(self._open_stream, node, vs.MARK, params) as stream:
+                await expect(stream, "end")
         except ClusterError as error:  # a full disk must not keep a volume from leaving it
             logger.warning("cannot mark a volume: volume=%s node=%s error=%s", name, node.hostname, error)
 

@@ -10,7 +10,7 @@ import pytest
 from msgspec.structs import replace
 
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument
-from swarmpy.model.lifecycle import NodeState, Role, TaskState
+from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.streams.image_volumes import ImageVolumes
 from swarmpy.plan.admission.admit import admit
 from swarmpy.plan.diagnostics.explain import explain
@@ -166,18 +166,15 @@ def test_move_waits_for_the_room_that_another_service_frees():
     [
         ({"Placement": {"Constraints": ["node.hostname!=b"]}}, {}),
         ({"Placement": {"Platforms": [{"Architecture": "amd64"}]}}, {"architecture": "aarch64"}),
-        ({"ContainerSpec": {"Image": "app:1", "Env": ["A={{if .Node.ID}}a{{end}}"]}}, {"feature_level": 0}),
         (reserving(2), {"cpus": 1}),
         ({}, {"availability": "pause"}),
         ({}, {"problem": "the Engine does not respond"}),
     ],
 )
 def test_nothing_moves_to_a_node_that_the_scheduler_would_refuse(template, node):
-    stage = cluster(
-        spec("web", 2, template=template), old=[make_node("a", feature_level=1)], new=[make_node("b", **node)]
-    )
+    stage = cluster(spec("web", 2, template=template), old=[make_node("a")], new=[make_node("b", **node)])
     assert not plans(stage)[0].moves
-    stage.put(Put(make_node("b", feature_level=1)), Put(make_node("c", feature_level=1)))
+    stage.put(Put(make_node("b")), Put(make_node("c")))
     assert len(plans(stage)[0].moves) == 1
 
 
@@ -246,12 +243,6 @@ def test_running_rebalance_is_not_planned_again_and_counts_as_done():
     ]
     with pytest.raises(FailedPrecondition, match="has just started"):
         admit(stage.now, stage.state, stale, {})
-
-
-def test_old_manager_blocks_a_rebalance():
-    stage = cluster(spec("web", 2), new=[make_node("b", role=Role.MANAGER, swarmpy_version="0.1.0")])
-    with pytest.raises(FailedPrecondition, match=r"service rebalances need swarmpy 0\.2\.0"):
-        start(stage, WEB)
 
 
 # ---- moving

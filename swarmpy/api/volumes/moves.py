@@ -9,11 +9,9 @@ from swarmpy.model.commands import MoveVolume
 from swarmpy.model.errors import FailedPrecondition, error_from_name
 from swarmpy.model.objects import Node, VolumeMove
 from swarmpy.model.specs import SECOND
-from swarmpy.plan import levels
 from swarmpy.plan.volume_lifecycle.moves import drain_moves, volumes_moving_with
 from swarmpy.ports import ControlPlane
-from swarmpy.state.cluster_state import ClusterState
-from swarmpy.streams.volume_move import Move, running_slots, wait_running
+from swarmpy.streams.volume_move import running_slots, wait_running
 
 POLL_INTERVAL = 2.0
 """Seconds after which the state is read again, although this manager has seen no change."""
@@ -37,15 +35,10 @@ class VolumeMoves:
         state = await self._control.read_state()
         names = volumes_moving_with(state, name, source.id)
         display = _Display(self._emit, names, source, target, running_slots(state, names, source.id))
-        if _leader_can_move(state):
-            request = MoveVolume(
-                id=self._new_id(), name=name, node_id=source.id, target=target.id, overwrite=overwrite
-            )
-            await self._follow((await self._control.submit(request)).id, name, source, display)
-        else:
-            unstored = VolumeMove(id="", target=target.id, requested=True, overwrite=overwrite)
-            move = Move(self._control, self._control.open_stream, unstored, display.show)
-            await move.run(name, source.id, self._new_id())
+        request = MoveVolume(
+            id=self._new_id(), name=name, node_id=source.id, target=target.id, overwrite=overwrite
+        )
+        await self._follow((await self._control.submit(request)).id, name, source, display)
         if display.running:
             await self._emit({"message": f"Starting the tasks on {target.hostname}"})
             if not await wait_running(self._control, names, target.id, len(display.running)):
@@ -75,14 +68,6 @@ class VolumeMoves:
             state = await self._control.wait_changed(state.version, timeout=POLL_INTERVAL)
         if volume is None or volume.moved_to != display.target.id:
             raise FailedPrecondition(f"the move of volume {name} was cancelled")
-
-
-def _leader_can_move(state: ClusterState) -> bool:
-    try:
-        levels.require(state, [levels.VOLUME_MOVES])
-    except FailedPrecondition:
-        return False
-    return True
 
 
 class _Display:

@@ -19,7 +19,6 @@ from swarmpy.model.errors import AlreadyExists, FailedPrecondition, InvalidArgum
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Node
 from swarmpy.model.streams import volumes as vs
-from swarmpy.plan import levels
 from swarmpy.plan.nodes.status import is_active, is_reachable
 from swarmpy.plan.volume_lifecycle.moves import services_needing
 from swarmpy.plan.volumes import replicas
@@ -100,7 +99,6 @@ class VolumeOperations:
     ) -> None:
         """Fill a volume from a tar archive, which may be compressed. Tasks stop only once it is staged."""
         state = await self._control.read_state()
-        levels.require(state, [levels.VOLUMES])
         _check_replaceable(state, params.name, node, stop=stop)
         async with AsyncExitStack() as stack:
             try:

@@ -85,9 +85,7 @@ def create(now: int, state: ClusterState, command: CreateService) -> Admitted:
     obstacles.check(state, None, service)
     replicated.check(state, None, service)
     created = Put(holds.hold_start(now, service), "service create")
-    return [*shared.record_use(state, service), created], Result(
-        id=service.id, warnings=warnings + service_warnings(state, None, service)
-    )
+    return [created], Result(id=service.id, warnings=warnings + service_warnings(state, None, service))
 
 
 def update(now: int, state: ClusterState, command: UpdateService) -> Admitted:
@@ -102,7 +100,7 @@ def update(now: int, state: ClusterState, command: UpdateService) -> Admitted:
         rolled_back = note_rollback(now, state, _apply_rollback(now, state, service))
         rolled_back = shared.infer(state, service, rolled_back)
         departures.check(state, service, rolled_back, sent.labels)
-        return [*shared.record_use(state, rolled_back), Put(rolled_back, "service rollback")], Result(
+        return [Put(rolled_back, "service rollback")], Result(
             id=service.id, warnings=service_warnings(state, service, rolled_back)
         )
     updated, warnings = apply_update(now, state, service, command)
@@ -117,7 +115,7 @@ def update(now: int, state: ClusterState, command: UpdateService) -> Admitted:
     stored = replace(stored, shared_volumes=updated.shared_volumes)
     if service.active_canary and stored.canary and stored.canary.state == "promoted":
         warnings += (f"the canary of service {service.name} is promoted, because its label was removed",)
-    return [*shared.record_use(state, updated), Put(stored, "service update")], Result(
+    return [Put(stored, "service update")], Result(
         id=service.id, warnings=warnings + service_warnings(state, service, updated)
     )
 
@@ -341,7 +339,7 @@ def _validate(state: ClusterState, raw: dict[str, Any]) -> tuple[str, ServiceSpe
     spec = service_view(text)
     validate.check(spec)
     autoscale.check_targets(spec)
-    affinity.check_label(state, spec.labels)
+    affinity.check_label(spec.labels)
     _check_files(state, spec)
     _check_mesh(state, spec)
     return text, spec

@@ -21,15 +21,13 @@ class NetworkSummary:
 
     ingress: str = ""
     encrypted: frozenset[str] = frozenset()
-    node_local: frozenset[str] = frozenset()
 
 
 def summarize_networks(state: ClusterState) -> NetworkSummary:
     """Summarize the existing networks for the scheduler."""
     ingress = state.ingress_network()
     encrypted = frozenset(row.id for row in state.networks.rows.values() if row.view.encrypted)
-    node_local = frozenset(row.id for row in state.networks.rows.values() if row.view.node_local)
-    return NetworkSummary(ingress.id if ingress is not None else "", encrypted, node_local)
+    return NetworkSummary(ingress.id if ingress is not None else "", encrypted)
 
 
 def uses_ingress(endpoint: EndpointSpec) -> bool:

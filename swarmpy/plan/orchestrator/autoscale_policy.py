@@ -34,7 +34,7 @@ class Target:
 
 
 def policy_of(spec: ServiceSpec) -> Policy | None:
-    """Return the spec's policy. One that cannot work, which only an older leader admits, counts as absent."""
+    """Return the spec's policy. An invalid one, which an older version may have stored, counts as absent."""
     if autoscale.LABEL in spec.labels and spec.mode.api_name == "replicated":
         with suppress(ValueError):
             policy = autoscale.parse(spec.labels[autoscale.LABEL])

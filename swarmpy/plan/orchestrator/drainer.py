@@ -19,7 +19,6 @@ from swarmpy.model.labels.volumes import AUTO
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task
 from swarmpy.model.specs import SECOND
-from swarmpy.plan import levels
 from swarmpy.plan.orchestrator import moves
 from swarmpy.plan.orchestrator.promotion import stopping_tasks
 from swarmpy.plan.orchestrator.restart import replacement_reason
@@ -157,15 +156,13 @@ def _move(now: int, state: ClusterState, service: Service, slot: Slot) -> list[C
     is_futile = has_run_out_of_attempts(slot) and not _outlasts(service, slot.newest)
     waits = moves.move_timeout(service.view.labels) > 0 and not is_futile
     overlap = waits and service.update_order == "start-first"
-    # An older leader would start a stop-first replacement beside the old task.
-    keeps_old = overlap or (waits and levels.is_available(state, levels.PREPARED_MOVES))
     desired = TaskState.RUNNING if overlap else TaskState.READY
     task = new_task(now, state, service, slot, origin="move", replaces=old.id, desired=desired)
     reason = replacement_reason(state, old) or "its node is about to reboot"
     created = Put(moves.as_replacement(service, task, old, now), f"replaces task {old.name}: {reason}")
-    return (
-        [created] if keeps_old else [Put(retire(old, now), f"task {old.name} shut down: {reason}"), created]
-    )
+    if waits:
+        return [created]
+    return [Put(retire(old, now), f"task {old.name} shut down: {reason}"), created]
 
 
 class _Waits:

@@ -2,7 +2,7 @@
 
 The new task cannot fetch the image itself, because it may get a node only after the old one has released its
 ports, reservations and volumes. A *pull task* goes first. It has the new image and asks for nothing else, so
-it fits beside the old task, and agents of every version prepare it like any other. It is never started. Once
+it fits beside the old task, and agents prepare it like any other. It is never started. Once
 it is prepared, the real task takes its place. If it is rejected, the slot has failed with the old task still
 running, as in a start-first update.
 """
@@ -17,7 +17,6 @@ from swarmpy.model import images
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import PULL_LABEL, PULLED_ON_LABEL, Service, Task
 from swarmpy.model.specs import compact_json, parse_spec
-from swarmpy.plan import levels
 from swarmpy.plan.constraints import node_matches
 from swarmpy.plan.nodes.status import is_usable
 from swarmpy.plan.orchestrator import sick_nodes
@@ -54,8 +53,6 @@ class PullTasks:
         if not serves or slot.kept:
             return None
         if new.view.container.image == old.view.container.image and not self._must_leave(new, old):
-            return None
-        if not levels.is_available(self._state, levels.PULL_TASKS):  # an older leader would start it
             return None
         node_id = new.node_id or home_node_id(self._state, self._service, new)
         if node_id and not new.node_id and not _fits(self._state, new, node_id, slot):

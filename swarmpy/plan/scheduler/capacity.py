@@ -33,7 +33,7 @@ def estimate(
     """Count how many tasks like `task` fit on `nodes`, up to `wanted`, if the tasks selected by `ignore` were
     gone. A node that is only reconnecting counts as ready, and a global service fits once per node.
     """
-    required = placement_requirements(summarize_networks(state), task.template, task.endpoint, task.job)
+    required = placement_requirements(summarize_networks(state), task.template, task.endpoint)
     competes = required.cpus or required.memory or required.generic or required.ports or required.max_replicas
     per_node = isinstance(task.slot_key, str)
     count = 0
@@ -58,7 +58,7 @@ def static_misfit(state: ClusterState, tasks: Iterable[Task], node: Node) -> str
     """Return why the tasks could not run on the node even if it were active and idle, or ""."""
     info = build_node_info(node, 0, [])
     for task in tasks:
-        required = placement_requirements(summarize_networks(state), task.template, task.endpoint, task.job)
+        required = placement_requirements(summarize_networks(state), task.template, task.endpoint)
         if not passes_static_filters(required, info):
             return f"it does not meet the constraints, platform or plugins of service {task.service_name}"
     return ""

@@ -9,7 +9,7 @@ from dataclasses import dataclass, replace
 
 from swarmpy.model.lifecycle import Availability, NodeState, Role, holds_resources
 from swarmpy.model.objects import Node, Task
-from swarmpy.plan import constraints, devices, levels
+from swarmpy.plan import constraints, devices
 from swarmpy.plan.allocator.attachments import summarize_networks
 from swarmpy.plan.constraints import NODE_LABEL_PREFIX, Constraint
 from swarmpy.plan.nodes.status import availability, tunnel_problem
@@ -56,7 +56,7 @@ def evaluate_nodes(state: ClusterState, task: Task) -> list[NodeVerdict]:
     only.
     """
     nodes = [node for node in state.nodes if not task.node_id or node.id == task.node_id]
-    required = placement_requirements(summarize_networks(state), task.template, task.endpoint, task.job)
+    required = placement_requirements(summarize_networks(state), task.template, task.endpoint)
     results = [
         evaluate_node(
             state,
@@ -101,7 +101,6 @@ def evaluate_node(
         *_check_resources(required, info),
         *_check_plugins(required, info),
         *_check_encryption(required, info.node),
-        *_check_version(required, info.node),
         *_check_constraints(required, info),
         *_check_platform(required, info),
         *_check_devices(required, info.node),
@@ -195,15 +194,6 @@ def _shortage(
     if any_free:
         return Obstacle(text, f"lower {flag} to {free}", 2)
     return Obstacle(text, f"free {requested} {resource} on node {info.node.hostname}", 5)
-
-
-def _check_version(required: Requirements, node: Node) -> list[Obstacle]:
-    if levels.node_level(node.description) >= required.feature_level:
-        return []
-    version = levels.VERSIONS[required.feature_level]
-    return [
-        Obstacle(f"the task needs swarmpy {version} or later", f"upgrade swarmpy on node {node.hostname}", 4)
-    ]
 
 
 def _check_plugins(required: Requirements, info: NodeInfo) -> list[Obstacle]:

@@ -17,7 +17,7 @@ from swarmpy.model.lifecycle import Availability, NodeState, TaskState, holds_re
 from swarmpy.model.objects import Node, NodeDescription, Resource, Task
 from swarmpy.model.platforms import architecture
 from swarmpy.model.specs import GenericResource, Platform, TaskTemplate, endpoint_view, template_view
-from swarmpy.plan import constraints, devices, levels
+from swarmpy.plan import constraints, devices
 from swarmpy.plan.allocator.attachments import NetworkSummary, task_network_ids
 from swarmpy.plan.nodes.status import availability
 
@@ -40,7 +40,6 @@ class Requirements(msgspec.Struct, frozen=True, gc=False, cache_hash=True):
     encrypted: bool
     """Whether the task is on an encrypted network."""
     spread: tuple[str, ...]
-    feature_level: int = 0
     named: tuple[tuple[str, str], ...] = ()
     """(kind, name) of the generic resources requested by name; they are also counted in `generic`."""
     devices: Request = NOTHING
@@ -56,17 +55,14 @@ class Requirements(msgspec.Struct, frozen=True, gc=False, cache_hash=True):
             self.volume_drivers,
             self.log_driver,
             self.encrypted,
-            self.feature_level,
             self.devices,
         )
 
 
 @lru_cache(maxsize=20_000)
-def spec_requirements(
-    template: str, endpoint: str, *, encrypted: bool = False, feature_level: int = 0
-) -> Requirements:
-    """Return the requirements for a template and endpoint (both JSON). `encrypted` and `feature_level` depend
-    on the task's networks and mode, so the caller supplies them.
+def spec_requirements(template: str, endpoint: str, *, encrypted: bool = False) -> Requirements:
+    """Return the requirements for a template and endpoint (both JSON). `encrypted` depends on the task's
+    networks, so the caller supplies it.
     """
     view = template_view(template)
     reserved = view.resources.reservations
@@ -86,7 +82,6 @@ def spec_requirements(
         volume_drivers=_volume_drivers(view),
         log_driver="" if log == "none" else log,
         encrypted=encrypted,
-        feature_level=max([feature_level, *(item.level for item in levels.used_by_template(view))]),
         devices=request_of(view.container.labels),
         named=tuple(
             (named.kind, named.value)
@@ -106,19 +101,10 @@ def task_requirements(task: Task) -> Requirements:
     return spec_requirements(task.template, task.endpoint)
 
 
-def placement_requirements(
-    networks: NetworkSummary, template: str, endpoint: str, job: str = ""
-) -> Requirements:
-    """Return the full requirements for scheduling a task, including those of its networks and mode."""
+def placement_requirements(networks: NetworkSummary, template: str, endpoint: str) -> Requirements:
+    """Return the full requirements for scheduling a task, including those of its networks."""
     attached = task_network_ids(template, endpoint, networks.ingress)
-    level = max(
-        levels.JOBS.level if job else 0,
-        levels.ROUTES.level if endpoint_view(endpoint).routed else 0,
-        0 if networks.node_local.isdisjoint(attached) else levels.NODE_NETWORKS.level,
-    )
-    return spec_requirements(
-        template, endpoint, encrypted=not networks.encrypted.isdisjoint(attached), feature_level=level
-    )
+    return spec_requirements(template, endpoint, encrypted=not networks.encrypted.isdisjoint(attached))
 
 
 def _sum_generic(reserved: tuple[GenericResource, ...]) -> tuple[tuple[str, int], ...]:
@@ -259,10 +245,6 @@ def missing_named_resources(required: Requirements, info: NodeInfo) -> list[tupl
     return [item for item in required.named if item not in free]
 
 
-def _version_filter(required: Requirements, info: NodeInfo, service_id: str) -> bool:
-    return not required.feature_level or levels.node_level(info.node.description) >= required.feature_level
-
-
 def _plugin_filter(required: Requirements, info: NodeInfo, service_id: str) -> bool:
     return not missing_plugins(required, info.node.description)
 
@@ -380,7 +362,6 @@ FILTERS = (
         "no IPsec for encrypted networks on 1 node",
         "no IPsec for encrypted networks on {} nodes",
     ),
-    Filter("version", _version_filter, "swarmpy too old on 1 node", "swarmpy too old on {} nodes"),
     Filter(
         "constraints",
         _constraint_filter,
@@ -409,7 +390,7 @@ FILTERS = (
         status_text.MAX_REPLICAS_EXCEEDED,
     ),
 )
-"""SwarmKit's order, plus `encryption`, `version` and the device filters. A node is counted under the first
+"""SwarmKit's order, plus `encryption` and the device filters. A node is counted under the first
 filter that it fails.
 """
 
@@ -419,7 +400,6 @@ def passes_static_filters(required: Requirements, info: NodeInfo) -> bool:
     return (
         _plugin_filter(required, info, "")
         and _encryption_filter(required, info, "")
-        and _version_filter(required, info, "")
         and _constraint_filter(required, info, "")
         and _platform_filter(required, info, "")
         and _has_devices(required, info)

@@ -18,15 +18,13 @@ from swarmpy.plan.volumes.mounts import volume_mounts
 
 MESSAGE_PENDING = "pending task scheduling"
 
-GroupKey = tuple[str, int, str, str, str]
-"""(service ID, spec version, template, endpoint, job): tasks that the scheduler treats as identical."""
+GroupKey = tuple[str, int, str, str]
+"""(service ID, spec version, template, endpoint): tasks that the scheduler treats as identical."""
 FitKey = tuple[Requirements, str]
 """The requirements, plus the service ID if it affects the fit (otherwise "")."""
 
 
-group_key: Callable[[Task], GroupKey] = attrgetter(
-    "service_id", "spec_version", "template", "endpoint", "job"
-)
+group_key: Callable[[Task], GroupKey] = attrgetter("service_id", "spec_version", "template", "endpoint")
 """Returns a task's GroupKey."""
 
 

@@ -141,7 +141,7 @@ class SchedulingPass:
         """Assign a task to the node with its data, make it wait, or leave it to the rest of the pass."""
         pending = self._pending_tasks
         task = pending.with_volumes.tasks[task_id]
-        required = placement_requirements(pending.networks, task.template, task.endpoint, task.job)
+        required = placement_requirements(pending.networks, task.template, task.endpoint)
         decision = self._volumes.decide(task, required)
         pending.with_volumes.watch(task_id, self._volumes.dependencies(task, decision))
         cause = "which has its volumes"
@@ -200,9 +200,7 @@ class SchedulingPass:
         return [] if pending_reason(task) == err else [self._mark_pending(task, err)]
 
     def _preassigned_fit(self, task: Task) -> tuple[Requirements, NodeInfo]:
-        required = placement_requirements(
-            self._pending_tasks.networks, task.template, task.endpoint, task.job
-        )
+        required = placement_requirements(self._pending_tasks.networks, task.template, task.endpoint)
         return required, self._node_set.infos[self._node_set.ranks[task.node_id]]
 
     # ---- task groups

@@ -404,7 +404,7 @@ def _unavailable(node: Node) -> str:
 
 
 def _requirements(state: ClusterState, task: Task) -> Requirements:
-    return placement_requirements(summarize_networks(state), task.template, task.endpoint, task.job)
+    return placement_requirements(summarize_networks(state), task.template, task.endpoint)
 
 
 def needs_stop_first(state: ClusterState, service: Service, old: Task, new: Task) -> bool:

@@ -11,7 +11,6 @@ from itertools import combinations
 from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.labels.volumes import NONE, REQUIRED
 from swarmpy.model.objects import Service, Volume, VolumeUser
-from swarmpy.plan import levels
 from swarmpy.plan.orchestrator.slots import new_task
 from swarmpy.plan.volume_lifecycle.inference import can_meet, spreads_on_purpose, stays_at_one
 from swarmpy.plan.volumes.affinity import affinity_of, shared_by
@@ -58,14 +57,12 @@ def _nodes_by_service(state: ClusterState, name: str) -> dict[str, set[str]]:
 
 
 def _writers(state: ClusterState, volume: Volume) -> tuple[VolumeUser, ...]:
-    """Return the slots that have written to this copy of a local volume.
-
-    A copy that was left behind counts only where a choice against it can be recorded.
+    """Return the slots that have written to this copy of a local volume. Those that have left it count until
+    a user has chosen another copy.
     """
     if volume.unwritten or volume.moved_to or not is_local(volume):
         return ()
-    is_undecided = not volume.dismissed and levels.is_in_use(state, levels.VOLUME_CHOICES)
-    return volume.users or (volume.left_by if is_undecided else ())
+    return volume.users or (() if volume.dismissed else volume.left_by)
 
 
 def _wants_separate_copies(state: ClusterState, service: Service, name: str) -> bool:

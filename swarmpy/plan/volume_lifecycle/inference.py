@@ -13,10 +13,10 @@ from msgspec.structs import replace
 
 from swarmpy.model.labels.volumes import AUTO, LABEL, PREFERRED, SHARED
 from swarmpy.model.objects import Service, SharedVolume, SharingReason, Task
-from swarmpy.plan import constraints, levels
+from swarmpy.plan import constraints
 from swarmpy.plan.orchestrator.autoscale_policy import policy_of
 from swarmpy.plan.orchestrator.slots import new_task
-from swarmpy.plan.types import EMPTY_PLAN, Plan
+from swarmpy.plan.types import Plan
 from swarmpy.plan.volumes.affinity import (
     affinity_of,
     has_one_replica,
@@ -40,8 +40,6 @@ MAX_SLOTS = 100
 
 def plan(_now: int, state: ClusterState) -> Plan:
     """Bring every service's shared volumes up to date."""
-    if not levels.is_in_use(state, levels.SHARED_VOLUMES):
-        return EMPTY_PLAN
     return Plan(tuple(Put(service, "its shared volumes changed") for service in outdated(state)))
 
 

@@ -204,7 +204,7 @@ def _why_it_stays(state: ClusterState, name: str, source: str, target: str) -> s
 
 def misfit(state: ClusterState, task: Task, info: NodeInfo) -> str:
     """Return why the task could not run on the node, or add it to `info` and return ""."""
-    required = placement_requirements(summarize_networks(state), task.template, task.endpoint, task.job)
+    required = placement_requirements(summarize_networks(state), task.template, task.endpoint)
     verdict = evaluate_node(state, required, info, task.service_id)
     if not verdict.fits:
         reasons = ", ".join(map(_with_subject, verdict.reasons))

@@ -1,8 +1,8 @@
 """Keeps the `Volume` objects current: records the volumes of tasks that ran, and drops those of removed
 nodes.
 
-Each task is recorded once and then marked, so that task history cannot undo a move or a removal. Tasks from
-before an upgrade are unmarked, and are recorded as soon as every manager can read the result.
+Each task is recorded once and then marked, so that task history cannot undo a move or a removal. Tasks that
+a version without these records started are unmarked, so they are recorded after the upgrade.
 """
 
 from __future__ import annotations
@@ -14,11 +14,9 @@ from operator import attrgetter
 
 from msgspec.structs import replace
 
-from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.labels.volumes import AUTO
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import ImageVolume, Task, Volume, VolumeUser
-from swarmpy.plan import levels
 from swarmpy.plan.orchestrator.slots import new_task
 from swarmpy.plan.types import EMPTY_PLAN, Plan
 from swarmpy.plan.volumes import replicas
@@ -60,15 +58,11 @@ def record(now: int, state: ClusterState, unrecorded: Mapping[str, Task], limit:
     due = list(filter(is_unrecorded, unrecorded.values()))
     if not due:
         return EMPTY_PLAN
-    try:
-        changes = levels.require(state, [levels.VOLUMES])
-    except FailedPrecondition:
-        return EMPTY_PLAN
     tasks = nsmallest(limit, due, key=attrgetter("created_at", "id"))
     recorder = _Recorder(state, {task.service_id for task in tasks})
     for task in tasks:
         recorder.add(task)
-    changes += [
+    changes = [
         Put(volume, f"a task ran with volume {volume.name}")
         for volume in recorder.changed.values()
         if volume != state.volumes.get(volume.id)
@@ -108,11 +102,10 @@ class _Recorder:
             is_unwritten = volume.unwritten or (
                 blank.id not in state.volumes and blank.id not in self.changed
             )
-            if levels.is_in_use(state, levels.VOLUME_SURVEYS):
-                volume = replace(volume, unwritten=is_unwritten and not requested.writable)
+            volume = replace(volume, unwritten=is_unwritten and not requested.writable)
             if volume.missing and task.desired is task.status.state is TaskState.RUNNING:
                 volume = replace(volume, missing=False)  # its affinity let it start empty
-            if requested.image_path and levels.is_in_use(state, levels.IMAGE_VOLUMES):
+            if requested.image_path:
                 volume = replace(volume, kept_for=ImageVolume(task.service_name, requested.image_path))
             if is_local(volume) and not self._is_superseded(task, name):
                 volume = self._claim(task, volume, old_copy=old_copy)
@@ -190,7 +183,7 @@ def _note_single_writer(state: ClusterState, task: Task, volume: Volume) -> Volu
     service = state.services.get(task.service_id)
     user = user_of(task)
     writers = tuple(item for item in volume.single_writers if item in volume.users)
-    if service is None or not levels.is_in_use(state, levels.AUTO_AFFINITY):
+    if service is None:
         return volume
     if affinity_of(state, service) != AUTO or volume.name in service.shared_names:
         writers = _without(writers, user)

@@ -18,12 +18,12 @@ from swarmpy.model.labels.volumes import REQUIRED
 from swarmpy.model.lifecycle import Availability, TaskState
 from swarmpy.model.objects import Node, Task, Volume, VolumeMove
 from swarmpy.model.specs import SECOND
-from swarmpy.plan import constraints, levels
+from swarmpy.plan import constraints
 from swarmpy.plan.nodes.status import availability, is_reachable
 from swarmpy.plan.orchestrator.enforcer import evict, is_evicted
 from swarmpy.plan.orchestrator.slots import new_task
 from swarmpy.plan.scheduler.volumes import obstacle_at_home
-from swarmpy.plan.types import EMPTY_PLAN, Plan, earliest
+from swarmpy.plan.types import Plan, earliest
 from swarmpy.plan.volume_lifecycle.moves import choose_target, next_tasks, volumes_moving_with
 from swarmpy.plan.volumes import shared
 from swarmpy.plan.volumes.affinity import affinity_of, exclusive_volumes, owners, shared_by, sharers
@@ -41,8 +41,6 @@ FAILURE_RETENTION = 60 * SECOND
 
 def plan(now: int, state: ClusterState) -> Plan:
     """Start the moves that are needed, retry those that failed, and drop those that are obsolete."""
-    if not levels.is_in_use(state, levels.VOLUME_MOVES):
-        return EMPTY_PLAN
     leaving = [volume for volume in state.volumes if must_leave(state, volume)]
     needed = {volume.move.id for volume in leaving if volume.move is not None}
     moves: dict[str, VolumeMove | None] = {}

@@ -15,7 +15,6 @@ from msgspec.structs import replace
 from swarmpy.model.errors import InvalidArgument
 from swarmpy.model.labels.volumes import AFFINITIES, AUTO, DEFAULTS, LABEL, PREFERRED, REQUIRED, SHARED
 from swarmpy.model.objects import Service, Task, VolumeUser
-from swarmpy.plan import levels
 from swarmpy.plan.volumes.mounts import (
     NamedVolume,
     is_local,
@@ -31,20 +30,18 @@ Sharer = tuple[Service, NamedVolume]
 """A service, and how it mounts a volume."""
 
 
-def check_label(state: ClusterState, labels: Mapping[str, str]) -> None:
-    """Reject an invalid affinity, and `required` while a manager would ignore it. Raises ClusterError."""
+def check_label(labels: Mapping[str, str]) -> None:
+    """Reject an invalid affinity. Raises InvalidArgument."""
     value = labels.get(LABEL, PREFERRED)
     if value not in AFFINITIES:
         raise InvalidArgument(
             f"invalid label {LABEL}={value}: must be auto, shared, required, preferred or none"
         )
-    if value == REQUIRED:
-        levels.require(state, [levels.VOLUMES])  # any version can store a label, so no use is recorded
 
 
-def check_default(state: ClusterState, labels: Mapping[str, str]) -> None:
-    """Like `check_label`, for the cluster's labels. Raises ClusterError."""
-    check_label(state, labels)
+def check_default(labels: Mapping[str, str]) -> None:
+    """Like `check_label`, for the cluster's labels. Raises InvalidArgument."""
+    check_label(labels)
     if labels.get(LABEL) == SHARED:
         raise InvalidArgument(
             "the volume affinity shared cannot be the default, because it would let two tasks write to any "

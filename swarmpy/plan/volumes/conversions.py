@@ -13,7 +13,6 @@ from swarmpy.model.labels.replication import declared_sizes
 from swarmpy.model.limits import PENDING_TIMEOUT
 from swarmpy.model.objects import ReplicatedVolume, Service
 from swarmpy.model.specs import SECOND
-from swarmpy.plan import levels
 from swarmpy.plan.volumes import replica_notes
 from swarmpy.plan.volumes.mounts import tasks_using
 from swarmpy.plan.volumes.shared import current_copies
@@ -40,7 +39,7 @@ class Conversion:
 def of_service(now: int, state: ClusterState, service: Service) -> Conversion | None:
     """Return the conversion that decides a wait for the service. One that advances comes first."""
     declared = declared_sizes(service.view.labels)
-    if not (declared or state.replicated_volumes.rows) or not levels.is_in_use(state, levels.REPLICATION):
+    if not (declared or state.replicated_volumes.rows):
         return None
     found = []
     for name in sorted({*declared, *(item.name for item in state.replicated_volumes if item.is_live)}):

@@ -10,7 +10,6 @@ import enum
 
 from swarmpy.model.drbd import SAFE_FILE_SYSTEMS
 from swarmpy.model.objects import Node, Replica, ReplicatedVolume
-from swarmpy.plan import levels
 from swarmpy.state.cluster_state import ClusterState
 
 
@@ -35,11 +34,6 @@ def safety(node: Node | None) -> Safety:
     if not name:
         return Safety.UNKNOWN
     return Safety.SAFE if name in SAFE_FILE_SYSTEMS else Safety.UNSAFE
-
-
-def can_report(node: Node) -> bool:
-    """Return whether the node's version of swarmpy reports its file system."""
-    return levels.node_level(node.description) >= levels.FILE_SYSTEM_REPORTS.level
 
 
 def is_unsafe(state: ClusterState, copy: Replica) -> bool:

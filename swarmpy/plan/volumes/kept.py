@@ -21,8 +21,7 @@ from swarmpy.model.labels.volumes import IMAGE_PATH_LABEL
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import ImageVolume, Service, Task, Volume, VolumeUser
 from swarmpy.model.specs import compact_json, template_view
-from swarmpy.plan import levels
-from swarmpy.plan.types import EMPTY_PLAN, Plan
+from swarmpy.plan.types import Plan
 from swarmpy.plan.volumes.affinity import protects_data
 from swarmpy.plan.volumes.lineage import as_old_copy
 from swarmpy.plan.volumes.mounts import new_volume, user_of
@@ -82,9 +81,7 @@ def unmounted_volumes(task: Task) -> dict[str, str]:
 def plan(_now: int, state: ClusterState, unrecorded: Mapping[str, Task], _limit: int) -> Plan:
     """Give running tasks mounts of the volumes that they are to keep, and have those recorded."""
     tasks = [task for task in unrecorded.values() if _is_due(state, task)]
-    if not tasks or not levels.is_available(state, levels.IMAGE_VOLUMES):
-        return EMPTY_PLAN
-    changes = levels.require(state, [levels.IMAGE_VOLUMES])
+    changes: list[Change] = []
     for task in sorted(tasks, key=attrgetter("id")):
         changes += _keep(state, task)
     return Plan(tuple(changes))

@@ -5,7 +5,6 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from swarmpy.model.objects import Volume
-from swarmpy.plan import levels
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.state.cluster_state import ClusterState
 
@@ -14,7 +13,7 @@ MAX_EARLIER_NODES = 5
 
 def as_old_copy(state: ClusterState, volume: Volume) -> Volume:
     """Return the record of a copy that has just lost users, dated if it has none left."""
-    if volume.users or not levels.is_in_use(state, levels.VOLUME_LINEAGE):
+    if volume.users:
         return volume
     node = state.nodes.get(volume.node_id)
     is_down = node is not None and not is_reachable(node)
@@ -23,7 +22,7 @@ def as_old_copy(state: ClusterState, volume: Volume) -> Volume:
 
 def as_successor(state: ClusterState, volume: Volume, old: Volume) -> Volume:
     """Return the record of a copy that a move or a restore has filled with the data of `old`."""
-    if volume.id == old.id or not levels.is_in_use(state, levels.VOLUME_LINEAGE):
+    if volume.id == old.id:
         return volume
     earlier = (*old.earlier_nodes, old.node_id)[-MAX_EARLIER_NODES:]
     return replace(volume, earlier_nodes=earlier, used_until=0)

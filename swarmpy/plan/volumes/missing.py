@@ -12,7 +12,6 @@ from msgspec.structs import replace
 
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task, Volume
-from swarmpy.plan import levels
 from swarmpy.plan.volumes.affinity import protects_data
 from swarmpy.plan.volumes.mounts import NamedVolume, is_plain, task_volumes, volume_mounts
 from swarmpy.state.changes import Change, Put
@@ -46,15 +45,11 @@ def _needed(state: ClusterState, service: Service | None, task: Task) -> list[Vo
 
 
 def record(state: ClusterState, reports: Iterable[tuple[Task, tuple[str, ...]]]) -> list[Change]:
-    """Record the volumes that nodes have missed for these tasks. Until every manager can read that, each
-    task is rejected in its turn.
-    """
+    """Record the volumes that nodes have missed for these tasks."""
     gone = {
         volume.id: Put(replace(volume, missing=True), f"volume {volume.name} has disappeared")
         for task, names in reports
         for volume in _needed(state, state.services.get(task.service_id), task)
         if volume.name in names and not volume.missing
     }
-    if not gone or not levels.is_available(state, levels.MISSING_VOLUMES):
-        return []
-    return [*levels.require(state, [levels.MISSING_VOLUMES]), *gone.values()]
+    return list(gone.values())

@@ -16,7 +16,6 @@ from swarmpy.model.labels.volumes import NONE
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Node, Service, Task, Volume
 from swarmpy.model.streams.volumes import LocalVolume, Mark, MarkParams
-from swarmpy.plan import levels
 from swarmpy.plan.nodes.status import has_same_address, is_reachable
 from swarmpy.plan.volumes import replicas
 from swarmpy.plan.volumes.affinity import affinity_of
@@ -56,14 +55,13 @@ def start_marks(state: ClusterState, service: Service | None, task: Task) -> tup
 
 def must_answer(node: Node) -> bool:
     """Return whether a survey waits for the node."""
-    can_list = levels.node_level(node.description) >= levels.STREAMS.level
-    return is_reachable(node) and can_list and not node.description.problem
+    return is_reachable(node) and not node.description.problem
 
 
 def surveyed_names(state: ClusterState, task: Task) -> list[str]:
     """Return the volumes of a task that surveys look for until it is assigned."""
     is_pending = task.status.state < TaskState.ASSIGNED and task.desired <= TaskState.RUNNING
-    if not (is_pending and volume_mounts(task.template) and levels.is_in_use(state, levels.VOLUME_SURVEYS)):
+    if not (is_pending and volume_mounts(task.template)):
         return []
     if affinity_of(state, state.services.get(task.service_id)) == NONE:
         return []

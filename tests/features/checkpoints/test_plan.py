@@ -1,7 +1,6 @@
 """When a checkpoint is taken, put back and given up, with the node's answers given by the test."""
 
 import pytest
-from msgspec.structs import replace
 
 from swarmpy.features.checkpoints.plan import lifecycle, steps
 from swarmpy.features.checkpoints.plan.admission import restore_command
@@ -18,7 +17,6 @@ from swarmpy.plan.admission.admit import admit
 from swarmpy.plan.pipeline.reconcile import Planner
 from swarmpy.plan.problem_types import Facts
 from swarmpy.plan.volumes import checkpoints, replicas
-from swarmpy.state.changes import Put
 from tests.features.rules import RULES
 from tests.plan.harness import SECOND, spec
 from tests.plan.orchestrator.routed_site import BIND, ROUTE, VOLUME, Site
@@ -285,13 +283,6 @@ def test_without_a_copy_the_update_says_so_and_goes_on(outcome):
     assert "service restore" not in site.service.update.message
 
 
-def test_a_node_of_an_older_version_is_not_asked():
-    site = Forge()
-    site.set_node(site.node, about={"feature_level": 3})
-    site.push("app:2")
-    assert [item.phase for item in site.state.checkpoints] == ["skipped"]
-
-
 def test_no_copy_is_made_with_the_label_or_of_a_volume_that_another_service_mounts():
     site = Forge()
     site.push("app:2", {LABEL: "false"})
@@ -300,15 +291,6 @@ def test_no_copy_is_made_with_the_label_or_of_a_volume_that_another_service_moun
     site.deploy("reader", template={"ContainerSpec": {"Image": "a", "Mounts": [VOLUME | {"ReadOnly": True}]}})
     site.push("app:2")
     assert site.checkpoint is None
-
-
-@pytest.mark.parametrize(("labels", "level"), [({}, 3), ({LABEL: "true"}, 4)])
-def test_only_the_label_rules_out_a_downgrade(labels, level):
-    site = Forge()
-    site.put(Put(replace(site.state.cluster, feature_level=3)))
-    warnings = site.push("app:2", labels)
-    assert site.state.cluster.feature_level == level
-    assert (site.checkpoint is None) == (f"{LABEL}=true" in warnings) == (not labels)
 
 
 def test_a_crash_after_the_monitor_period_names_the_restore_until_the_service_recovers():

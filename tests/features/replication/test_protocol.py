@@ -11,7 +11,7 @@ from swarmpy.model import commands as c
 from swarmpy.model.drbd import Connection, Device, DiskState, Link
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument
 from swarmpy.model.labels.replication import LABEL
-from swarmpy.model.lifecycle import NodeState, Role
+from swarmpy.model.lifecycle import NodeState
 from swarmpy.model.objects import Replica, ReplicaSupport, ReplicatedVolume
 from swarmpy.model.streams.replicas import CopyReport, NodeReport
 from swarmpy.plan.admission.admit import admit
@@ -30,7 +30,7 @@ LINK = Link(local="a", peer="b", port=1, secret="s")
 
 
 def node(name, problem="", room=None, **options):
-    return make_node(name, feature_level=3, replication=ReplicaSupport(problem=problem, room=room), **options)
+    return make_node(name, replication=ReplicaSupport(problem=problem, room=room), **options)
 
 
 class Pair(PlanHarness):
@@ -176,8 +176,6 @@ def test_a_deployment_that_cannot_have_two_copies_is_refused():
         create(node("a"), node("b"), template={"Placement": {"Constraints": ["node.hostname==a"]}})
     with pytest.raises(FailedPrecondition, match="b: it has no room for 1,024 MiB"):
         create(node("a", room=GIB), node("b", room=GIB - 1))
-    with pytest.raises(FailedPrecondition, match="on every manager"):
-        create(node("a"), node("b"), make_node("old", role=Role.MANAGER, feature_level=2))
 
 
 def test_the_label_names_plain_volumes_that_are_mounted():

@@ -2,7 +2,6 @@
 
 import asyncio
 import re
-from dataclasses import replace as replace_field
 
 import pytest
 from msgspec.structs import replace
@@ -146,28 +145,23 @@ async def test_restored_data_is_replicated_again_without_a_safe_node(cluster):
 
 
 @story()
-async def test_a_node_that_does_not_report_its_file_system_comes_after_a_safe_one(cluster):
-    def described(machine, file_system, level):
+async def test_an_unsafe_node_comes_last_and_one_that_has_not_reported_is_refused(cluster):
+    def described(machine, file_system):
         node = cluster.node(machine)
         support = replace(node.description.replication, file_system=file_system)
-        return Put(
-            replace(node, description=replace(node.description, replication=support, feature_level=level))
-        )
+        return Put(replace(node, description=replace(node.description, replication=support)))
 
-    (safe, older), unsafe = cluster.stage.machines, cluster.spare()
+    (safe, also_safe), unsafe = cluster.stage.machines, cluster.spare()
     starting = cluster.sim.machines["m1"]
-    state = cluster.state.with_changes(
-        [described(older, "", 3), described(unsafe, "btrfs", 4), described(starting, "", 4)]
-    )
+    state = cluster.state.with_changes([described(unsafe, "btrfs"), described(starting, "")])
     volume = ReplicatedVolume(id="v", name="other", size=MIN_SIZE, phase="replicated")
     taken = []
-    for machine in (safe, older, unsafe):
+    for _ in range(3):
         taken.append(placement.choose(state, volume, taken).id)
-        assert taken[-1] == cluster.node(machine).id
+    assert set(taken[:2]) == {cluster.node(safe).id, cluster.node(also_safe).id}
+    assert taken[2] == cluster.node(unsafe).id
     with pytest.raises(FailedPrecondition, match="has not reported its file system"):
         placement.choose(state, volume, taken)
-    risks = {risk.kind: risk for risk in problems.risks(replace_field(cluster.facts(), state=state))}
-    assert older.name in risks["volume-unchecked"].detail
 
 
 @story(workers=4)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from swarmpy.model.labels import ROUTES_LABEL
 from swarmpy.model.lifecycle import TaskState
-from swarmpy.plan.levels import FEATURE_LEVEL
 from swarmpy.plan.pipeline import reconcile
 from tests.plan.harness import PlanHarness, make_node, spec
 
@@ -66,7 +65,7 @@ def wait(stage, seconds):
 
 def on_w1(text, *, spare=True, history=5):
     nodes = [
-        make_node(name, labels=ZONE, feature_level=FEATURE_LEVEL, availability=availability)
+        make_node(name, labels=ZONE, availability=availability)
         for name, availability in (("w1", "active"), ("w2", "pause"))
     ]
     stage = PlanHarness(*nodes, planner=checked_planner(), history=history)

@@ -16,7 +16,7 @@ BIND = {"Type": "bind", "Source": "/srv/data", "Target": "/data"}
 
 class Site(Cluster):
     def __init__(self, answer=200, *, mount=None, affinity="", routes=ROUTE, replicas=1, **config):
-        super().__init__(*(make_node(name, feature_level=FEATURE_LEVEL) for name in "ab"))
+        super().__init__(*(make_node(name) for name in "ab"))
         self.put(Put(replace(self.state.cluster, volume_affinity=affinity, feature_level=FEATURE_LEVEL)))
         self.mounts, self.routes, self.replicas = [mount] if mount else [], routes, replicas
         self.config = {"UpdateConfig": {"Parallelism": 1, **config}} if config else {}

@@ -26,7 +26,7 @@ from tests.plan.orchestrator.moves import (
 
 def started(text, *, spare=True):
     """Run the service on w1 and w2, next to an empty node w3 if `spare`."""
-    nodes = [make_node(name, labels=ZONE, feature_level=1) for name in ("w1", "w2")]
+    nodes = [make_node(name, labels=ZONE) for name in ("w1", "w2")]
     stage = PlanHarness(*nodes, make_node("w3", labels=ZONE, availability="pause"), planner=checked_planner())
     key = stage.create(text)
     stage.run_agents()

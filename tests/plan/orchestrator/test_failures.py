@@ -102,7 +102,7 @@ def test_failure_of_a_task_that_outlived_a_placement_change_counts():
 
 @pytest.mark.parametrize("mode", [{"Replicated": {"Replicas": 1}}, {"ReplicatedJob": {}}])
 def test_there_is_no_crash_loop_once_the_restarts_have_ended(mode):
-    stage, key = PlanHarness(make_node("a", feature_level=1)), "c"
+    stage, key = PlanHarness(make_node("a")), "c"
     policy = {"RestartPolicy": {"Condition": "on-failure", "MaxAttempts": 2}}
     submit(stage, CreateService(id=key, spec=spec("c", template=policy, Mode=mode)))
     crash(stage, key, 2)

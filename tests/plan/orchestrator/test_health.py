@@ -9,10 +9,7 @@ from msgspec.structs import replace
 
 from swarmpy.cli.commands.service.waiting.stall import StallTimer
 from swarmpy.manager.dispatcher.session import build_assignment
-from swarmpy.model.commands import UpdateCluster
-from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.labels import dependencies
-from swarmpy.model.labels.health import GRACE_LABEL
 from swarmpy.model.lifecycle import UNHEALTHY, TaskState
 from swarmpy.model.objects import RouteFailure, RouteHealth
 from swarmpy.plan.admission.tasks import apply_status
@@ -25,7 +22,6 @@ from swarmpy.plan.pipeline import reconcile
 from swarmpy.plan.problems.services import assess
 from swarmpy.state.changes import Put
 from tests.plan.harness import SECOND, PlanHarness, make_node, spec
-from tests.plan.leader import admit
 
 INTERVAL, RETRIES = 5, 5
 OUTPUT = f"{UNHEALTHY}: health check output: pw=hunter2"
@@ -176,23 +172,6 @@ def test_an_upgraded_cluster_stops_unhealthy_tasks_as_before():
     site.run(120, lambda: not site.serving(db))
     assert len(site.ended) > 2
     assert not any(task.health or task.status.unhealthy for task in site.tasks())
-
-
-def test_the_setting_needs_every_manager_to_have_it():
-    site = Site(health_grace=False)
-    old = make_node("m1", feature_level=FEATURE_LEVEL - 1)
-    site.put(Put(replace(site.state.cluster, feature_level=0)), Put(replace(old, manager_address="m1:2377")))
-    text = json.dumps({"Name": "default", "Labels": {GRACE_LABEL: "on"}})
-
-    def turn_on():
-        command = UpdateCluster(spec=text, version=site.state.cluster.version)
-        site.put(*admit(site.now, site.state, command, {})[0])
-
-    with pytest.raises(FailedPrecondition, match="upgrade or demote m1"):
-        turn_on()
-    site.remove_node("m1")
-    turn_on()
-    assert (site.state.cluster.health_grace, site.state.cluster.feature_level) == (True, 6)
 
 
 def test_a_writer_that_hangs_in_its_start_is_stopped_after_30_minutes():

@@ -24,9 +24,7 @@ def job(mode, *, incremental=True, **restart):
         assert reconcile.plan(now, after).changes == ()
         return decided
 
-    stage = PlanHarness(
-        make_node("a", feature_level=1), make_node("b", feature_level=1), planner=checked, history=1
-    )
+    stage = PlanHarness(make_node("a"), make_node("b"), planner=checked, history=1)
     submit(stage, CreateService(id="job", spec=spec("job", template={"RestartPolicy": restart}, Mode=mode)))
     return stage
 

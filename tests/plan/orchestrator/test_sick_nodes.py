@@ -8,7 +8,6 @@ from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.plan.admission.node import observe
 from swarmpy.plan.diagnostics.drain_progress import departures
 from swarmpy.plan.diagnostics.explain import explain
-from swarmpy.plan.levels import FEATURE_LEVEL
 from swarmpy.plan.nodes import sickness
 from swarmpy.plan.pipeline import reconcile
 from tests.plan.harness import PlanHarness, make_node, spec
@@ -21,7 +20,7 @@ class Cluster(PlanHarness):
     """Three nodes. Every plan is checked against the planner without a cache, and must be final."""
 
     def __init__(self):
-        super().__init__(*(make_node(name, feature_level=FEATURE_LEVEL) for name in ("w1", "w2", "w3")))
+        super().__init__(*(make_node(name) for name in ("w1", "w2", "w3")))
         self.planner = reconcile.Planner().plan
         self.hung = set()
 

@@ -23,10 +23,9 @@ def web(image, replicas=1, *, template=(), mounts=(), **extra):
     return spec("web", replicas, template=container | dict(template), **extra)
 
 
-def updating(nodes=1, replicas=1, level=2, **settings):
+def updating(nodes=1, replicas=1, **settings):
     made = [
-        make_node(f"n{number}", role=Role.MANAGER, feature_level=level, generic=(Resource("gpu", 1),))
-        for number in range(nodes)
+        make_node(f"n{number}", role=Role.MANAGER, generic=(Resource("gpu", 1),)) for number in range(nodes)
     ]
     stage = PlanHarness(*made, planner=checked_planner())
     key = stage.create(web("app:1", replicas, **settings))

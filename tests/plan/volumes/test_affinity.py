@@ -3,16 +3,14 @@
 import json
 
 import pytest
-from msgspec.structs import replace
 
 from swarmpy.api.resources.events import diff_events
 from swarmpy.model import commands as c
-from swarmpy.model.errors import FailedPrecondition, InvalidArgument
+from swarmpy.model.errors import InvalidArgument
 from swarmpy.model.labels.volumes import LABEL
-from swarmpy.model.lifecycle import NodeState, Role, TaskState
+from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.plan.diagnostics.explain import explain
-from swarmpy.state.changes import Put
-from tests.plan.harness import GIB, make_node, spec
+from tests.plan.harness import GIB, spec
 from tests.plan.volumes.harness import VolumeHarness, mount, stateful
 
 HOST_PORT = {"EndpointSpec": {"Ports": [{"TargetPort": 80, "PublishedPort": 80, "PublishMode": "host"}]}}
@@ -140,26 +138,6 @@ def test_cluster_default_waits_for_a_removed_node_until_the_flag_changes(cluster
     assert f"volume data on node {home}, which was removed" in cluster.slots()[0].status.err
     cluster.deploy(stateful(affinity="preferred"))
     assert [volume.node_name for volume in cluster.state.volumes] == cluster.where() != [home]
-
-
-def test_nothing_is_recorded_until_every_manager_is_upgraded():
-    old = make_node("m1", role=Role.MANAGER, availability="drain", swarmpy_version="0.1.0")
-    cluster = VolumeHarness(old)
-    home = cluster.start_crowded(stateful())
-    with pytest.raises(FailedPrecondition, match="upgrade or demote m1"):
-        cluster.deploy(stateful(affinity="required"))
-    with pytest.raises(FailedPrecondition, match="upgrade or demote m1"):
-        cluster.hold(home)
-    assert (len(cluster.state.volumes), cluster.state.cluster.feature_level) == (0, 0)
-    assert not any(task.volumes_recorded for task in cluster.tasks())
-    cluster.put(Put(replace(old, description=replace(old.description, swarmpy_version="0.2.0"))))
-    cluster.deploy(stateful(image="app:2"))
-    assert (cluster.where(), cluster.state.cluster.feature_level) == ([home], 1)
-
-
-def test_cluster_without_named_volumes_can_still_be_downgraded(cluster):
-    cluster.deploy(stateful(mounts=[mount("")], affinity="required"))
-    assert (len(cluster.where()), cluster.state.cluster.feature_level) == (1, 0)
 
 
 def test_invalid_or_misplaced_label_is_refused(cluster):

@@ -9,12 +9,12 @@ from swarmpy.api.render import service_status
 from swarmpy.features.stacks.plan import deploy as stacks
 from swarmpy.model import commands as c
 from swarmpy.model.errors import FailedPrecondition
-from swarmpy.model.lifecycle import NodeState, Role, TaskState
+from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.plan.diagnostics.drain_progress import departures
 from swarmpy.plan.types import EMPTY_PLAN
 from swarmpy.plan.volumes.copies import is_superseded
 from tests.features.rules import ADMIT_STEP
-from tests.plan.harness import make_node, spec
+from tests.plan.harness import spec
 from tests.plan.volumes.harness import START_FIRST, VolumeHarness, drain, mount, other_than, stateful
 
 READ_ONLY = mount() | {"ReadOnly": True}
@@ -64,18 +64,6 @@ def test_default_survives_a_client_that_sends_no_labels(cluster):
     cluster.set_node(cluster.where()[0], state=NodeState.DOWN)
     cluster.settle()
     assert cluster.where() == []
-
-
-def test_auto_needs_every_manager():
-    cluster = VolumeHarness(make_node("m1", role=Role.MANAGER, swarmpy_version="0.2.0"))
-    default = json.dumps({"Labels": {"io.swarmpy.volume-affinity": "auto"}})
-    with pytest.raises(FailedPrecondition, match=r"0\.3\.0 or later on every manager"):
-        cluster.submit(c.UpdateCluster(version=cluster.state.cluster.version, spec=default))
-    with pytest.raises(FailedPrecondition, match=r"0\.3\.0 or later on every manager"):
-        cluster.deploy(stateful(affinity="auto"))
-    cluster.remove_node("m1")
-    cluster.submit(c.UpdateCluster(version=cluster.state.cluster.version, spec=default))
-    assert cluster.state.cluster.feature_level == 2
 
 
 @pytest.mark.parametrize("replicas", [1, None])

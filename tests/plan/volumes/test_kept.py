@@ -3,19 +3,17 @@
 from contextlib import suppress
 
 import pytest
-from msgspec.structs import replace
 
 from swarmpy.model import commands as c
 from swarmpy.model.labels import ROUTES_LABEL
 from swarmpy.model.labels.volumes import LABEL
-from swarmpy.model.lifecycle import NodeState, Role, TaskState
+from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.plan.problems.registry import find_problems
 from swarmpy.plan.problems.risks import RISKS
 from swarmpy.plan.volume_lifecycle.image_volumes import deployment_warnings
 from swarmpy.plan.volumes.mounts import tasks_using
-from swarmpy.state.changes import Put
 from tests.features.rules import RULES
-from tests.plan.harness import make_node, spec
+from tests.plan.harness import spec
 from tests.plan.problems.harness import facts_of
 from tests.plan.volumes.harness import START_FIRST, SharingHarness, drain, mount, stateful
 from tests.plan.volumes.image_volumes import NAME, OTHER, cache, report
@@ -146,18 +144,6 @@ def test_replica_that_remains_after_scaling_back_has_the_current_data(cluster):
     cluster.deploy(cache(3))
     assert sources(cluster) == [OTHER]
     assert cluster.state.volumes_named(NAME)[0].left_by
-
-
-def test_task_from_before_an_upgrade_is_kept_once_all_managers_are_upgraded():
-    old = replace(make_node("m", feature_level=2), role=Role.MANAGER, spec='{"Availability":"drain"}')
-    cluster = SharingHarness(old, level=2)
-    cluster.deploy(cache())
-    report(cluster)
-    assert (sources(cluster), cluster.state.cluster.feature_level) == ([], 2)
-    cluster.put(Put(replace(old, description=replace(old.description, feature_level=3))))
-    cluster.plan()
-    assert (sources(cluster), cluster.state.cluster.feature_level) == ([NAME], 3)
-    assert len(cluster.tasks()) == 1
 
 
 @pytest.mark.parametrize(

@@ -10,12 +10,11 @@ from swarmpy.features.stacks.plan import deploy as stacks
 from swarmpy.model import commands as c
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument
 from swarmpy.model.labels.volumes import LABEL, LEAVE_LABEL
-from swarmpy.model.lifecycle import NodeState, Role, TaskState
+from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.plan.types import EMPTY_PLAN
 from swarmpy.plan.volumes.affinity import exclusive_volumes
 from swarmpy.plan.volumes.shared import guarded_volumes
 from swarmpy.state.changes import Put
-from tests.plan.harness import make_node
 from tests.plan.volumes.harness import MEDIA, SharingHarness, drain, mount, other_than, web, worker
 
 
@@ -304,20 +303,6 @@ def test_label_draws_other_services_in_a_cluster_whose_default_is_preferred(clus
     [home] = cluster.nodes_in_use()
     cluster.set_node(home, availability="drain")
     assert {cluster.finish_move()} == cluster.nodes_in_use()
-
-
-def test_upgraded_cluster_infers_at_the_first_change_once_all_managers_can():
-    cluster = SharingHarness(
-        make_node("m1", role=Role.MANAGER, feature_level=2, availability="drain"), level=2
-    )
-    assert announced(cluster.deploy_stack(web(), worker())) == []
-    with pytest.raises(FailedPrecondition, match=r"0\.4\.0 or later on every manager"):
-        cluster.deploy(web(affinity="shared"))
-    cluster.set_node("m1", about={"feature_level": 3})
-    cluster.deploy(worker(name="db", mounts=[mount()]))
-    assert (cluster.state.cluster.feature_level, cluster.service("web").shared_volumes) == (2, ())
-    assert announced(cluster.deploy_stack(web(), worker(image="2"))) == ["web"]
-    assert (cluster.state.cluster.feature_level, cluster.service("web").update_order) == (3, "start-first")
 
 
 def test_replicas_from_before_an_upgrade_keep_their_behaviour(cluster):

@@ -90,7 +90,7 @@ def test_task_follows_a_node_that_rejoined_but_not_its_clone(cluster, address, f
     cluster.deploy(stateful())
     [home] = cluster.where()
     cluster.set_node(home, state=NodeState.DOWN)
-    again = make_node(home, feature_level=2)
+    again = make_node(home)
     cluster.disks[home] = marked(cluster.now, home)
     cluster.put(Put(replace(again, id="node-again", status=replace(again.status, address=address))))
     cluster.settle()
@@ -196,7 +196,7 @@ def test_global_service_stays_on_the_plain_volumes_that_it_has_written_to():
     cluster = VolumeHarness(new=True)
     cluster.deploy(stateful(replicas=None))
     cluster.disks["w1"] = [SHARE]
-    cluster.put(Put(make_node("w4", feature_level=3)))
+    cluster.put(Put(make_node("w4")))
     cluster.settle()
     cluster.deploy(stateful(replicas=None, image="app:2", UpdateConfig={"Parallelism": 0}))
     cluster.settle()

@@ -218,21 +218,6 @@ def test_without_a_leader_the_wait_is_bounded() -> None:
     hosts.run(scenario)
 
 
-def test_a_leader_that_ignores_the_shutdown_is_not_waited_for(monkeypatch: pytest.MonkeyPatch) -> None:
-    """As one before 0.3.0 does."""
-    monkeypatch.setattr(status, "MESSAGE_SHUTTING_DOWN", "unknown to this version")
-    hosts = Hosts(1, 1)
-
-    async def scenario() -> None:
-        await hosts.deploy()
-        async with asyncio.timeout(STOP_TIME + 20):
-            assert await hosts.shut_down("w1")
-        hosts.assert_graceful(1)
-        await hosts.assert_recovers()
-
-    hosts.run(scenario)
-
-
 def test_a_task_that_fails_during_the_shutdown_uses_no_restart_attempt() -> None:
     hosts = Hosts(1, 1)
 

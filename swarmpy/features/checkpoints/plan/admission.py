@@ -7,10 +7,8 @@ from msgspec.structs import replace
 from swarmpy.features.checkpoints.plan import exposure, lifecycle, scope, steps
 from swarmpy.model.commands import AdvanceCheckpoint, AnyCommand, Result, UpdateService
 from swarmpy.model.errors import FailedPrecondition
-from swarmpy.model.labels.checkpoints import LABEL
 from swarmpy.model.objects import Checkpoint, Service
 from swarmpy.model.specs import compact_json, parse_spec
-from swarmpy.plan import levels
 from swarmpy.plan.admission.held_services import without_hold
 from swarmpy.plan.admission.service import UNFINISHED_UPDATE_STATES
 from swarmpy.plan.declaration import ROUTINE, Admitted, Declaration
@@ -70,10 +68,11 @@ def _before_update(
         if not (last.served_at or lifecycle.serves(now, state, old)) or _is_unproven(old):
             kept = f"{checkpoints.subject(last)} from {checkpoints.time_of(last)}"
             return [], [f"no new copy replaces that of {kept}, because the last update has not succeeded"]
-    if obstacle := _obstacle(state, old, new):
+    if _is_unproven(old):
         if image == image_of(old.previous_spec):
             return [], []
-        return [], [checkpoints.describe(replace(wanted, phase="skipped", reason=obstacle))]
+        skipped = replace(wanted, phase="skipped", reason="the last update has not succeeded")
+        return [], [checkpoints.describe(skipped)]
     changes: list[Change] = [Put(wanted, f"service {old.name} gets a new image")]
     if last is not None and last.phase != "restored":  # that one stays, to be notified
         changes.append(lifecycle.enter(now, last, "discarding"))
@@ -93,15 +92,6 @@ def _is_unproven(service: Service) -> bool:
     """Return whether the service's image comes from an update that has not succeeded."""
     is_unfinished = service.update is not None and service.update.state in UNFINISHED_UPDATE_STATES
     return is_unfinished and image_of(service.spec) != image_of(service.previous_spec)
-
-
-def _obstacle(state: ClusterState, old: Service, new: Service) -> str:
-    if not levels.is_in_use(state, levels.CHECKPOINTS) and LABEL not in new.requested.view.labels:
-        return (
-            f"that would rule out a downgrade: once all managers run "
-            f"{levels.VERSIONS[levels.CHECKPOINTS.level]}, set the label {LABEL}=true"
-        )
-    return "the last update has not succeeded" if _is_unproven(old) else ""
 
 
 def restore_command(state: ClusterState, service: Service, request_id: str = "") -> UpdateService:

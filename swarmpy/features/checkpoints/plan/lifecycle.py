@@ -11,7 +11,6 @@ from swarmpy.model.ids import derive_id
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Checkpoint, CheckpointPhase, Service, Task, Volume, VolumeHold
 from swarmpy.model.specs import SECOND
-from swarmpy.plan import levels
 from swarmpy.plan.orchestrator.failures import MAX_STABLE, open_failures
 from swarmpy.plan.orchestrator.slots import is_dirty, service_slots
 from swarmpy.plan.orchestrator.update_failures import fail_update
@@ -49,14 +48,9 @@ def advance(now: int, state: ClusterState, checkpoint: Checkpoint) -> list[Chang
             return _advance_kept(now, state, checkpoint, service)
         case "restored" | "skipped" if now >= checkpoint.since + LIFETIME:
             return [enter(now, checkpoint, "discarding")]
-        case "discarding" if not _has_capable_node(state, checkpoint):
+        case "discarding" if checkpoint.node_id not in state.nodes:
             return [Delete("checkpoint", checkpoint.id, "no node has its copies")]
     return []
-
-
-def _has_capable_node(state: ClusterState, checkpoint: Checkpoint) -> bool:
-    node = state.nodes.get(checkpoint.node_id)
-    return node is not None and levels.node_level(node.description) >= levels.CHECKPOINTS.level
 
 
 def waiting_tasks(state: ClusterState, service: Service) -> list[Task]:
@@ -92,8 +86,6 @@ def _advance_pending(
     waiting = waiting_tasks(state, service)
     if any(task.node_id != checkpoint.node_id and not task.only_pulls for task in waiting):
         return skip(now, checkpoint, "its task starts on another node")
-    if waiting and not _has_capable_node(state, checkpoint):
-        return skip(now, checkpoint, f"node {node_name(state, checkpoint.node_id)} needs an upgrade")
     if any(task.desired is TaskState.RUNNING for task in waiting):
         for other in users(state, checkpoint):
             if other not in waiting and other.desired <= TaskState.RUNNING:

@@ -13,7 +13,6 @@ from swarmpy.model.commands import AdvanceReplicas, RemoveReplicas, ReplicateVol
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument, NotFound
 from swarmpy.model.labels.replication import LABEL, check_size, format_size
 from swarmpy.model.objects import Replica, ReplicatedVolume
-from swarmpy.plan import levels
 from swarmpy.plan.declaration import ROUTINE, Admitted, Declaration, Permission
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.volumes import conversions, replicas
@@ -264,9 +263,7 @@ def _remove_volume(
 
 
 COMMANDS = (
-    Declaration(
-        ReplicateVolume, _replicate, Permission.OWN_VOLUME, feature=levels.REPLICATION, audit=ROUTINE
-    ),
+    Declaration(ReplicateVolume, _replicate, Permission.OWN_VOLUME, audit=ROUTINE),
     Declaration(UseReplica, _use, Permission.OWN_VOLUME, audit=ROUTINE),
     Declaration(RemoveReplicas, _remove, Permission.OWN_VOLUME, audit=ROUTINE),
     Declaration(AdvanceReplicas, _advance, audit=ROUTINE),

@@ -95,7 +95,7 @@ def obstacle(state: ClusterState, volume: ReplicatedVolume, tasks: Collection[Ta
     )
     if reason:
         return reason
-    if safety(node) is Safety.UNKNOWN and durability.can_report(node):
+    if safety(node) is Safety.UNKNOWN:
         return "it has not reported its file system yet"
     name = volume.name
     is_freeing = any(copy.node_id == node.id for copy in (*volume.copies, *volume.discarded))

@@ -23,7 +23,7 @@ from swarmpy.model.lifecycle import TaskState, holds_resources
 from swarmpy.model.objects import ReplicatedVolume
 from swarmpy.model.objects.tasks import FENCED_LABEL
 from swarmpy.model.streams.replicas import NodeReport
-from swarmpy.plan import levels, pause
+from swarmpy.plan import pause
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.orchestrator.enforcer import evict, is_evicted
 from swarmpy.plan.orchestrator.slots import retire
@@ -45,7 +45,7 @@ def plan(now: int, state: ClusterState, reports: Mapping[str, NodeReport], seed:
             draft = draft.with_changes(found, at=now)
 
     if learned := adoption.learn(state, reports):
-        return (*levels.require(state, [levels.REPLICATION]), *learned)
+        return tuple(learned)
     add(_declared(draft))
     for volume in sorted(draft.replicated_volumes, key=lambda item: (item.name, item.id)):
         add(_advance(Situation(now, draft, volume, reports, seed)))
@@ -145,8 +145,6 @@ def _declared(state: ClusterState) -> Iterator[Change]:
 
     A label begins a conversion or changes the size. Its removal cancels only what has no data yet.
     """
-    if not levels.is_in_use(state, levels.REPLICATION):
-        return
     sizes = declarations(state)
     for name, size in sorted(sizes.items()):
         cause = f"a service asks for volume {name} to be replicated"

@@ -124,10 +124,6 @@ def risks(facts: Facts) -> Iterator[Problem]:
             detail = f"its data travels between {listed(node.hostname for node in nodes)} in cleartext"
             fix = "unless that network is trusted, run 'swarmpy swarm update --underlay wireguard'"
             yield _problem(volume, "volume-cleartext", "warning", "Replication is not encrypted", detail, fix)
-        if older := [node.hostname for node in nodes if not durability.can_report(node)]:
-            detail = f"only ext4 and XFS are safe, and swarmpy on {listed(older)} does not check for them"
-            fix = "run 'swarmpy node upgrade --all'"
-            yield _problem(volume, "volume-unchecked", "warning", "Unknown file system", detail, fix)
         plain = [
             name for name in placement.companions(state, volume.name) if not replicas.active(state, name)
         ]

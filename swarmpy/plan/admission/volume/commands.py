@@ -15,7 +15,6 @@ from swarmpy.model.commands import (
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument
 from swarmpy.model.objects import Volume, VolumeHold, VolumeUser
 from swarmpy.model.specs import SECOND
-from swarmpy.plan import levels
 from swarmpy.plan.admission.cluster import require_node
 from swarmpy.plan.declaration import ROUTINE, Admitted, Declaration, Permission
 from swarmpy.plan.nodes.status import is_reachable
@@ -170,12 +169,11 @@ def _record(state: ClusterState, command: RecordVolume) -> list[Change]:
         leaving = taken | {user for user in _idle_users(state, other) if _was_scaled_away(state, user)}
         rest = tuple(user for user in other.users if user not in leaving)
         left_by = tuple(sorted({*other.left_by, *leaving}))
-        dismissed = bool(left_by) and levels.is_in_use(state, levels.VOLUME_CHOICES)
         former = replace(
             other,
             users=rest,
             left_by=left_by,
-            dismissed=dismissed,
+            dismissed=bool(left_by),
             unclaimed=False,
             found=False,
             restored_from=0,
@@ -246,9 +244,9 @@ def _forget(now: int, state: ClusterState, command: ForgetVolume) -> list[Change
 
 
 COMMANDS = (
-    Declaration(HoldVolume, _admit_hold, Permission.OWN_VOLUME, feature=levels.VOLUMES, audit=ROUTINE),
+    Declaration(HoldVolume, _admit_hold, Permission.OWN_VOLUME, audit=ROUTINE),
     Declaration(ReleaseVolume, _admit_release, Permission.OWN_VOLUME, audit=ROUTINE),
-    Declaration(RecordVolume, _admit_record, Permission.OWN_VOLUME, feature=levels.VOLUMES, audit=ROUTINE),
+    Declaration(RecordVolume, _admit_record, Permission.OWN_VOLUME, audit=ROUTINE),
     Declaration(ForgetVolume, _admit_forget, Permission.OWN_VOLUME, audit=ROUTINE),
     Declaration(ReportSurvey, _admit_survey, audit=ROUTINE),
 )

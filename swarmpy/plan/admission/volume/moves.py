@@ -7,7 +7,6 @@ from msgspec.structs import replace
 from swarmpy.model.commands import CancelMove, MoveVolume, ReportMove, Result
 from swarmpy.model.errors import FailedPrecondition, NotFound
 from swarmpy.model.objects import VolumeMove
-from swarmpy.plan import levels
 from swarmpy.plan.admission.cluster import require_node
 from swarmpy.plan.declaration import ROUTINE, Admitted, Declaration, Permission
 from swarmpy.plan.volume_lifecycle.moves import check_move, volumes_moving_with
@@ -93,7 +92,7 @@ def _report(now: int, state: ClusterState, command: ReportMove) -> Admitted:
 
 
 COMMANDS = (
-    Declaration(MoveVolume, _request, Permission.OWN_VOLUME, feature=levels.VOLUME_MOVES, audit=ROUTINE),
+    Declaration(MoveVolume, _request, Permission.OWN_VOLUME, audit=ROUTINE),
     Declaration(CancelMove, _cancel, Permission.OWN_VOLUME, audit=ROUTINE),
     Declaration(ReportMove, _report, audit=ROUTINE),
 )

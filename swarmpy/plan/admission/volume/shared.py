@@ -8,19 +8,18 @@ from msgspec.structs import replace
 
 from swarmpy.model.labels.volumes import SHARED
 from swarmpy.model.objects import Service, SharedVolume
-from swarmpy.plan import levels
 from swarmpy.plan.volume_lifecycle import inference
 from swarmpy.plan.volumes.affinity import affinity_of, protects_data, stays_local
 from swarmpy.plan.volumes.mounts import node_name
 from swarmpy.plan.volumes.shared import current_copies
 from swarmpy.plan.volumes.waits import listed
-from swarmpy.state.changes import Change, Put
+from swarmpy.state.changes import Put
 from swarmpy.state.cluster_state import ClusterState
 
 
 def infer(state: ClusterState, old: Service | None, new: Service) -> Service:
     """Return `new` with the volumes that it shares once its spec is in effect."""
-    if not _has_mounts(new) or not levels.is_available(state, levels.SHARED_VOLUMES):
+    if not _has_mounts(new):
         return new
     released = replace(new, held=None, canary=None)
     volumes = inference.shared_volumes(state, released, _new_names(state, old, released))
@@ -28,31 +27,14 @@ def infer(state: ClusterState, old: Service | None, new: Service) -> Service:
     return replace(new, shared_volumes=changed[new.id].shared_volumes)
 
 
-def record_use(state: ClusterState, new: Service) -> list[Change]:
-    """Return the change that lets the planner infer, if `new` is the first reason for it."""
-    if not _has_mounts(new) or levels.is_in_use(state, levels.SHARED_VOLUMES):
-        return []
-    is_used = any(service.shared_volumes for service in _effects(state, new).values())
-    return levels.require(state, [levels.SHARED_VOLUMES]) if is_used else []
-
-
 def _has_mounts(service: Service) -> bool:
     return bool(service.view.task_template.container.mounts)
 
 
 def _effects(state: ClusterState, new: Service) -> dict[str, Service]:
-    """Return `new` and the services whose shared volumes the planner changes once it is stored, by ID.
-
-    An upgraded cluster starts to infer only for a service that is concerned, since it rules out a downgrade.
-    """
+    """Return `new` and the services whose shared volumes the planner changes once it is stored, by ID."""
     new = replace(new, held=None, canary=None)
-    if not levels.is_available(state, levels.SHARED_VOLUMES):
-        return {new.id: new}
     services = [new, *inference.outdated(state.with_changes([Put(new)]))]
-    mounted = inference.common_volumes(state, new)
-    is_concerned = any(not service.shared_names.isdisjoint(mounted) for service in services)
-    if not is_concerned and not levels.is_in_use(state, levels.SHARED_VOLUMES):
-        return {new.id: new}
     return {service.id: service for service in services}
 
 
