@@ -13,6 +13,7 @@ from swarmpy.model.lifecycle import NodeState, Role, TaskState
 from swarmpy.model.network.keys import KeyRing
 from swarmpy.model.objects import Cluster, Node, NodeDescription, NodeStatus, Service, Task
 from swarmpy.model.specs import service_view
+from swarmpy.model.streams.volumes import LocalVolume
 from swarmpy.plan.admission import network as networks
 from swarmpy.plan.admission.admit import admit
 from swarmpy.plan.admission.tasks import apply_status
@@ -21,6 +22,7 @@ from swarmpy.plan.nodes.sickness import problem_since
 from swarmpy.plan.orchestrator.slots import spec_parts
 from swarmpy.plan.pipeline import reconcile
 from swarmpy.plan.types import Plan
+from swarmpy.plan.volumes import survey
 from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.cluster_state import ClusterState
 
@@ -70,6 +72,8 @@ class PlanHarness:
             [Put(make_cluster(TaskHistoryRetentionLimit=history)), *(Put(node) for node in nodes)], 1, START
         )
         self.causes: list[str] = []
+        self.disks: dict[str, list[LocalVolume]] = {}
+        """What nodes report in surveys besides the volumes on record, by hostname."""
 
     # ---- core
 
@@ -166,9 +170,23 @@ class PlanHarness:
         self.put(Put(apply_status(self.now, current, status)))
         return self.plan()
 
+    def survey(self) -> None:
+        """Answer the volume survey that is due, if any."""
+        if (request := survey.next_survey(self.state)) is None:
+            return
+        volumes = {}
+        for node in filter(survey.must_answer, self.state.nodes):
+            known = {item.name: LocalVolume(name=item.name) for item in self.state.volumes_on(node.id)}
+            known |= {item.name: item for item in self.disks.get(node.hostname, ())}
+            volumes[node.id] = tuple(known.values())
+        if changes := survey.admit(self.state, msgspec.structs.replace(request, volumes=volumes)):
+            self.put(*changes)
+            self.plan()
+
     def run_agents(self, *, rounds: int = 20) -> None:
         """Advance the tasks on all reachable nodes toward their desired state until nothing changes."""
         for _ in range(rounds):
+            self.survey()
             transitions = [
                 (task, state) for task in self.state.tasks if (state := self._next_state(task)) is not None
             ]

@@ -39,16 +39,6 @@ def check_label(labels: Mapping[str, str]) -> None:
         )
 
 
-def check_default(labels: Mapping[str, str]) -> None:
-    """Like `check_label`, for the cluster's labels. Raises InvalidArgument."""
-    check_label(labels)
-    if labels.get(LABEL) == SHARED:
-        raise InvalidArgument(
-            "the volume affinity shared cannot be the default, because it would let two tasks write to any "
-            "database: set it on the services that need it"
-        )
-
-
 def affinity_of(state: ClusterState, service: Service | None) -> str:
     """Return the service's affinity, or else the cluster's. Version 0.1.0 stored any value of the label."""
     for item, valid in ((service, AFFINITIES), (state.cluster, DEFAULTS)):

@@ -78,6 +78,7 @@ def test_a_task_that_was_just_assigned_goes_elsewhere():
 def test_a_task_that_cannot_leave_says_why_it_waits(template):
     cluster = Cluster()
     key = cluster.create(spec("web", 3, template=template))
+    cluster.survey()
     cluster.hang()
     cluster.run_for(200)
     assert len(cluster.tasks(key)) == len(cluster.live(key)) == 3

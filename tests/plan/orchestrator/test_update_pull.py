@@ -117,11 +117,6 @@ def test_an_update_still_spreads_to_an_empty_node():
     assert stage.tasks_per_node(key) == {"n0": 1, "late": 1}
 
 
-def test_no_pull_task_while_an_older_manager_could_start_it():
-    stage, key = updating(level=1)
-    assert [task.only_pulls for task in stage.live(key)] == [False]
-
-
 def test_a_pull_that_finds_no_node_does_not_hold_up_a_drain():
     stage, key = updating()
     stage.update(key, web("app:3", template={"Placement": {"Constraints": ["node.labels.disk==none"]}}))

@@ -12,11 +12,10 @@ from swarmpy.model import commands as c
 from swarmpy.model.labels import NAMESPACE_LABEL, ROUTES_LABEL
 from swarmpy.model.labels.volumes import LABEL
 from swarmpy.model.lifecycle import TaskState
-from swarmpy.model.streams.volumes import LocalVolume
 from swarmpy.plan.admission.admit import admit
+from swarmpy.plan.levels import FEATURE_LEVEL
 from swarmpy.plan.pipeline import reconcile
 from swarmpy.plan.volume_lifecycle.moves import startable_moves
-from swarmpy.plan.volumes import survey
 from swarmpy.sim.checkers.invariants import check, check_transition
 from swarmpy.state.changes import Put
 from tests.features.rules import ADMIT_STEP, RULES
@@ -39,18 +38,14 @@ def stateful(
 
 
 class VolumeHarness(PlanHarness):
-    """A cluster that was upgraded from 0.2.0, or with `new` one that this version created."""
+    """A cluster with the default `preferred` before its upgrade is complete, or with `new` a new one."""
 
     def __init__(self, *extra_nodes, new=False) -> None:
-        nodes = [
-            make_node(name, plugins=(("Volume", "ebs"),), feature_level=3) for name in ("w1", "w2", "w3")
-        ]
+        nodes = [make_node(name, plugins=(("Volume", "ebs"),)) for name in ("w1", "w2", "w3")]
         super().__init__(*nodes, *extra_nodes, planner=self._lawful)
         self._incremental = reconcile.Planner()
-        self.disks: dict[str, list[LocalVolume]] = {}
-        """What nodes report in surveys besides the volumes on record, by hostname."""
         if new:
-            self.put(Put(replace(self.state.cluster, volume_affinity="auto", feature_level=2)))
+            self.put(Put(replace(self.state.cluster, volume_affinity="auto", feature_level=FEATURE_LEVEL)))
 
     def _lawful(self, now, state):
         plan = reconcile.plan(now, state)
@@ -78,16 +73,6 @@ class VolumeHarness(PlanHarness):
         self.settle()
         return warnings
 
-    def survey(self) -> None:
-        if (request := survey.next_survey(self.state)) is None:
-            return
-        volumes = {}
-        for node in filter(survey.must_answer, self.state.nodes):
-            known = {item.name: LocalVolume(name=item.name) for item in self.state.volumes_on(node.id)}
-            known |= {item.name: item for item in self.disks.get(node.hostname, ())}
-            volumes[node.id] = tuple(known.values())
-        self.submit(replace(request, volumes=volumes))
-
     def finish_move(self) -> str:
         """Carry out the only move as the leader does, and return its target."""
         [(move, volumes)] = startable_moves(self.state, {})
@@ -103,7 +88,6 @@ class VolumeHarness(PlanHarness):
 
     def settle(self) -> None:
         self.plan()
-        self.survey()
         self.run_agents()
         self.advance(6)
         self.run_agents()
@@ -153,9 +137,8 @@ def web(replicas=1, *, name="web", image="web", labels=None, **options) -> str:
 class SharingHarness(VolumeHarness):
     """A cluster with the default `auto` that can have routes."""
 
-    def __init__(self, *extra_nodes, level=3) -> None:
+    def __init__(self, *extra_nodes) -> None:
         super().__init__(*extra_nodes, new=True)
-        self.put(Put(replace(self.state.cluster, feature_level=level)))
         self.create_ingress()
 
     def service(self, name: str):

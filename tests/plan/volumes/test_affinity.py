@@ -143,7 +143,7 @@ def test_cluster_default_waits_for_a_removed_node_until_the_flag_changes(cluster
 def test_invalid_or_misplaced_label_is_refused(cluster):
     with pytest.raises(InvalidArgument, match="must be auto, shared, required, preferred or none"):
         cluster.deploy(stateful(affinity="always"))
-    with pytest.raises(InvalidArgument, match="must be auto, shared, required, preferred or none"):
+    with pytest.raises(InvalidArgument, match="must be auto, required, preferred or none"):
         cluster.submit(c.UpdateCluster(version=1, spec=json.dumps({"Labels": {LABEL: ""}})))
     with pytest.raises(InvalidArgument, match="is a service label"):
         cluster.deploy(spec("db", template={"ContainerSpec": {"Image": "a", "Labels": {LABEL: "required"}}}))

@@ -5,7 +5,7 @@ from contextlib import suppress
 import pytest
 
 from swarmpy.model import commands as c
-from swarmpy.model.labels import ROUTES_LABEL
+from swarmpy.model.labels import ROUTES_LABEL, checkpoints
 from swarmpy.model.labels.volumes import LABEL
 from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.plan.problems.registry import find_problems
@@ -18,7 +18,7 @@ from tests.plan.problems.harness import facts_of
 from tests.plan.volumes.harness import START_FIRST, SharingHarness, drain, mount, stateful
 from tests.plan.volumes.image_volumes import NAME, OTHER, cache, report
 
-ROUTED = {"Labels": {ROUTES_LABEL: "db.test,port=80,tls=off"}}
+ROUTED = {"Labels": {ROUTES_LABEL: "db.test,port=80,tls=off", checkpoints.LABEL: "false"}}
 
 
 def sources(cluster) -> list[str]:

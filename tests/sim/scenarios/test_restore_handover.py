@@ -10,9 +10,9 @@ from typing import Any
 
 import pytest
 
+from swarmpy.manager.dispatcher import adoption
 from swarmpy.model.commands import CreateService, RemoveService, UpdateService
 from swarmpy.model.lifecycle import NodeState, TaskState
-from swarmpy.plan import levels
 from swarmpy.ports import RaftRole
 from swarmpy.sim.checkers import invariants
 from swarmpy.sim.checkers.restore import SERVICE_LABEL, RestoreChecker
@@ -233,8 +233,7 @@ def test_machine_that_lost_only_its_state_directory_keeps_its_node_and_container
 
 
 def test_invariant_fails_without_adoption(monkeypatch: pytest.MonkeyPatch) -> None:
-    """This is also what happens to the containers of a worker that runs an older version."""
-    monkeypatch.setattr(levels, "ADOPTION", levels.FeatureGate("", levels.FEATURE_LEVEL + 1))
+    monkeypatch.setattr(adoption, "MAX_TASKS", 0)
 
     async def scene(it: Disaster) -> None:
         play = Scene(it)
