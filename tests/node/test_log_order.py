@@ -10,7 +10,7 @@ from typing import TypeVar
 import pytest
 
 from swarmpy.manager.dispatcher.notifier import AgentNotifier
-from swarmpy.manager.logs import MAX_NODE_WAIT, LogBroker
+from swarmpy.manager.logs import LogBroker
 from swarmpy.ports import Body, LogQuery, Peer
 from swarmpy.sim.fakes.containers import Behaviour
 from swarmpy.streams.log_merge import MAX_BUFFERED_BYTES, MAX_BUFFERED_ITEMS, LogMerge, Source, sort_key
@@ -110,11 +110,9 @@ def test_manager_accepts_batches_and_keeps_only_the_nodes_own_frames() -> None:
 
         async def agent(key: str) -> None:
             mine, theirs = pipe(Peer("a", "worker", "c", "2"), READER)
-            jobs.append(
-                asyncio.ensure_future(broker.serve_publish(theirs, {"subscription": key, "batches": True}))
-            )
-            assert await mine.recv() == {"batches": True}
-            await mine.send({"batch": [own, {**own, "task": "t-b"}, {**own, "data": "text"}, 7, own]})
+            jobs.append(asyncio.ensure_future(broker.serve_publish(theirs, {"subscription": key})))
+            await mine.send({"batch": [own, {**own, "task": "t-b"}, {**own, "data": "text"}, 7]})
+            await mine.send(own)  # as a 0.7.0 agent does
             await mine.send({"end": True})
             await mine.close()
 
@@ -129,37 +127,6 @@ def test_manager_accepts_batches_and_keeps_only_the_nodes_own_frames() -> None:
         await stop_jobs([*jobs, *broker._background])
 
     in_virtual_time(read)
-
-
-@pytest.mark.parametrize("follow", [False, True])
-def test_agent_of_the_first_release_loses_and_delays_nothing(follow: bool) -> None:
-    """It interleaves its tasks' lines, and never says that it is live."""
-
-    async def read() -> None:
-        jobs, sent = [], list(range(600, 0, -1))
-
-        async def agent(node: str, key: str) -> None:
-            mine, theirs = pipe(Peer(node, "worker", "c", "2"), READER)
-            jobs.append(asyncio.ensure_future(broker.serve_publish(theirs, {"subscription": key})))
-            for number in sent:
-                await mine.send({"task": f"t-{node}", "time": stamp(number), "data": b"%d" % number})
-            if not follow:
-                await mine.send({"end": True})
-
-        async def call(_method: str, body: Body) -> Body:
-            if "query" in body:
-                assert body["query"]["timestamps"]
-                jobs.extend(asyncio.ensure_future(agent(node, body["subscription"])) for node in "ab")
-            return {}
-
-        broker = LogBroker(placed("a", "b"), CountingEntropy(), lambda: "m1:2377", call, AgentNotifier(dict))
-        async with aclosing(flat(broker.read(("t-a", "t-b"), LogQuery(follow=follow)))) as frames:
-            received = [await anext(frames) for _ in range(2 * len(sent))]
-        for node in "ab":
-            assert [int(frame.data) for frame in received if frame.node_id == node] == sent
-        await stop_jobs([*jobs, *broker._background])
-
-    assert in_virtual_time(read) < MAX_NODE_WAIT
 
 
 @pytest.mark.parametrize("follow", [False, True])
