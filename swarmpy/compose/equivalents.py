@@ -28,7 +28,8 @@ CPU_PERIOD = 100_000
 """The kernel's default period of a CPU quota, in microseconds."""
 MAX_SECCOMP_BYTES = 64 * 1024
 _CONTAINER = "TaskTemplate.ContainerSpec"
-_CONDITIONS = {"": "any", "always": "any", "unless-stopped": "any", "no": "none", "false": "none"}
+RESTART_CONDITIONS = {"always": "any", "unless-stopped": "any", "no": "none", "false": "none"}
+"""Swarm's restart condition for each of the Engine's restart policies that has another name."""
 
 
 def tmpfs_mount(text: str) -> Json:
@@ -163,7 +164,8 @@ def _with(section: Json | None, path: str, value: Any) -> Json:
 
 def _restart(service: Section, spec: Json) -> Any:
     if (policy := service.get("deploy", {}).get("restart_policy")) is not None:
-        if _CONDITIONS.get(service["restart"], service["restart"]) != (policy.get("condition") or "any"):
+        condition = RESTART_CONDITIONS.get(service["restart"], service["restart"])
+        if (condition or "any") != (policy.get("condition") or "any"):
             raise _Conflict("deploy.restart_policy is used instead")
         return dig(spec, "TaskTemplate.RestartPolicy")
     if service["restart"] in ("no", "false"):

@@ -27,6 +27,7 @@ from swarmpy.compose.merge import KINDS, merge_files, merge_included, merge_serv
 from swarmpy.compose.problems import Problems, strict
 from swarmpy.compose.project import Project
 from swarmpy.compose.readers import Section, string
+from swarmpy.model.compose_terms import UNSUPPORTED_KEYS
 
 DEFAULT_FILES = ("compose.yaml", "compose.yml", "docker-compose.yaml", "docker-compose.yml")
 COMMIT_VARIABLE = "SWARMPY_COMMIT"
@@ -115,10 +116,7 @@ def _select_services(
         service = definition.clone()
         wanted = service.pop("profiles", None)
         if not wanted or "*" in active or active.intersection(wanted):
-            if not service.get("image") and "build" not in service:
-                raise ComposeError(
-                    service.where, f"service {quote(name)} has no image; set `image` or `build`"
-                )
+            _check_image(name, service)
             _resolve_environment(name, service, environ, context)
             services[name] = service
     if not services:
@@ -130,6 +128,15 @@ def _select_services(
         raise ComposeError(services.where, f"there are no services to deploy; {advice}")
     dependencies.resolve(services, model["services"], context)
     return services
+
+
+def _check_image(name: str, service: Section) -> None:
+    if service.get("image") or "build" in service:
+        return
+    if service.get("provider"):
+        text = f"services.{name}.provider is not supported: {UNSUPPORTED_KEYS['provider']}"
+        raise ComposeError(service.at("provider"), text)
+    raise ComposeError(service.where, f"service {quote(name)} has no image; set `image` or `build`")
 
 
 def _warn_of_relative_devices(model: Section, context: Context) -> None:

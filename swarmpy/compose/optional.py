@@ -18,6 +18,7 @@ from swarmpy.compose.readers import Section
 from swarmpy.compose.scope import Scope, omit_empty
 from swarmpy.compose.service import PREDEFINED_NETWORKS, service_networks
 from swarmpy.model import platforms
+from swarmpy.model.compose_terms import UNSUPPORTED_KEYS
 from swarmpy.model.labels import ROUTES_LABEL
 from swarmpy.model.labels.routes import NOT_HTTP
 from swarmpy.model.limits import MAX_ALIASES
@@ -45,6 +46,7 @@ def convert(project: Project, scope: Scope, specs: dict[str, Json], warnings: li
             StartAfter=order[name],
             Aliases=aliases[name][:MAX_ALIASES],
             Platform=platform,
+            Unsupported=[key for key in UNSUPPORTED_KEYS if service.get(key)],
             MayComplete=not service.get("restart") and not service.get("deploy"),
             RoutePort=ROUTES_LABEL in spec["Labels"] and _only_port(service),
         )

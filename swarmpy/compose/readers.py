@@ -323,6 +323,15 @@ def unused(keys: str) -> dict[str, Reader]:
     return dict.fromkeys(keys.split(), lambda *_: None)
 
 
+def as_written(node: Node, path: str, context: Context) -> Any:
+    """Read any value, without checks or interpolation."""
+    if isinstance(node.value, dict):
+        return named(as_written)(node, path, context)
+    if isinstance(node.value, list):
+        return sequence(as_written)(node, path, context)
+    return node.source
+
+
 def lenient(reader: Reader) -> Reader:
     """Like `reader`, but a value that it rejects is left out with a warning."""
 

@@ -20,6 +20,7 @@ from swarmpy.compose.readers import (
     Protective,
     Reader,
     Section,
+    as_written,
     boolean,
     choice,
     cpus,
@@ -42,6 +43,7 @@ from swarmpy.compose.readers import (
 )
 from swarmpy.compose.scope import DEFAULT_NETWORK_KEY, NAME_KEY
 from swarmpy.model import platforms
+from swarmpy.model.compose_terms import UNSUPPORTED_KEYS
 from swarmpy.model.syntax import grammar
 
 _UNSUPPORTED = "Swarm services do not support it"
@@ -213,6 +215,16 @@ _reservations = record(
         "devices": devices.reservations,
     }
 )
+
+
+def _restart_condition(text: str) -> str:
+    """Return Swarm's name for a condition. As in Compose, it may be written like a value of `restart`."""
+    condition = equivalents.RESTART_CONDITIONS.get(text, text)
+    if condition not in ("", "none", "on-failure", "any"):
+        raise ValueError(text)
+    return condition
+
+
 _deploy = record(
     {
         "mode": choice("replicated", "global", "replicated-job", "global-job"),
@@ -227,7 +239,7 @@ _deploy = record(
         ),
         "restart_policy": record(
             {
-                "condition": choice("none", "on-failure", "any"),
+                "condition": parsed(_restart_condition, "use one of: none, on-failure, any"),
                 "delay": duration,
                 "max_attempts": _count,
                 "window": duration,
@@ -328,13 +340,14 @@ SERVICE_FIELDS: dict[str, Reader] = {
     **unused("attach develop"),  # they concern Compose's terminal, and its `watch`
     "external_links": _external_links,
     "pull_policy": _pull_policy,
+    **dict.fromkeys(UNSUPPORTED_KEYS, as_written),
     **ignored("cgroup cgroupns_mode ipc", _UNSUPPORTED, "private"),
     **ignored("oom_kill_disable use_api_socket", _UNSUPPORTED, "false"),
     **ignored("volume_driver", _UNSUPPORTED, "local"),
     **ignored("cpu_count cpu_percent cpu_shares", "use deploy.resources", "0"),
     **ignored(
         "annotations blkio_config cgroup_parent cpu_rt_period cpu_rt_runtime cpuset domainname gpus "
-        "mac_address models pid post_start pre_start pre_stop provider pull_refresh_after runtime "
+        "mac_address models pid post_start pre_stop pull_refresh_after runtime "
         "storage_opt userns_mode uts volumes_from",
         _UNSUPPORTED,
     ),

@@ -71,6 +71,12 @@ _FLAGS = {
     r"--(gateway|subnet)": r"`\1` under `ipam.config`",
 }
 _COMMAND = re.compile(r"('(?:swarmpy|docker) [^']*')")
+UNSUPPORTED_KEYS = {
+    "pre_start": "make each step a service with `deploy: {mode: replicated-job}`, and name it under "
+    "`depends_on` with `condition: service_completed_successfully`",
+    "provider": "create that resource yourself, remove this service, and pass its address in a variable",
+}
+"""The service keys that an application cannot run correctly without, each with what to do instead."""
 
 
 def key_of(kind: str, path: str) -> str:

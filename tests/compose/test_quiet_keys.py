@@ -64,3 +64,10 @@ def test_both_forms_of_depends_on_merge_and_survive_stack_config():
         assert stack.optional["s_a"] == {"StartAfter": first, "MayComplete": True}
         assert stack.services[0]["Labels"].get("io.swarmpy.depends-on") == label
         assert (again.services, again.optional) == (stack.services, stack.optional)
+
+
+@pytest.mark.parametrize("written", ["always", "unless-stopped", "no", "'no'"])
+def test_a_restart_condition_may_be_written_like_restart(written):
+    stack = stack_of(service(f"restart: {written}\ndeploy: {{restart_policy: {{condition: {written}}}}}"))
+    policy = stack.services[0]["TaskTemplate"]["RestartPolicy"]
+    assert (policy, stack.warnings) == ({"Condition": "none" if "no" in written else "any"}, [])

@@ -149,6 +149,7 @@ async def test_a_failed_download_differs_from_a_failed_lookup(
     "error",
     [
         "toomanyrequests: You have reached your pull rate limit.",
+        "error from registry: retry-after: 563.2us, allowed: 44000/minute",
         "error from registry: You have reached your unauthenticated pull rate limit.",
         "unexpected status from GET request to https://registry.test/v2/web: 429 Too Many Requests",
     ],

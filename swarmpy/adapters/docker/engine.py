@@ -44,7 +44,9 @@ T = TypeVar("T")
 logger = logging.getLogger(__name__)
 
 _NO_SPACE = "no space left on device"
-_RATE_LIMIT = re.compile(r"toomanyrequests:|too many requests|rate limit|rate exceeded", re.IGNORECASE)
+_RATE_LIMIT = re.compile(
+    r"toomanyrequests:|too many requests|rate limit|rate exceeded|retry-after:", re.IGNORECASE
+)
 """The containerd image store omits the registry's error code, and passes on only its text or status."""
 
 EVENT_ACTIONS = ("create", "start", "kill", "die", "destroy", "oom", "pause", "unpause", "health_status")

@@ -65,6 +65,8 @@ class OptionalKeys(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
     """The port of the routes that name none."""
     may_complete: bool = False
     """Whether the service has neither `restart` nor `deploy`, so that it may be meant to run once."""
+    unsupported: tuple[str, ...] = ()
+    """Those of `compose_terms.UNSUPPORTED_KEYS` that the service has."""
 
     def is_native(self, architecture: str) -> bool:
         """Return whether `platform` is that of a node with this architecture."""

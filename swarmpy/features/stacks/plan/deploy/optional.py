@@ -17,6 +17,8 @@ from typing import Any
 from swarmpy.features.stacks.plan.deploy.draft import Draft
 from swarmpy.features.stacks.plan.deploy.model import OptionalKeys, StackError, key_id
 from swarmpy.model import platforms
+from swarmpy.model.compose_terms import UNSUPPORTED_KEYS
+from swarmpy.model.errors import InvalidArgument
 from swarmpy.model.labels import ROUTES_LABEL, completion, dependencies
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service
@@ -298,4 +300,16 @@ def _completion(
         yield _Setting("the default for `restart`", edit, is_urgent=True)
 
 
-_FINDERS = (_completion, _start_order, _aliases, _platform, _route_ports)
+def _unsupported(
+    _draft: Draft, view: ServiceSpec, old: Service | None, keys: OptionalKeys
+) -> Iterator[_Setting]:
+    """Refuse a new service that needs an unsupported key. One that runs without it only gets a warning."""
+    for key, advice in UNSUPPORTED_KEYS.items():
+        if key not in keys.unsupported:
+            continue
+        if old is None:
+            raise StackError("service", view.name, InvalidArgument(f"`{key}` is not supported: {advice}"))
+        yield _Setting(f"`{key}`", lambda _: None, is_urgent=False, obstacle=f"it is not supported; {advice}")
+
+
+_FINDERS = (_unsupported, _completion, _start_order, _aliases, _platform, _route_ports)
