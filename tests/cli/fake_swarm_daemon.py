@@ -114,8 +114,6 @@ class Handler(BaseHTTPRequestHandler):
             return 200, None
         if path == "/swarmpy/v1/acme":
             return 200, None
-        if path == "/swarmpy/v1/progress":
-            return 200, {"services": []}
         if path == "/swarmpy/v1/explain":
             return 200, self.server.explanation
         if path == "/swarmpy/v1/net/doctor":

@@ -18,7 +18,7 @@ from swarmpy.plan.admission.held_services import hold_status
 from swarmpy.plan.agent.tasks.readiness import reported_wait
 from swarmpy.plan.cron.notes import status_line
 from swarmpy.plan.dependencies.conditions import awaits_promotion
-from swarmpy.plan.diagnostics import node_waits
+from swarmpy.plan.diagnostics import node_waits, release_outcome
 from swarmpy.plan.diagnostics.outages import outage_of
 from swarmpy.plan.diagnostics.unhealthy import hung_start
 from swarmpy.plan.lookup.stacks import judged_with
@@ -34,6 +34,7 @@ from swarmpy.plan.orchestrator.progress import (
 from swarmpy.plan.orchestrator.slots import service_slots
 from swarmpy.plan.orchestrator.update import COMPLETED
 from swarmpy.plan.orchestrator.update_failures import UPDATING
+from swarmpy.plan.releases import history
 from swarmpy.plan.volume_lifecycle.image_volumes import deployment_warnings
 from swarmpy.plan.volumes import checkpoints, conversions
 from swarmpy.state.cluster_state import ClusterState
@@ -42,6 +43,8 @@ from swarmpy.state.cluster_state import ClusterState
 class _ProgressBody(msgspec.Struct, frozen=True, rename="pascal"):
     services: tuple[str, ...] = ()
     conflicts: bool = False
+    release: int | None = None
+    """Asks for the verdicts of the release with this number, in the stack of the first service."""
     propagation: int | None = None
     """Asks only what has yet to follow this version of the cluster state. 0 is the present one."""
 
@@ -71,10 +74,26 @@ class ProgressApi:
         statuses = [_progress(now, state, item) | _conversion(now, state, item) for item in found]
         for status, service in zip(statuses, found, strict=True):
             status.update(_checkpoint(state, service) | _node_wait(now, state, service))
+        if query.release is not None and found:
+            verdicts = _verdicts(now, state, found, query.release)
+            for status in statuses:
+                status["verdict"] = verdicts.get(status["name"])
         if query.conflicts:  # only on request, because it is too slow to poll for large port ranges
             for status, service in zip(statuses, found, strict=True):
                 status["conflicts"] = host_conflicts.service_warnings(state, None, service)
         return render.json_response({"services": statuses})
+
+
+def _verdicts(now: int, state: ClusterState, services: list[Service], number: int) -> dict[str, render.Json]:
+    """Return the verdicts by service name, or none if a later release has replaced that one."""
+    release = history.latest(state, history.stack_of(services[0]))
+    if release is None or release.number != number:
+        return {}
+    members = (service for service in services if history.stack_of(service) == release.stack)
+    return {
+        name: {"state": "running" if verdict.is_rolling_back else verdict.state, "text": verdict.text}
+        for name, verdict in release_outcome.judge_each(now, state, release, members).items()
+    }
 
 
 def _error(task: Task) -> str:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Literal
 
@@ -18,9 +19,11 @@ from swarmpy.plan.orchestrator.failures import (
     failure_message,
     find_failing,
     inherited_check_notes,
+    open_failures,
     update_failures,
 )
 from swarmpy.plan.orchestrator.slots import service_slots
+from swarmpy.plan.orchestrator.update_failures import ROLLBACK_STARTED
 from swarmpy.plan.releases import history, specs
 from swarmpy.plan.volumes import checkpoints, conversions
 from swarmpy.state.cluster_state import ClusterState
@@ -36,6 +39,8 @@ class Verdict:
     """For a release, the services that have failed."""
     excused: bool = False
     """For a service, whether it counts as succeeded only because it was failing before the release."""
+    is_rolling_back: bool = False
+    """For a failed service, whether its rollback is in progress and worth waiting for."""
 
 
 def judge(now: int, state: ClusterState, release: Release) -> Verdict:
@@ -51,20 +56,31 @@ def judge(now: int, state: ClusterState, release: Release) -> Verdict:
     return Verdict("succeeded", "; ".join(notes))
 
 
-def judge_services(now: int, state: ClusterState, release: Release) -> dict[str, Verdict]:
-    """Return the state of each service, by name. Unchanged services count too, unless they were failing
-    before and are no worse. Jobs that the release did not start do not.
+def judge_each(
+    now: int, state: ClusterState, release: Release, services: Iterable[Service]
+) -> dict[str, Verdict]:
+    """Return the state of these services of the release's stack, by name, whatever its routes answer.
+
+    A service that the release leaves unchanged counts too, unless it was failing before and is no worse.
+    A job that the release did not start gets no verdict.
     """
     kept = history.specs_of(state, release)
     verdicts = {}
-    for name in sorted({*kept, *release.changed}):
-        service = state.service_named(name)
-        if service and service.runs is None and (name in release.changed or not service.view.is_job):
+    for service in services:
+        name = service.name
+        if service.runs is None and (name in release.changed or not service.view.is_job):
             verdict = _judge_service(now, state, release, service, kept.get(name))
             if verdict.state != "succeeded" and earlier_failures.is_excused(now, state, release, service):
                 text = f"it was failing before this release ({verdict.text})"
                 verdict = Verdict("succeeded", text, excused=True)
             verdicts[name] = verdict
+    return verdicts
+
+
+def judge_services(now: int, state: ClusterState, release: Release) -> dict[str, Verdict]:
+    """Return the state of all services. One routed service stays `running` until the routes are judged."""
+    names = sorted({*history.specs_of(state, release), *release.changed})
+    verdicts = judge_each(now, state, release, filter(None, map(state.service_named, names)))
     check = release.route_check
     is_done = all(one.state == "succeeded" for one in verdicts.values())
     if check and release.awaits_verdict and (is_done or check.reason):
@@ -87,7 +103,7 @@ def _judge_service(
         return Verdict("failed" if hopeless else "running", wait.reason)
     if (canary := service.canary) is not None and canary.active:
         return Verdict("running", canary_notes.summary(service, canary))
-    if canary and canary.state == "aborted" and kept and kept.id != specs.of_service(state, service).id:
+    if canary and canary.state == "aborted" and _has_left_release(state, release, service, kept):
         return Verdict("failed", canary_notes.summary(service, canary))
     if update is not None and update.by_user:
         return Verdict("running", update.message)
@@ -96,14 +112,27 @@ def _judge_service(
     phase = update.state if update else ""
     counts = progress.compute_progress(state, service)
     failing = find_failing(now, state, service, service_slots(state, service))
-    undone = phase.startswith("rollback") and kept and kept.id != specs.of_service(state, service).id
+    problem = _problem(now, state, service, failing, elapsed)
+    undone = phase.startswith("rollback") and _has_left_release(state, release, service, kept)
     stuck = phase.endswith("paused") and (service.name in release.changed or not counts.converged)
     if update and (undone or stuck):
-        return Verdict("failed", update.message + _cause(state, service, failing) + _advice(state, service))
-    if problem := _problem(now, state, service, failing, elapsed):
+        if phase == ROLLBACK_STARTED and problem:
+            return Verdict("failed", f"{update.message}, but {problem}")
+        text = update.message + _cause(state, service, failing) + _advice(state, service)
+        return Verdict("failed", text, is_rolling_back=phase == ROLLBACK_STARTED)
+    if problem:
         return Verdict("failed", problem + _advice(state, service))
     verdict = _judge_conversion(now, state, release, service)
     return verdict or _judge_tasks(now, state, release, service, counts, failing)
+
+
+def _has_left_release(
+    state: ClusterState, release: Release, service: Service, kept: ReleaseSpec | None
+) -> bool:
+    """Return whether a rollback or an aborted canary has left the service without the release's spec."""
+    if kept is None:  # the specs were too large to record
+        return release.source == "deploy" and service.name in release.changed
+    return kept.id != specs.of_service(state, service).id
 
 
 def _cause(state: ClusterState, service: Service, failing: Failing | None) -> str:
@@ -168,8 +197,10 @@ def _judge_conversion(now: int, state: ClusterState, release: Release, service: 
 def _problem(now: int, state: ClusterState, service: Service, failing: Failing | None, elapsed: int) -> str:
     """Return why waiting for the service is no use, or ""."""
     if progress.has_exhausted_restarts(state, service):
-        cause = failing.summary if failing else "a task ended"
-        return f"{cause}, and its restart policy allows no further attempt"
+        failed = open_failures(now, state, service, service_slots(state, service))
+        last = max(failed, key=lambda task: task.state_since, default=None)
+        cause = failure_message(last) if last else "its task was stopped"
+        return f"{cause}; the restart policy allows no further attempt"
     live = [task for task in state.tasks_of(service.id) if task.desired <= TaskState.RUNNING]
     often = failing and ((failing.looping and failing.count >= limits.MAX_SLOT_FAILURES) or not failing.exact)
     restarted_late = any(
@@ -182,10 +213,8 @@ def _problem(now: int, state: ClusterState, service: Service, failing: Failing |
         return ""
     if elapsed >= limits.UNHEALTHY_TIMEOUT * SECOND and (hung := unhealthy.hung_start(state, service)):
         return hung
-    if elapsed >= limits.PENDING_TIMEOUT * SECOND:
-        wait = node_waits.of_service(now, state, service)
-        if wait.is_stalled:
-            return wait.text
+    if stalled := _stalled_by_node(now, state, service, elapsed):
+        return stalled
     for task in live:
         waited = min(elapsed, now - task.created_at)
         if (
@@ -197,3 +226,21 @@ def _problem(now: int, state: ClusterState, service: Service, failing: Failing |
             makes_room = job_runs or progress.count_stopping(state, service)
             return "" if makes_room else task.status.err
     return ""
+
+
+def _stalled_by_node(now: int, state: ClusterState, service: Service, elapsed: int) -> str:
+    """Return what a sick node has failed to do for the service, once the release has waited long enough.
+
+    That is after PENDING_TIMEOUT, or after SICK_NODE_TIMEOUT in which it was stalled and no task started.
+    """
+    timeout = limits.SICK_NODE_TIMEOUT * SECOND
+    if elapsed < timeout:
+        return ""
+    since = now
+    if elapsed < limits.PENDING_TIMEOUT * SECOND:
+        since = now - timeout
+        started = (task for task in state.tasks_of(service.id) if task.status.state == TaskState.RUNNING)
+        if any(task.state_since > since for task in started):
+            return ""
+    wait = node_waits.of_service(since, state, service)
+    return wait.text if wait.is_stalled else ""

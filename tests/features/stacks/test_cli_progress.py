@@ -91,6 +91,22 @@ def test_unchanged_service_with_paused_update_fails():
     assert (rollout.failed, rollout.text) == (True, "failed: paused")
 
 
+@pytest.mark.parametrize(
+    ("status", "state", "done", "text"),
+    [
+        (UP, "succeeded", True, "1/1 running"),
+        (UP | {"update": {"state": "completed"}}, "running", False, "1/1 running, verifying"),
+        ({"gave_up": True}, "running", False, "0/1 running"),
+        (UP, "failed", True, "failed: why"),
+    ],
+)
+def test_the_verdict_of_a_release_decides(status, state, done, text):
+    rollout = RolloutProgress()
+    verdict = {"verdict": {"state": state, "text": "why"}, "held": None, "awaits_promotion": False}
+    rollout.observe(STARTING | status | verdict, 1)
+    assert (rollout.done, rollout.text) == (done, text)
+
+
 def test_secret_flag():
     assert parse_file_reference("pw") == {
         "Name": "pw",

@@ -121,3 +121,36 @@ def test_a_release_that_needs_a_sick_node_fails_and_the_old_version_serves():
     h.deploy(app(2), atomic=True)
     assert (h.states, h.images()) == (["succeeded", "failed", "succeeded"], {"app:1"})
     assert "reports a problem (it hangs)" in h.releases[1].reason
+
+
+def test_a_rollback_fails_the_service_at_once_but_is_worth_waiting_for():
+    h = Releases()
+    h.deploy(app(1))
+    bad = app("crash", UpdateConfig={"FailureAction": "rollback"})
+    h.start(h.steps(stack.Stack("s", services=(bad,))), source="deploy")
+    seen = []
+    for _ in range(20):
+        verdict = release_outcome.judge_services(h.now, h.state, h.releases[-1])["web"]
+        seen.append((verdict.state, verdict.is_rolling_back))
+        h.settle(1)
+    assert list(dict.fromkeys(seen))[-2:] == [("failed", True), ("failed", False)]
+
+
+def test_a_rollback_fails_a_release_whose_specs_were_too_large_to_record():
+    h = Releases()
+    h.deploy(app(1))
+    h.deploy(app("crash", UpdateConfig={"FailureAction": "rollback"}))
+    assert release_outcome.judge(h.now, h.state, replace(h.releases[-1], specs=())).state == "failed"
+
+
+@pytest.mark.parametrize(("sick_for", "fails_after"), [(0, 60), (100, 30)])
+def test_a_release_gives_a_sick_node_a_minute_and_waits_for_at_least_half_of_it(sick_for, fails_after):
+    h = Releases(node("m1"))
+    h.deploy(app(1))
+    h.set_node("m1", about={"problem": "it hangs"})
+    h.advance(sick_for)
+    h.start(h.steps(stack.Stack("s", services=(app(2),))), source="deploy")
+    h.advance(fails_after - 1)
+    assert release_outcome.judge(h.now, h.state, h.releases[-1]).state == "running"
+    h.advance(1)
+    assert "it hangs" in release_outcome.judge(h.now, h.state, h.releases[-1]).text

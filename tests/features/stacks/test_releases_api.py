@@ -67,6 +67,15 @@ async def test_rollback_planned_during_a_release_is_refused_although_that_has_en
     assert "release 2 of stack shop is still being applied" in reply["message"]
 
 
+async def test_progress_has_the_verdicts_of_the_latest_release_only(rig):
+    for version in (1, 2):
+        await deploy(rig, version)
+    request = {"Services": [rig.control.current.service_named("shop_web").id]}
+    for number, verdict in ((1, None), (2, {"state": "succeeded", "text": "1/1 up to date"}), (3, None)):
+        _, reply = await rig.call("POST", "/swarmpy/v1/progress", request | {"Release": number})
+        assert reply["services"][0]["verdict"] == verdict
+
+
 async def test_stack_too_large_for_a_release_is_still_deployed(rig, monkeypatch):
     monkeypatch.setattr(steps, "MAX_BYTES", 10)
     assert "too large for a release" in (await deploy(rig, 1, Atomic=True))[1]["message"]

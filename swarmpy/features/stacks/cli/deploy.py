@@ -132,10 +132,7 @@ def deploy(parsed: ParsedArgs) -> int:
             if release and parsed.get_bool("atomic") and not parsed.get_bool("detach"):
                 releases.wait_atomic(client, name, release, log, quiet=parsed.get_bool("quiet"))
             elif not parsed.get_bool("detach"):
-                unrelated = releases.already_failing(client, name, release)
-                awaited = [step for step in steps if step["name"] not in unrelated]
-                _wait(client, awaited, known, log, quiet=parsed.get_bool("quiet"))
-                releases.check_outcome(client, name, release, quiet=parsed.get_bool("quiet"))
+                _wait(client, name, release, steps, known, log, quiet=parsed.get_bool("quiet"))
     if routed := {spec["Name"] for spec in stack.services if spec.get("Labels", {}).get(ROUTES_LABEL)}:
         urls.print_urls(client, routed, wait=not parsed.get_bool("detach"))
     return 0
@@ -193,13 +190,26 @@ def _submit(
     return steps, release, known
 
 
-def _wait(client: Client, steps: list[Step], known: list[str], log: WarningLog, *, quiet: bool) -> None:
-    services = [step for step in steps if step["kind"] == "service" and step["action"] in _DEPLOYED]
+def _wait(
+    client: Client,
+    name: str,
+    release: int | None,
+    steps: list[Step],
+    known: list[str],
+    log: WarningLog,
+    *,
+    quiet: bool,
+) -> None:
+    """Show the verdict on each service, and then on the whole release."""
+    unrelated = releases.already_failing(client, name, release)
+    deployed = (step for step in steps if step["kind"] == "service" and step["action"] in _DEPLOYED)
+    services = [step for step in deployed if step["name"] not in unrelated]
     unchanged = {step["id"] for step in services if step["action"] == "keep"}
     ids = [step["id"] for step in services]
     known += (warning for step in services for warning in step["warnings"])
     with warn_of_late_conflicts(client, ids, known):
-        wait_for_services(client, ids, quiet=quiet, unchanged=unchanged, is_new=log.is_new)
+        wait_for_services(client, ids, quiet=quiet, unchanged=unchanged, is_new=log.is_new, release=release)
+    releases.check_outcome(client, name, release, quiet=quiet)
 
 
 def _explain_updates(stack: compose.Stack, name: str, deployed: dict[str, Spec]) -> None:

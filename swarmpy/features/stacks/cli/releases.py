@@ -193,8 +193,9 @@ def already_failing(client: Client, name: str, number: int | None) -> list[str]:
 
 
 def check_outcome(client: Client, name: str, number: int | None, *, quiet: bool = False) -> None:
-    """After a deployment's services have converged, raise CommandError if its release has failed all the
-    same. Wait for the verdict on its routes, or else say what it is waiting for if it has not ended.
+    """Raise CommandError if the release has failed, although the services in its file have succeeded.
+
+    This waits for the verdict on its routes. If it waits for anything else, a warning says what.
     """
     listed = _read_patiently(client, name) if number else []
     if number and any(item["number"] == number and item.get("checks_routes") for item in listed):

@@ -11,7 +11,7 @@ from typing import Any
 
 from swarmpy.cli.format.human import escape_control
 from swarmpy.cli.parser.definitions import CommandError
-from swarmpy.client.api import Client
+from swarmpy.client.api import ApiError, Client
 from swarmpy.model import status_text
 
 Status = dict[str, Any]
@@ -22,8 +22,13 @@ MAX_REPORTED_CAUSES = 5
 
 
 def read_status(client: Client, service_id: str) -> Status:
-    """Return the service's rollout status, or {} if the service is gone."""
-    statuses = client.call("POST", "/swarmpy/v1/progress", {"Services": [service_id]})["services"]
+    """Return the service's rollout status, or {} if the service is gone or the server is Docker."""
+    try:
+        statuses = client.call("POST", "/swarmpy/v1/progress", {"Services": [service_id]})["services"]
+    except ApiError as error:
+        if error.status != 404:
+            raise
+        return {}
     return statuses[0] if statuses else {}
 
 

@@ -1,6 +1,7 @@
 """Rollout progress for several services, one line each, until each has converged or failed.
 
-Used by `stack deploy` and `secret update`.
+For a stack's release, the manager judges each service (plan/diagnostics/release_outcome.py), and this shows
+its verdict. The rules here decide only for changes without one, such as `secret update`.
 """
 
 from __future__ import annotations
@@ -90,59 +91,59 @@ class RolloutProgress:
     failed: bool = False
     _was_down: bool = False
     _up_since: float | None = None
+    _scheduled_at: float = 0.0
+    """The last time at which no task waited for a node."""
     _stall: StallTimer = field(default_factory=StallTimer)
     _hold_timer: HoldTimer = field(default_factory=HoldTimer)
     _canary: CanaryWatch = field(default_factory=CanaryWatch)
 
-    def _observe_waits(self, status: dict[str, Any], now: float) -> bool:
-        """Return whether the service waits for its dependencies, its canary or a command."""
+    def observe(self, status: dict[str, Any], now: float) -> None:
+        """Update the progress from the service's `status` at time `now`, in seconds."""
         is_history = self.unchanged and not (status.get("canary") or {}).get("active")
         try:
             canary = "" if is_history else self._canary.describe(status)
         except CommandError as error:
             self._fail(error.message)
-            return True
-        if held := status.get("held"):
-            self.text, self.done = describe_hold(held), bool(status.get("awaits_promotion"))
-            if self._hold_timer.gives_up(held, now):
-                self._fail(self.text)
-        elif canary:
-            self.text, self.done = canary, bool(status.get("awaits_promotion"))
-        elif (status.get("update") or {}).get("by_user"):
-            self.text = f"{describe_counts(status)}, {describe_pause(status['name'])}"
+            return
+        if wait := _describe_wait(status, canary):
+            self.text = wait
+            self.unchanged = False
         else:
-            return False
-        self.unchanged = False
-        return True
-
-    def observe(self, status: dict[str, Any], now: float) -> None:
-        """Update the progress from the service's `status` at time `now`, in seconds."""
-        if self._observe_waits(status, now):
-            return
-        if status.get("schedule"):  # a deployment starts no run, and does not wait for one in progress
-            self.text = status["schedule"]
+            self.text = status.get("schedule") or self._describe_tasks(status, now)
+        if not wait and status.get("conversion", {}).get("stalled"):  # whichever release began it
+            self._fail(self._stall.observe(status, now))
+        elif verdict := status.get("verdict"):
+            self._accept(status, verdict)
+        elif wait:
+            self.done = bool(status.get("awaits_promotion"))
+            if status.get("held") and self._hold_timer.gives_up(status["held"], now):
+                self._fail(wait)
+        elif status.get("schedule"):  # a deployment starts no run, and does not wait for one in progress
             self.done = True
+        else:
+            self._judge_tasks(status, now)
+
+    def _accept(self, status: dict[str, Any], verdict: dict[str, str]) -> None:
+        if verdict["state"] == "failed":
+            self._fail(self.text if status["held"] else verdict["text"])
             return
-        up = status["completed"] if status["job"] else status["running"] + status["finished"]
-        self.text = describe_counts(status)
+        self.done = verdict["state"] == "succeeded" or status["awaits_promotion"]
+        if not self.done and self.text == describe_counts(status) and _is_up(status):
+            self.text += ", verifying"
+
+    def _judge_tasks(self, status: dict[str, Any], now: float) -> None:
         state = (status["update"] or {}).get("state", "")
-        error = status["failures"][-1]["error"] if status["failures"] else ""
-        converged = status["converged"] or (
-            status["finished"] and up == status["total"] and state != "updating"
-        )
-        failing = status.get("failing") or {}
-        stuck = state.endswith("paused") and not converged
+        stuck = state.endswith("paused") and not _has_converged(status)
         if stuck or (state in ("paused", "rollback_paused", "rollback_completed") and not self.unchanged):
-            cause = status["update"].get("error") or error
+            cause = status["update"].get("error") or _last_error(status)
             self._fail(status["update"]["message"] + (f"; last failure: {cause}" if cause else ""))
         elif state == "rollback_started":
-            self.text += f", {status['update']['message']}"
             if reason := self._stall.observe(status, now):
                 self._fail(f"{status['update']['message']}, but {reason}")
-        elif converged and not failing.get("looping") and "conversion" not in status:
+        elif _is_up(status):
             self._up_since = now if self._up_since is None else self._up_since
             stayed_up = self.unchanged and not self._was_down
-            monitored = (stayed_up or state == "completed") and not failing
+            monitored = (stayed_up or state == "completed") and not status.get("failing")
             verified = monitored or status["job"] or not status["running"]
             self.done = bool(verified) or now - self._up_since >= status["monitor"] / 1e9
             if not self.done:
@@ -150,27 +151,58 @@ class RolloutProgress:
         else:
             self._up_since = None
             self._was_down = True
-            self._observe_unconverged(status, error, now)
+            if reason := self._stall.observe(status, now):
+                self._fail(reason)
 
-    def _observe_unconverged(self, status: dict[str, Any], error: str, now: float) -> None:
-        summary = (status.get("failing") or {}).get("summary")
-        if reason := self._stall.observe(status, now):
-            self._fail(reason)
-        elif wait := status.get("node_wait"):
-            self.text += f", waiting: {wait['summary']}"
-        elif status.get("starting"):
-            self.text += f", waiting: {status['starting']}"
-        elif judging := describe_judging(status):
-            self.text += f", {judging}"
-        elif status["pending"] or error:
-            is_brief = bool(error) and now - (self._stall.pending_since or now) < BRIEF_WAIT
-            pending = "" if is_brief else status["pending"]
-            self.text += f", {pending or summary or 'last failure: ' + error}"
+    def _describe_tasks(self, status: dict[str, Any], now: float) -> str:
+        """Return the counts of tasks, and what the service waits for."""
+        counts = describe_counts(status)
+        if not status["pending"]:
+            self._scheduled_at = now
+        if (status["update"] or {}).get("state") == "rollback_started":
+            return f"{counts}, {status['update']['message']}"
+        if _is_up(status):
+            return counts
+        if wait := status.get("node_wait", {}).get("summary") or status.get("starting"):
+            return f"{counts}, waiting: {wait}"
+        if judging := describe_judging(status):
+            return f"{counts}, {judging}"
+        error = _last_error(status)
+        if status["pending"] and (not error or now - self._scheduled_at >= BRIEF_WAIT):
+            return f"{counts}, {status['pending']}"
+        if error:
+            return f"{counts}, {(status.get('failing') or {}).get('summary') or 'last failure: ' + error}"
+        return counts
 
     def _fail(self, reason: str) -> None:
         self.text = f"failed: {reason}"
         self.done = True
         self.failed = True
+
+
+def _describe_wait(status: dict[str, Any], canary: str) -> str:
+    """Return a line for a service that waits for its dependencies, its canary or a command, or else ""."""
+    if held := status.get("held"):
+        return describe_hold(held)
+    if not canary and (status["update"] or {}).get("by_user"):
+        return f"{describe_counts(status)}, {describe_pause(status['name'])}"
+    return canary
+
+
+def _last_error(status: dict[str, Any]) -> str:
+    return status["failures"][-1]["error"] if status["failures"] else ""
+
+
+def _has_converged(status: dict[str, Any]) -> bool:
+    """Return whether each slot runs the current spec, or has exited with 0 for good."""
+    up = status["completed"] if status["job"] else status["running"] + status["finished"]
+    is_updating = (status["update"] or {}).get("state") == "updating"
+    return bool(status["converged"] or (status["finished"] and up == status["total"] and not is_updating))
+
+
+def _is_up(status: dict[str, Any]) -> bool:
+    is_looping = (status.get("failing") or {}).get("looping")
+    return _has_converged(status) and not is_looping and "conversion" not in status
 
 
 def failure_hint(status: dict[str, Any]) -> str:
@@ -205,8 +237,12 @@ def wait_for_services(
     skip_holds: bool = False,
     skip_canaries: bool = False,
     is_new: IsNew | None = None,
+    release: int | None = None,
 ) -> None:
-    """Wait until all services have converged on all nodes. Raises CommandError listing those that failed."""
+    """Wait until all services have converged on all nodes. Raises CommandError listing those that failed.
+
+    `release` is the number of the release that has changed their stack.
+    """
     waiting = {key: RolloutProgress(unchanged=key in unchanged) for key in ids}
     plain = not sys.stdout.isatty() or len(waiting) > MAX_REDRAWN_LINES
     writer = QuietProgressWriter() if quiet else ProgressWriter(sys.stdout, plain=plain)
@@ -215,7 +251,8 @@ def wait_for_services(
     undone = False
     try:
         while waiting:
-            read = partial(client.call, "POST", "/swarmpy/v1/progress", {"Services": list(waiting)})
+            request = {"Services": list(waiting), "Release": release}
+            read = partial(client.call, "POST", "/swarmpy/v1/progress", request)
             statuses = outlast_outage(read, writer.report)["services"]
             for status in statuses:
                 if skip_canaries and (status.get("canary") or {}).get("active"):
