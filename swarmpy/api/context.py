@@ -16,7 +16,6 @@ from swarmpy.api.errors import HttpError
 from swarmpy.model.commands import AnyCommand, Result
 from swarmpy.model.ids import random_id
 from swarmpy.model.objects import User
-from swarmpy.plan import levels
 from swarmpy.plan.access.roles import restricted
 from swarmpy.ports import Clock, ControlPlane, Entropy, LocalNode, Volumes
 from swarmpy.ports.audit import current_user
@@ -101,9 +100,9 @@ class ApiContext:
     async def submit(self, command: AnyCommand) -> Result:
         """Submit a command. It is not cancelled if the client disconnects."""
         control = self.control()
-        needed = self.rules().table.find(command).features_of(command)
-        if needed:  # an older leader could not name the nodes to upgrade
-            levels.require(await control.read_state(), needed)
+        declaration = self.rules().table.find(command)
+        if declaration.gated:  # a leader with the previous release could not decode the command
+            declaration.check_gate(await control.read_state())
         skip_default_line()  # the leader logs the change
         return await shielded(control.submit(command))
 

@@ -28,7 +28,8 @@ from swarmpy.plan.cluster.ca_rotation import has_completed
 from swarmpy.plan.cron import runs
 from swarmpy.plan.cron.notes import status_line
 from swarmpy.plan.devices import usable_devices
-from swarmpy.plan.levels import stall_reason
+from swarmpy.plan.levels import too_old_fix, too_old_reason
+from swarmpy.plan.nodes.status import was_refused
 from swarmpy.plan.orchestrator.modes.registry import is_job_completion, mode_of
 from swarmpy.plan.volumes.waits import is_blocked
 from swarmpy.ports import ManagersView
@@ -258,11 +259,13 @@ def node(item: Node, cluster: Cluster | None, managers: ManagersView) -> Json:
     status: Json = {"State": item.status.state.api_name}
     if item.status.message or item.description.problem:
         status["Message"] = item.status.message or item.description.problem
+    if was_refused(item):
+        status["Message"] = f"{too_old_reason(item.description)}: {too_old_fix(item.description)}"
+        status["TooOld"] = True
     result["Status"] = {**status, "Addr": item.status.address}
     if item.manager_address:
         is_leader = item.id == managers.leader
-        level = cluster.feature_level if cluster else 0
-        stalled = "" if is_leader else stall_reason(level, item.description)
+        stalled = "" if is_leader else item.description.stalled
         reachable = is_leader or (item.id in managers.reachable and not stalled)
         manager_status: Json = {}
         if is_leader:

@@ -17,6 +17,7 @@ from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Network, Node, Service, StoredFile, Task
 from swarmpy.plan.cron import runs
 from swarmpy.plan.cron.notes import status_line
+from swarmpy.plan.nodes.status import was_refused
 from swarmpy.plan.orchestrator.modes.registry import mode_of
 from swarmpy.plan.orchestrator.slots import is_dirty
 from swarmpy.plan.problem_types import Facts, Problem, Status
@@ -115,7 +116,7 @@ class Summary:
 
 def _node(state: ClusterState, node: Node, managers: ManagersView) -> Json:
     about = node.description
-    manager = manager_role(state, node, managers.leader, managers.reachable)
+    manager = manager_role(node, managers.leader, managers.reachable)
     return {
         "name": node.hostname,
         "role": node.role.api_name,
@@ -124,14 +125,15 @@ def _node(state: ClusterState, node: Node, managers: ManagersView) -> Json:
         "since": node.status.since,
         "availability": node.view.availability,
         "message": node.status.message,
-        "problem": fault(state, node, manager),
-        "status": _status(node_status(state, node, manager)),
+        "problem": fault(node, manager),
+        "status": _status(node_status(node, manager)),
         "address": node.status.address,
         "platform": f"{about.os}/{about.architecture}",
         "nano_cpus": about.nano_cpus,
         "memory_bytes": about.memory_bytes,
         "engine_version": about.engine_version,
         "swarmpy_version": about.swarmpy_version,
+        "too_old": was_refused(node),
         "labels": node.view.labels,
     }
 

@@ -39,7 +39,6 @@ class NodeCall(Generic[Q, R]):
     reply: type[R]
     timeout: float | None
     """Seconds for the whole call, connecting included, unless the caller extends them as it progresses."""
-    level: int = 0
 
     def encode_request(self, request: Q) -> dict[str, Any]:
         """Return the stream's parameters."""

@@ -111,6 +111,8 @@ def holds_resources(observed: TaskState) -> bool:
 MESSAGE_DOWN = "heartbeat failure"
 MESSAGE_LEFT = "node left the swarm"
 """The status message of a node that is down because it left."""
+MESSAGE_TOO_OLD = "its version of swarmpy is too old"
+"""The `problem` in the description of a node whose last session was refused for that."""
 MESSAGE_SHUTTING_DOWN = "host is shutting down"
 """The problem that a node reports while it stops its tasks for a shutdown, and then its status message.
 Leaders of all versions give no new tasks to a node with a problem.

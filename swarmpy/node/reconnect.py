@@ -34,7 +34,7 @@ NO_SESSION = (
 
 
 class _Reply(msgspec.Struct, frozen=True):
-    """The reply to `cluster.managers`. Version 0.1 sends only `managers`."""
+    """The reply to `cluster.managers`."""
 
     managers: tuple[ManagerPeer, ...]
     responder: str = ""

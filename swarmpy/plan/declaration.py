@@ -16,7 +16,7 @@ from swarmpy.model.audit import Caller
 from swarmpy.model.commands import AnyCommand, Command, Result
 from swarmpy.model.errors import InvalidArgument
 from swarmpy.model.objects import User
-from swarmpy.plan.levels import FeatureGate
+from swarmpy.plan.levels import require_gate
 from swarmpy.state.changes import Change
 from swarmpy.state.cluster_state import ClusterState
 
@@ -64,23 +64,22 @@ class Compound(Generic[C]):
 
 @dataclass(frozen=True, slots=True)
 class Declaration(Generic[C]):
-    """How a command is admitted, who may send it, which level it needs, and what the audit log says."""
+    """How a command is admitted, who may send it, whether it is gated, and what the audit log says."""
 
     command: type[C]
     admit: Callable[[int, ClusterState, C], Admitted] | WithVoters[C] | Compound[C]
     """Takes the cluster time (ns), and returns the changes and the result. Raises ClusterError."""
     permission: Permission = Permission.ADMIN
     _: KW_ONLY
-    feature: FeatureGate | Callable[[C], list[FeatureGate]] | None = None
-    """What every manager must support. A function if that depends on the command's fields."""
+    gated: str = ""
+    """For a command that is new in this version, a plural noun for its refusal while the gate is closed."""
     audit: str = "cluster state changed"
     """The phrase that is logged if none of its changes has a line of its own (plan/audit.py), or ROUTINE."""
 
-    def features_of(self, command: C) -> list[FeatureGate]:
-        """Return the features that the command uses. Raises InvalidArgument if its spec is malformed."""
-        if self.feature is None:
-            return []
-        return [self.feature] if isinstance(self.feature, FeatureGate) else self.feature(command)
+    def check_gate(self, state: ClusterState) -> None:
+        """Raise FailedPrecondition if the command must wait for the upgrade to complete."""
+        if self.gated:
+            require_gate(state, self.gated)
 
 
 class CommandTable:

@@ -18,6 +18,7 @@ from swarmpy.plan import levels
 from swarmpy.plan.admission import node as nodes
 from swarmpy.plan.admission.cluster import require_cluster
 from swarmpy.plan.allocator.pools import skip_ahead
+from swarmpy.plan.cluster import defaults
 from swarmpy.plan.network.key_rotation import ROTATION_PERIOD_NS, rotate
 from swarmpy.plan.orchestrator.slots import retire
 from swarmpy.plan.volumes import replicas
@@ -49,7 +50,8 @@ def restore(
     """
     now = max(now, state.at)
     index = state.version + INDEX_GAP + (now - state.at) // (SECOND // 1000)
-    cluster = require_cluster(state)
+    cluster = defaults.adopt(require_cluster(state))
+    cluster = replace(cluster, feature_level=max(cluster.feature_level, levels.PREVIOUS_LEVEL))
     if cluster.root_rotation is not None:  # what a node confirmed before the backup may no longer hold
         cluster = replace(cluster, root_rotation=replace(cluster.root_rotation, confirmed=()))
     if cluster.snapshots is not None:  # the original may still be using the repository
@@ -111,8 +113,6 @@ def _as_worker(now: int, node: Node, grace: int) -> Node:
 
 def _unconfirmed_volumes(now: int, state: ClusterState) -> Iterator[Change]:
     """Make the volumes wait for a survey, and with them the tasks that have yet to start on one."""
-    if not levels.is_in_use(state, levels.VOLUME_SURVEYS):
-        return
     # A move marks its volumes before its Raft entry, which the backup may have missed.
     at = min([state.at, *(item.move.since - 1 for item in state.moving_volumes() if item.move)])
     for volume in state.volumes:

@@ -9,16 +9,10 @@ from typing import Any, Generic, NamedTuple
 
 from swarmpy.model.calls import NodeCall, Q, R
 from swarmpy.model.objects import Node
-from swarmpy.plan.levels import node_level
 from swarmpy.ports import Body, Channel, Stream, StreamHandler
 
 OpenStream = Callable[[Node, str, Body], AbstractAsyncContextManager[Stream]]
 """`ControlPlane.open_stream`."""
-
-
-def supports(node: Node, call: NodeCall[Any, Any]) -> bool:
-    """Return whether the node has the call's feature level."""
-    return node_level(node.description) >= call.level
 
 
 class Exchange(Generic[R]):

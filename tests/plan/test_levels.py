@@ -1,97 +1,98 @@
-"""Feature gating in a cluster of mixed versions."""
+"""The feature gate opens when an upgrade is complete."""
+
+import json
 
 import pytest
+from msgspec.structs import replace
 
-from swarmpy.model import codec
-from swarmpy.model.commands import CreateFile, CreateNetwork, CreateService, JoinNode, UpdateNode
+from swarmpy import __version__
+from swarmpy.model.commands import RebalanceServices, UpdateNode
 from swarmpy.model.errors import FailedPrecondition
-from swarmpy.model.lifecycle import Role
-from swarmpy.model.objects import NodeDescription, Resource
+from swarmpy.model.lifecycle import NodeState, Role
 from swarmpy.plan import levels
+from swarmpy.plan.admission import rebalance
 from swarmpy.plan.admission.admit import admit
+from swarmpy.plan.declaration import Declaration
+from swarmpy.plan.rules import Rules
+from swarmpy.state.changes import Delete, Put
 from tests.plan.harness import PlanHarness, make_node, spec, submit
 
-SECRET = CreateFile(kind="secret", id="s", spec='{"Name":"s"}', data=b"x")
-SOCKET = {"Type": "bind", "Source": "/var/run/docker.sock", "Target": "/s"}
-READ_ONLY = {"Image": "x", "Mounts": [SOCKET], "Labels": {"io.swarmpy.docker-socket": "read-only"}}
-USES = {
-    "job": {"Mode": {"ReplicatedJob": {}}},
-    "socket": {"template": {"ContainerSpec": READ_ONLY}},
-    "secret": {"template": {"ContainerSpec": {"Image": "x", "Secrets": [{"SecretID": "s", "SecretName": "s", "File": {"Name": "s"}}]}}},
-    "template": {"template": {"ContainerSpec": {"Image": "x", "Env": ["A={{slice .Task.ID 0 2}}"]}}},
-    "network": {"template": {"Networks": [{"Target": "lan"}]}},
-}  # fmt: skip
-LAN = CreateNetwork(id="lan", spec='{"Name":"lan","Driver":"macvlan","Scope":"swarm"}')
+OLD = {"feature_level": levels.PREVIOUS_LEVEL, "swarmpy_version": levels.PREVIOUS_VERSION}
+NEW = {"feature_level": levels.FEATURE_LEVEL, "swarmpy_version": levels.VERSION}
 
 
-@pytest.mark.parametrize(
-    "command",
-    [
-        SECRET,
-        LAN,
-        *(CreateService(id="x", spec=spec("x", **USES[item])) for item in ("job", "socket", "template")),
-    ],
-)
-def test_feature_is_rejected_until_every_manager_has_it(command):
-    managers = [
-        make_node(name, role=Role.MANAGER, feature_level=int(name == "m1")) for name in ("m1", "m2", "m3")
-    ]
-    stage = PlanHarness(*managers, make_node("w1"))
-    with pytest.raises(FailedPrecondition, match=r"need swarmpy 0\.2\.0 .* upgrade or demote m2, m3$"):
-        submit(stage, command)
-    for name in ("m2", "m3"):
-        stage.set_node(name, about={"feature_level": 1})
-    submit(stage, command)
-    assert stage.state.cluster.feature_level == 1
-
-
-def test_first_release_features_write_compatible_state():
-    stage = PlanHarness(make_node("m1", role=Role.MANAGER))
-    submit(stage, CreateService(id="x", spec=spec("x")))
-    written = codec.encode([stage.state.cluster, *stage.state.services, *stage.state.tasks])
-    assert [word for word in (b"feature_level", b"last_execution", b"job") if word in written] == []
-
-
-@pytest.mark.parametrize("use", USES)
-def test_tasks_wait_for_a_node_that_has_the_feature(use):
-    stage = PlanHarness(make_node("w1"))
-    for command in (SECRET, LAN, CreateService(id="x", spec=spec("x", **USES[use]))):
-        submit(stage, command)
-    assert [task.status.err for task in stage.tasks()] == ["no suitable node (swarmpy too old on 1 node)"]
-    stage.set_node("w1", about={"feature_level": 1})
-    assert stage.tasks_per_node("x") == {"w1": 1}
-
-
-def test_an_old_node_cannot_become_a_manager_once_a_feature_was_used():
-    stage = PlanHarness(make_node("w1"))
-    submit(stage, SECRET)
-    promote = UpdateNode(
-        node="node-w1", version=stage.state.nodes["node-w1"].version, spec='{"Role":"manager"}'
+def upgrading(*old, down=""):
+    """Return a cluster with the oldest level and defaults, in which the nodes `old` are left to upgrade."""
+    stage = PlanHarness(
+        *(
+            make_node(
+                name,
+                role=Role.MANAGER if name.startswith("m") else Role.WORKER,
+                state=NodeState.DOWN if name == down else NodeState.READY,
+                **(OLD if name in old else NEW),
+            )
+            for name in ("m1", "m2", "w1")
+        )
     )
-    join = {"id": "n", "role": Role.MANAGER, "address": "192.0.2.9", "certificate": ""}
-    for command in (promote, JoinNode(**join)):
-        with pytest.raises(FailedPrecondition, match="upgrade the node first"):
-            admit(stage.now, stage.state, command, {})
-    submit(stage, JoinNode(**join, feature_level=1))
-    assert "n" in stage.state.nodes
+    stage.plan()
+    return stage
 
 
-def test_manager_is_stalled_if_reported_or_too_old():
-    old, new = NodeDescription(swarmpy_version="0.1.0"), NodeDescription(swarmpy_version="0.2.0")
-    assert [bool(levels.stall_reason(*item)) for item in ((0, old), (1, old), (1, new))] == [
-        False,
-        True,
-        False,
-    ]
-    assert levels.stall_reason(1, NodeDescription(feature_level=1, stalled="cannot read")) == "cannot read"
+def test_this_version_has_the_last_level():
+    assert __version__ == levels.VERSION
 
 
-def test_named_reservation_gets_that_resource():
-    stage = PlanHarness(make_node("a", generic=(Resource("gpu", names=("x", "y")),)))
-    named = {
-        "Resources": {
-            "Reservations": {"GenericResources": [{"NamedResourceSpec": {"Kind": "gpu", "Value": "y"}}]}
-        }
-    }
-    submit(stage, CreateService(id="x", spec=spec("x", 2, template=named)))
-    assert [task.generic for task in stage.tasks("x")] == [(Resource("gpu", names=("y",)),), ()]
+@pytest.mark.parametrize("last", ["m2", "w1"])
+def test_the_gate_opens_with_the_last_node_and_changes_no_task(last):
+    stage = upgrading(last)
+    stage.create(spec("web", 3))
+    stage.advance(3600)
+    cluster, tasks = stage.state.cluster, stage.tasks()
+    assert (cluster.feature_level, cluster.volume_affinity) == (levels.PREVIOUS_LEVEL, "")
+    with pytest.raises(FailedPrecondition, match=f"^gadgets need swarmpy .* on every node: upgrade {last}$"):
+        levels.require_gate(stage.state, "gadgets")
+
+    stage.set_node(last, about=NEW)
+    levels.require_gate(stage.state, "gadgets")
+    assert (stage.state.cluster.volume_affinity, stage.state.cluster.health_grace) == ("auto", True)
+    assert stage.tasks() == tasks
+    assert stage.plan().changes == ()
+
+
+def test_a_chosen_setting_is_kept():
+    stage = upgrading("w1")
+    chosen = json.dumps({"Labels": {"io.swarmpy.health-grace": "off"}})
+    stage.put(Put(replace(stage.state.cluster, spec=chosen)))
+    stage.set_node("w1", about=NEW)
+    assert (stage.state.cluster.health_grace, stage.state.cluster.memory_guard) == (False, True)
+
+
+def test_a_worker_that_is_down_holds_the_gate_for_five_minutes_and_is_then_too_old():
+    stage = upgrading("w1", down="w1")
+    description = stage.state.nodes["node-w1"].description
+    assert stage.advance(299).wake_at == stage.now + 10**9
+    assert not levels.is_too_old(stage.state, description)
+    stage.advance(1)
+    assert levels.gate_is_open(stage.state)
+    assert levels.is_too_old(stage.state, description)
+    node = stage.state.nodes["node-w1"]
+    with pytest.raises(FailedPrecondition, match=r"too old .* run 'swarmpy node upgrade w1'"):
+        submit(stage, UpdateNode(node=node.id, version=node.version, spec='{"Role":"manager"}'))
+
+
+def test_a_manager_that_is_down_holds_the_gate_until_it_is_removed():
+    stage = upgrading("m2", down="m2")
+    stage.advance(30 * 86400)
+    assert not levels.gate_is_open(stage.state)
+    stage.put(Delete("node", "node-m2"))
+    stage.plan()
+    assert levels.gate_is_open(stage.state)
+
+
+def test_a_gated_command_waits_for_the_gate():
+    gated = Declaration(RebalanceServices, rebalance.rebalance, gated="rebalances")
+    rules, stage = Rules(commands=(gated,)), upgrading("w1")
+    with pytest.raises(FailedPrecondition, match=r"^rebalances need swarmpy"):
+        admit(stage.now, stage.state, RebalanceServices(plans=()), {}, rules)
+    stage.set_node("w1", about=NEW)
+    assert admit(stage.now, stage.state, RebalanceServices(plans=()), {}, rules)[0] == []

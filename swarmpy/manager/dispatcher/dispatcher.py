@@ -28,12 +28,14 @@ from swarmpy.manager.dispatcher.validation import resolve_node_address
 from swarmpy.model import messages as m
 from swarmpy.model.commands import ObserveNode, ReportTasks, WithdrawTask
 from swarmpy.model.errors import ClusterError
-from swarmpy.model.lifecycle import NodeState, TaskState
+from swarmpy.model.lifecycle import MESSAGE_TOO_OLD, NodeState, TaskState
 from swarmpy.model.objects import Cluster, Node, StandaloneContainer, Task
 from swarmpy.pki.probe_key import derive_probe_key
+from swarmpy.plan import levels
 from swarmpy.plan.admission.tasks import split_report
 from swarmpy.plan.cluster import ca_rotation
 from swarmpy.plan.cluster import disk_settings as disks
+from swarmpy.plan.nodes.status import was_refused
 from swarmpy.plan.volumes import checkpoints
 from swarmpy.ports import Body, Channel, Clock, RemoteError, ReplicatedLog, TransportError
 from swarmpy.state.cluster_state import ClusterState
@@ -176,6 +178,8 @@ class Dispatcher:
         if hello.node_id not in self._state().nodes:
             raise RemoteError("NotFound", UNKNOWN_NODE)
         await self.claims.check_session(channel.peer, hello.claim)
+        if levels.is_too_old(self._state(), hello.description):
+            raise await self._refuse_version(hello)
         now = self._clock.monotonic()
         session = Session(
             hello.node_id, channel, now, networks=NetworkSync(started_at=now), claim=hello.claim
@@ -190,6 +194,21 @@ class Dispatcher:
             if self._sessions.get(hello.node_id) is session:
                 del self._sessions[hello.node_id]
                 await self._heartbeats.observe(hello.node_id, NodeState.DISCONNECTED, "connection lost")
+
+    async def _refuse_version(self, hello: m.Hello) -> RemoteError:
+        """Record that a node is too old. Without a session, it goes down as an unresponsive node does."""
+        node = self._state().nodes.get(hello.node_id)
+        version = hello.description.swarmpy_version
+        if node is not None and not (was_refused(node) and node.description.swarmpy_version == version):
+            logger.warning("node is too old: node=%s version=%s", node.id, version)
+            description = replace(hello.description, problem=MESSAGE_TOO_OLD)
+            with suppress(ClusterError):  # the agent connects again
+                await self._submit(
+                    ObserveNode(node=node.id, state=NodeState.DISCONNECTED, description=description)
+                )
+        reason, fix = levels.too_old_reason(hello.description), levels.too_old_fix(hello.description)
+        # With this code, every release logs the message once, shows it in `swarmpy info`, and stops nothing.
+        return RemoteError("NotFound", f"{reason}: {fix}. This node's containers keep running.")
 
     async def _run_session(self, session: Session, hello: m.Hello, previous: Session | None) -> None:
         async with TaskGroup() as group:
@@ -353,11 +372,14 @@ class Dispatcher:
         return update
 
     async def _send_cluster(self, session: Session) -> bool:
-        """Send changes to the managers, role, heartbeat period and CA. Return False for a removed node."""
+        """Send changes to the managers, role, heartbeat period and CA. Return False if the session ends."""
         state = self._state()
         node = state.nodes.get(session.node_id)
         if node is None:
             await session.send(m.Goodbye(reason="the node was removed from the cluster", removed=True))
+            await session.channel.close()
+            return False
+        if levels.is_too_old(state, node.description):  # the gate has opened while it was unresponsive
             await session.channel.close()
             return False
         message = self._cluster_message(state, node)

@@ -16,6 +16,7 @@ from swarmpy.model.objects import Cluster
 from swarmpy.pki.ca import CertificateAuthority
 from swarmpy.pki.errors import PkiError, TokenError, WrongClusterError
 from swarmpy.pki.tokens import role_of_token
+from swarmpy.plan import levels
 from swarmpy.plan.cluster.ca_rotation import authorities
 from swarmpy.ports import Body, Clock, Peer, RemoteError
 from swarmpy.state.cluster_state import ClusterState
@@ -49,6 +50,13 @@ class CertificateService:
             )
             if role == "manager" and (unfit_reason := _string_field(body, "unfit", "")):
                 raise RemoteError("FailedPrecondition", unfit_reason)
+            level = _parse_feature_level(body.get("feature_level", 0))
+            if level < levels.oldest_level(self._state()):
+                raise RemoteError(
+                    "FailedPrecondition",
+                    f"this node's swarmpy is too old for this cluster, which runs {levels.VERSION}: "
+                    "install that version here, and join again",
+                )
             _require_tunnel(cluster, body)
             node_id = _node_id(cluster, role, _string_field(body, "csr"))
             certificate = self._issue(cluster, _string_field(body, "csr"), node_id, role)
@@ -73,7 +81,7 @@ class CertificateService:
                     availability=_string_field(body, "availability", "active"),
                     data_address=_parse_data_address(_string_field(body, "data_address", "")),
                     listen_port=_parse_port(body.get("listen_port", 0)),
-                    feature_level=_parse_feature_level(body.get("feature_level", 0)),
+                    feature_level=level,
                 )
             )
         return {
@@ -146,11 +154,11 @@ def _string_field(body: Body, key: str, default: str | None = None) -> str:
 
 
 def _require_tunnel(cluster: Cluster, body: Body) -> None:
-    """Send a node the tunnel's settings, so that it can check itself and ask again. An older one fails."""
+    """Send a node the tunnel's settings, so that it can check itself and ask again."""
     if cluster.wireguard is not None and body.get("wireguard") is not True:
         raise RemoteError(
             "FailedPrecondition",
-            "this cluster uses WireGuard, which needs swarmpy 0.3.0 or later: upgrade this node",
+            "this cluster uses WireGuard",
             {"wireguard": m.to_body(cluster.wireguard)},
         )
 
@@ -165,7 +173,7 @@ def _parse_data_address(address: str) -> str:
 
 
 def _parse_feature_level(value: object) -> int:
-    """Validate a feature level. Version 0.1 nodes send none. Raises RemoteError."""
+    """Validate a feature level. Raises RemoteError."""
     if type(value) is not int or not 0 <= value < 2**31:
         raise RemoteError("InvalidArgument", "feature_level must be a non-negative integer")
     return value

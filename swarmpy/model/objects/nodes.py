@@ -105,7 +105,7 @@ class NodeDescription(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     swarmpy_version: str = ""
     """The daemon's version; "" if not reported."""
     feature_level: int = 0
-    """The daemon's feature level. Read it with `plan.features.level_of`."""
+    """The daemon's feature level; see plan/levels.py."""
     stalled: str = ""
     """Why its manager has stopped applying the Raft log, "" if it has not."""
     host: HostUsage | None = None

@@ -7,7 +7,6 @@ from functools import partial
 
 from swarmpy.model.audit import Caller
 from swarmpy.model.commands import AnyCommand
-from swarmpy.plan import levels
 from swarmpy.plan.access import admission as access
 from swarmpy.plan.access.roles import calling_user
 from swarmpy.plan.declaration import Admitted, Compound
@@ -29,12 +28,8 @@ def admit(
     declaration = rules.table.find(command)
     if isinstance(declaration.admit, Compound):
         access.check(state, user, command, declaration.permission)
-        if feature_changes := levels.require(state, declaration.features_of(command)):
-            state = state.with_changes(feature_changes, at=now)
-        changes, result = declaration.admit.function(
-            now, state, command, caller, partial(access.admit_step, rules)
-        )
-        return [*feature_changes, *changes], result
+        declaration.check_gate(state)
+        return declaration.admit.function(now, state, command, caller, partial(access.admit_step, rules))
     changes, result = access.admit(now, state, command, voters, user, rules=rules)
     for record in rules.recorders:
         changes, result = record(now, state, command, (changes, result), caller)

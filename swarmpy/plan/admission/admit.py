@@ -10,7 +10,6 @@ from collections.abc import Mapping
 
 from swarmpy.model.commands import AnyCommand
 from swarmpy.model.errors import InvalidArgument
-from swarmpy.plan import levels
 from swarmpy.plan.admission import (
     adoption,
     autoscale,
@@ -64,12 +63,11 @@ def admit(
     `voters` maps each voting Raft member's node ID, including the leader's, to whether it is reachable.
     """
     declaration = rules.table.find(command)
-    feature_changes = levels.require(state, declaration.features_of(command))
+    declaration.check_gate(state)
     if isinstance(declaration.admit, Compound):
         raise InvalidArgument(f"{command.__struct_config__.tag} cannot be a step of another command")
     if isinstance(declaration.admit, WithVoters):
         changes, result = declaration.admit.function(now, state, command, voters)
     else:
         changes, result = declaration.admit(now, state, command)
-    changes, result = rules.amended(now, state, command, (changes, result))
-    return [*feature_changes, *changes], result
+    return rules.amended(now, state, command, (changes, result))

@@ -63,7 +63,6 @@ def join(now: int, state: ClusterState, command: JoinNode) -> Admitted:
         listen_port=command.listen_port,
     )
     if command.role is Role.MANAGER:
-        levels.check_manager(state, node)
         _check_listen_port(state, node, "join with a different --listen-addr")
     joined = Put(node, f"joined with the {command.role.api_name} token")
     return [joined, *duplicates.clear_notices(state, command.address)], Result(id=node.id)
@@ -127,7 +126,9 @@ def update(now: int, state: ClusterState, command: UpdateNode, voters: Mapping[s
     if spec.role == "worker" and node.view.role == "manager":
         _check_demotion(state, node, voters)
     if spec.role == "manager" and node.view.role == "worker":
-        levels.check_manager(state, node)
+        if levels.is_too_old(state, node.description):
+            reason, fix = levels.too_old_reason(node.description), levels.too_old_fix(node.description)
+            raise FailedPrecondition(f"node {node.hostname} cannot be a manager: {reason}; {fix}")
         _check_listen_port(state, node, "rejoin the node with a different --listen-addr")
     requested_at = node.role_requested_at if spec.role == node.view.role else now
     updated = replace(node, spec=command.spec, role_requested_at=requested_at)

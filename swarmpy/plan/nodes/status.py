@@ -5,7 +5,13 @@ from __future__ import annotations
 from functools import lru_cache
 
 from swarmpy.model.labels import reboot
-from swarmpy.model.lifecycle import MESSAGE_DOWN, MESSAGE_SHUTTING_DOWN, Availability, NodeState
+from swarmpy.model.lifecycle import (
+    MESSAGE_DOWN,
+    MESSAGE_SHUTTING_DOWN,
+    MESSAGE_TOO_OLD,
+    Availability,
+    NodeState,
+)
 from swarmpy.model.objects import Node
 from swarmpy.model.specs import node_view
 from swarmpy.state.cluster_state import ClusterState
@@ -53,6 +59,11 @@ def is_active(node: Node | None) -> bool:
 def is_shutting_down(node: Node | None) -> bool:
     """Return whether the node waits for its tasks to stop, so that its host can shut down."""
     return node is not None and node.description.problem == MESSAGE_SHUTTING_DOWN
+
+
+def was_refused(node: Node) -> bool:
+    """Return whether the node has connected with a version that is too old. Its containers may be running."""
+    return node.description.problem == MESSAGE_TOO_OLD
 
 
 def planned_reboot(node: Node | None) -> reboot.Reboot | None:

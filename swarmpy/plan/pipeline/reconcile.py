@@ -17,7 +17,7 @@ from swarmpy.plan.admission import held_services
 from swarmpy.plan.allocator import addresses, standalone
 from swarmpy.plan.allocator.address_queue import AddressQueue
 from swarmpy.plan.canary import tasks as canary
-from swarmpy.plan.cluster import ca_rotation, garbage
+from swarmpy.plan.cluster import ca_rotation, garbage, upgrade
 from swarmpy.plan.cron import planner as cron
 from swarmpy.plan.network import key_rotation
 from swarmpy.plan.orchestrator import (
@@ -286,6 +286,7 @@ def _reap(now: int, state: ClusterState, cached: ServiceCache, slot_key: SlotKey
 
 
 STEPS = (
+    Step(cluster=upgrade.plan),
     Step(cluster=pause.expire),
     Step(node=check_node),
     Step(node=expire_findings),

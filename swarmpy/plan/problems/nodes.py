@@ -8,9 +8,9 @@ from swarmpy.model import conditions
 from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import Node, Service
 from swarmpy.model.reasons import ProblemReason
-from swarmpy.plan.levels import stall_reason
+from swarmpy.plan import levels
 from swarmpy.plan.nodes.liveness import FLAPPING_WINDOW
-from swarmpy.plan.nodes.status import is_flapping, is_unresponsive, planned_reboot
+from swarmpy.plan.nodes.status import is_flapping, is_unresponsive, planned_reboot, was_refused
 from swarmpy.plan.problem_types import MINUTE, NOTIFY_DELAY, Facts, Problem, Status
 from swarmpy.state.cluster_state import ClusterState
 
@@ -30,22 +30,18 @@ def majority(managers: int) -> int:
     return managers // 2 + 1
 
 
-def manager_role(state: ClusterState, node: Node, leader: str | None, reachable: Set[str]) -> str:
+def manager_role(node: Node, leader: str | None, reachable: Set[str]) -> str:
     """Return leader, reachable or unreachable, or "" if the node is no Raft member."""
     if node.id == leader:
         return "leader"
     if not node.manager_address:
         return ""
-    return "reachable" if node.id in reachable and not _stall(state, node) else "unreachable"
+    return "reachable" if node.id in reachable and not node.description.stalled else "unreachable"
 
 
-def fault(state: ClusterState, node: Node, role: str) -> str:
+def fault(node: Node, role: str) -> str:
     """Return why a node with this `manager_role` cannot start tasks or apply the Raft log, or ""."""
-    return node.description.problem or (_stall(state, node) if role == "unreachable" else "")
-
-
-def _stall(state: ClusterState, node: Node) -> str:
-    return stall_reason(state.cluster.feature_level if state.cluster else 0, node.description)
+    return node.description.problem or (node.description.stalled if role == "unreachable" else "")
 
 
 def outage_reason(node: Node) -> str:
@@ -58,13 +54,15 @@ def outage_reason(node: Node) -> str:
     return node.status.message
 
 
-def node_status(state: ClusterState, node: Node, role: str) -> Status:
+def node_status(node: Node, role: str) -> Status:
     """Return the status of a node with this `manager_role`."""
+    if was_refused(node):
+        return Status("bad", "Too old", levels.too_old_reason(node.description))
     if node.status.state != NodeState.READY:
         is_down = node.status.state == NodeState.DOWN
         label = node.status.state.api_name.capitalize()
         return Status("bad" if is_down else "warn", label, outage_reason(node))
-    reason = fault(state, node, role)
+    reason = fault(node, role)
     if role == "unreachable":
         return Status("warn", "Unreachable", reason or "the leader cannot reach this manager")
     if reason:
@@ -77,15 +75,15 @@ def node_status(state: ClusterState, node: Node, role: str) -> Status:
 def node_problems(facts: Facts) -> Iterator[Problem]:
     """Yield the nodes that are down, unreachable or unable to start tasks."""
     for node in facts.state.nodes:
-        status = node_status(
-            facts.state, node, manager_role(facts.state, node, facts.leader, facts.reachable)
-        )
+        status = node_status(node, manager_role(node, facts.leader, facts.reachable))
         if status.severity is None:
             continue
         if node.status.state == NodeState.READY and node.description.condition(conditions.DISK_FAILURE):
             continue  # `condition_problems` has the fix
         fix = f"run 'swarmpy doctor' on {node.hostname}"
-        if is_unresponsive(node) and node.liveness.host_answers:
+        if was_refused(node):
+            fix = levels.too_old_fix(node.description)
+        elif is_unresponsive(node) and node.liveness.host_answers:
             fix = f"check the memory, the disk and the daemon on {node.hostname}: 'systemctl status swarmpy'"
         elif node.status.state == NodeState.DOWN:
             demote = f"'swarmpy node demote {node.hostname}' and " if node.manager_address else ""
@@ -182,9 +180,7 @@ def quorum_problems(facts: Facts) -> Iterator[Problem]:
     """Yield a problem if there are several managers and none of them may fail."""
     managers = managers_of(facts.state)
     missing = [
-        node
-        for node in managers
-        if manager_role(facts.state, node, facts.leader, facts.reachable) == "unreachable"
+        node for node in managers if manager_role(node, facts.leader, facts.reachable) == "unreachable"
     ]
     reachable = len(managers) - len(missing)
     if len(managers) < 2 or reachable > majority(len(managers)):

@@ -149,8 +149,7 @@ class _Simulation:
         lost = {node.id for node in nodes}
         managers = managers_of(facts.state)
         left = sum(
-            node.id not in lost
-            and manager_role(facts.state, node, facts.leader, facts.reachable) != "unreachable"
+            node.id not in lost and manager_role(node, facts.leader, facts.reachable) != "unreachable"
             for node in managers
         )
         if left >= majority(len(managers)) or lost.isdisjoint(node.id for node in managers):

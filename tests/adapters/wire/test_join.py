@@ -21,6 +21,7 @@ from swarmpy.pki.certs import load_pem
 from swarmpy.pki.errors import TokenError, WrongClusterError
 from swarmpy.pki.identity import make_key_and_csr
 from swarmpy.pki.tokens import make_token
+from swarmpy.plan import levels
 from swarmpy.ports import RemoteError
 from swarmpy.ports.metrics import LeaderCounters
 from swarmpy.state.changes import Put
@@ -67,9 +68,8 @@ class Leader:
         return {"bundle": self.authority.cert_pem}
 
     async def join(self, token: str, csr: bytes, **more: object) -> dict[str, object]:
-        return await bootstrap_call(
-            self.at, self.authority.cert_pem, "join", {"token": token, "csr": csr.decode(), **more}
-        )
+        body = {"token": token, "csr": csr.decode(), "feature_level": levels.FEATURE_LEVEL, **more}
+        return await bootstrap_call(self.at, self.authority.cert_pem, "join", body)
 
 
 @pytest.fixture
@@ -156,9 +156,19 @@ async def test_invalid_tokens_are_rejected(leader: Leader, kind: str) -> None:
 @pytest.mark.parametrize("value", [None, 7, b"bytes", ["list"], {"a": 1}])
 async def test_fields_with_wrong_types(leader: Leader, field: str, value: object) -> None:
     body = {"token": leader.tokens["worker"], "csr": make_key_and_csr()[1].decode(), field: value}
+    body["feature_level"] = levels.FEATURE_LEVEL
     with pytest.raises(RemoteError, match=f"{field} must be a string"):
         await bootstrap_call(leader.at, leader.authority.cert_pem, "join", body)
     assert leader.commands == []
+
+
+async def test_a_node_before_the_previous_release_cannot_join(leader: Leader) -> None:
+    token, csr = leader.tokens["worker"], make_key_and_csr()[1]
+    with pytest.raises(RemoteError, match="too old for this cluster"):
+        await leader.join(token, csr, feature_level=levels.PREVIOUS_LEVEL - 1)
+    assert leader.commands == []
+    await leader.join(token, csr, feature_level=levels.PREVIOUS_LEVEL)
+    assert len(leader.commands) == 1
 
 
 async def test_data_path_address_is_validated(leader: Leader) -> None:

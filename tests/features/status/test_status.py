@@ -39,7 +39,7 @@ async def test_a_healthy_cluster(site):
         "Quorum    host1 is the only manager",
         "Services  1 of 1 up",
         "Snapshot  none: swarmpy snapshot configure --help",
-        "Risks     ingress network not isolated and 3 more: swarmpy doctor --cluster",
+        "Risks     failover needs the registry and 1 more: swarmpy doctor --cluster",
         "",
         "STACK     URL               RELEASE                   CERTIFICATE  FAILED IN 1H",
         "shop      http://shop.test  1 (ab12cd3), 2 hours ago  off          unknown",

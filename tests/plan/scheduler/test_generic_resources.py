@@ -6,6 +6,7 @@ from msgspec.structs import replace
 
 from swarmpy.agent.description import describe_node
 from swarmpy.manager.dispatcher.session import build_assignment
+from swarmpy.model.commands import CreateService
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Resource
 from swarmpy.plan.agent.tasks.container import create_body
@@ -14,7 +15,7 @@ from swarmpy.plan.template import NodeContext
 from swarmpy.plan.types import EMPTY_PLAN
 from swarmpy.state.changes import Put
 from swarmpy.state.cluster_state import ClusterState
-from tests.plan.harness import PlanHarness, make_node, spec
+from tests.plan.harness import PlanHarness, make_node, spec, submit
 
 ENGINE = [
     {"NamedResourceSpec": {"Kind": "gpu", "Value": "UUID1"}},
@@ -66,3 +67,14 @@ def test_container_receives_its_assigned_resources():
         build_assignment(task, None, ClusterState()), NodeContext("a", "a", "linux", "x86_64"), "cluster", {}
     )
     assert body["Env"] == ["DOCKER_RESOURCE_GPU=UUID1,UUID2", "DOCKER_RESOURCE_SSD=3"]
+
+
+def test_named_reservation_gets_that_resource():
+    stage = PlanHarness(make_node("a", generic=(Resource("gpu", names=("x", "y")),)))
+    named = {
+        "Resources": {
+            "Reservations": {"GenericResources": [{"NamedResourceSpec": {"Kind": "gpu", "Value": "y"}}]}
+        }
+    }
+    submit(stage, CreateService(id="x", spec=spec("x", 2, template=named)))
+    assert [task.generic for task in stage.tasks("x")] == [(Resource("gpu", names=("y",)),), ()]

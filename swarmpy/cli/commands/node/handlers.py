@@ -52,13 +52,14 @@ def _manager_status(manager: dict[str, Any]) -> str:
 def _row(node: dict[str, Any], swarm: dict[str, Any]) -> dict[str, Any]:
     description = node.get("Description") or {}
     manager = node.get("ManagerStatus") or {}
+    status = node.get("Status") or {}
     is_self = node["ID"] == swarm.get("NodeID")
     return {
         "ID": node["ID"],
         "_SHOWN": f"{node['ID']} {'*' if is_self else ' '}",
         "Self": is_self,
         "Hostname": description.get("Hostname", ""),
-        "Status": capitalize((node.get("Status") or {}).get("State", "")),
+        "Status": "Too old" if status.get("TooOld") else capitalize(status.get("State", "")),
         "Availability": capitalize((node.get("Spec") or {}).get("Availability", "")),
         "ManagerStatus": _manager_status(manager),
         "EngineVersion": (description.get("Engine") or {}).get("EngineVersion", ""),
@@ -100,8 +101,9 @@ def ls(parsed: ParsedArgs) -> int:
     for node in nodes:
         if reason := (node.get("ManagerStatus") or {}).get("Stalled"):
             warn(escape_control(f"Warning: manager {node['Description']['Hostname']} is stalled: {reason}"))
-        message = (node.get("Status") or {}).get("Message", "")
-        if status_text.duplicate_address(message) is not None:
+        status = node.get("Status") or {}
+        message = status.get("Message", "")
+        if status.get("TooOld") or status_text.duplicate_address(message) is not None:
             warn(escape_control(f"Warning: node {node['Description']['Hostname']}: {message}"))
     return 0
 

@@ -36,8 +36,8 @@ def nodes(facts: Facts, silent: Mapping[str, str]) -> list[Json]:
     """Render the nodes, by name."""
     rows = []
     for node in sorted(facts.state.nodes, key=lambda node: node.hostname):
-        role = manager_role(facts.state, node, facts.leader, facts.reachable)
-        status = "silent" if node.id in silent else node_status(facts.state, node, role).label.lower()
+        role = manager_role(node, facts.leader, facts.reachable)
+        status = "silent" if node.id in silent else node_status(node, role).label.lower()
         rows.append({"name": node.hostname, "role": node.role.api_name, "status": status})
     return rows
 
@@ -50,7 +50,7 @@ def quorum(managers: int, reachable: int, leader: str | None) -> Json:
 def current_quorum(facts: Facts) -> Json:
     """Render the quorum as the leader sees it."""
     state = facts.state
-    roles = [manager_role(state, node, facts.leader, facts.reachable) for node in managers_of(state)]
+    roles = [manager_role(node, facts.leader, facts.reachable) for node in managers_of(state)]
     leader = state.nodes.get(facts.leader or "")
     return quorum(len(roles), len(roles) - roles.count("unreachable"), leader.hostname if leader else None)
 

@@ -111,9 +111,9 @@ def incomplete_upgrade(state: ClusterState) -> Iterator[Problem]:
     """Yield a problem while some nodes keep the cluster from using this version."""
     if levels.gate_is_open(state):
         return
-    nodes = (node for node in state.nodes if node.description.engine_version)  # the others are still joining
-    if names := [one.hostname for one in nodes if levels.node_level(one.description) < levels.FEATURE_LEVEL]:
-        detail = f"the defaults and features of {levels.VERSIONS[-1]} wait for {listed(sorted(names))}"
+    # A node without an Engine version is still joining.
+    if names := [node.hostname for node in levels.older_nodes(state) if node.description.engine_version]:
+        detail = f"the defaults and features of {levels.VERSION} wait for {listed(sorted(names))}"
         fix = "run 'swarmpy node upgrade --all'"
         yield of_cluster("upgrade", "warning", "Upgrade incomplete", detail, fix)
 

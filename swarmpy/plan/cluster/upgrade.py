@@ -1,0 +1,44 @@
+"""Completes an upgrade: opens this version's feature gate once every node has the version."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from swarmpy.model.lifecycle import NodeState, Role
+from swarmpy.model.objects import Node
+from swarmpy.model.specs import SECOND
+from swarmpy.plan import levels
+from swarmpy.plan.cluster import defaults
+from swarmpy.plan.types import EMPTY_PLAN, Plan
+from swarmpy.state.changes import Put
+from swarmpy.state.cluster_state import ClusterState
+
+DOWN_WORKER_WAIT = 300 * SECOND
+"""How long (ns) an older worker that is down keeps the gate closed. It may only be rebooting."""
+
+
+def plan(now: int, state: ClusterState) -> Plan:
+    """Open the gate, and give the settings that nobody chose their defaults."""
+    cluster = state.cluster
+    if cluster is None or levels.gate_is_open(state):
+        return EMPTY_PLAN
+    upgraded = (node for node in state.nodes if node.description.feature_level >= levels.FEATURE_LEVEL)
+    if not any(map(_is_manager, upgraded)):
+        return EMPTY_PLAN  # the leader's own node has yet to report its version
+    older = levels.older_nodes(state)
+    wake_at = None
+    if all(node.status.state is NodeState.DOWN and not _is_manager(node) for node in older):
+        wake_at = max((node.status.since + DOWN_WORKER_WAIT for node in older), default=now)
+        if now >= wake_at:
+            opened = replace(defaults.adopt(cluster), feature_level=levels.FEATURE_LEVEL)
+            return Plan((Put(opened, f"the upgrade to {levels.VERSION} is complete"),))
+    if cluster.feature_level >= levels.PREVIOUS_LEVEL:
+        return Plan(wake_at=wake_at)
+    # Releases up to 0.7.0 raised the level only on the first use of a feature. This leader uses them all.
+    raised = replace(cluster, feature_level=levels.PREVIOUS_LEVEL)
+    return Plan((Put(raised, f"the upgrade to {levels.VERSION} has begun"),), wake_at)
+
+
+def _is_manager(node: Node) -> bool:
+    """An older manager could not read the Raft log after the gate has opened, however long it was down."""
+    return node.role is Role.MANAGER or node.view.role == "manager" or bool(node.manager_address)
