@@ -14,6 +14,7 @@ umask 022
 
 RELEASES=/opt/swarmpy/releases
 COMMAND=/usr/local/bin/swarmpy
+SOCKET=/run/swarmpy/swarmpy.sock
 OS_RELEASE=/etc/os-release
 OLDEST_KERNEL=5.10
 BUILDKIT_ENGINE=26.1
@@ -102,6 +103,13 @@ check_source() {
     else
         refuse "$source is neither a folder, a .whl file nor a git URL. See $0 --help."
     fi
+}
+
+# Lets the new version refuse an upgrade, such as that of a cluster with older nodes. The CLI needs only the standard
+# library, so it runs from a checkout or a wheel. A git URL has yet to be fetched, and is checked by `swarmpy install`.
+check_upgrade() {
+    [ -S "$SOCKET" ] && [ -n "$python" ] && [ "$kind" != git ] || return 0
+    PYTHONPATH=$source "$python" -BP -m swarmpy install --dry-run >/dev/null || exit 1
 }
 
 # ---------------------------------------------------------------- system packages
@@ -343,14 +351,17 @@ activate_release() {
     done
 }
 
-# Sets $release, and changes nothing that runs. `swarmpy node upgrade` calls it too.
-prepare_release() {
+# check_machine SOURCE
+check_machine() {
     source=$1
     check_source
     check_system
     choose_python
     check_privileges
+}
 
+# Sets $release, and changes nothing that runs. `swarmpy node upgrade` calls it too, after check_machine.
+prepare_release() {
     exec 9>/run/swarmpy-install.lock
     flock --nonblock 9 || refuse "another install.sh is running."
     work=$(mktemp -d)
@@ -373,7 +384,9 @@ main() {
     -*) refuse "there is no option $1. See $0 --help." ;;
     esac
     [ $# -le 1 ] || refuse "name one checkout, wheel or git URL. See $0 --help."
-    prepare_release "${1:-$(cd "$(dirname "$0")/.." && pwd)}"
+    check_machine "${1:-$(cd "$(dirname "$0")/.." && pwd)}"
+    check_upgrade
+    prepare_release
     activate_release
 }
 

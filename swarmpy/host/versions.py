@@ -1,4 +1,4 @@
-"""The kernel and Docker Engine versions that swarmpy supports."""
+"""The versions of the kernel, the Docker Engine and other nodes that swarmpy supports."""
 
 from __future__ import annotations
 
@@ -6,6 +6,8 @@ import re
 
 OLDEST_KERNEL = (5, 10)
 OLDEST_ENGINE = (20, 10)
+PREVIOUS_RELEASE = "0.7.0"
+"""The only release that works in one cluster with this one."""
 
 
 def major_minor(version: str) -> tuple[int, int] | None:
@@ -22,6 +24,12 @@ def kernel_problem(release: str) -> str:
 def engine_problem(version: str) -> str:
     """Return why this Engine version is not supported, or "" if it is."""
     return _too_old("Docker Engine", version, OLDEST_ENGINE)
+
+
+def is_before_previous(version: str) -> bool:
+    """Return whether a version of swarmpy is older than the previous release."""
+    found, previous = major_minor(version), major_minor(PREVIOUS_RELEASE)
+    return bool(found and previous and found < previous)
 
 
 def _too_old(name: str, version: str, oldest: tuple[int, int]) -> str:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import base64
+import json
 from collections.abc import Callable
 from typing import TypeVar
 
@@ -16,12 +17,14 @@ from swarmpy.api.audit import audit
 from swarmpy.api.context import ApiContext, shielded
 from swarmpy.api.errors import HttpError, plain_errors
 from swarmpy.api.router import Route
+from swarmpy.model import new_defaults
 from swarmpy.model.images import pushed_id
 from swarmpy.model.kinds import CONFIG, NETWORK, SECRET, SERVICE
 from swarmpy.model.lifecycle import NodeState
 from swarmpy.model.specs import SECOND, normalize_keys
 from swarmpy.pki.backup import CHUNK_BYTES, SALT_BYTES, BackupError
 from swarmpy.plan.admission.cluster import require_cluster
+from swarmpy.plan.cluster.defaults import stored_values
 from swarmpy.plan.restore import DEFAULT_GRACE, MAX_GRACE
 from swarmpy.ports import RestoreRequest
 from swarmpy.state.changes import Delete
@@ -187,10 +190,11 @@ async def _read_backup(request: web.Request) -> bytearray:
 def summary(opened: backup_file.Backup) -> render.Json:
     """Describe a backup by the names of its objects, without their content."""
     state = opened.state
+    cluster = require_cluster(state)
     return {
         "created_at": render.timestamp(opened.manifest.created_at),
         "version": opened.manifest.swarmpy_version,
-        "cluster": require_cluster(state).id,
+        "cluster": cluster.id,
         "index": state.version,
         "nodes": [
             {
@@ -210,6 +214,11 @@ def summary(opened: backup_file.Backup) -> render.Json:
         "volumes": sorted({item.name for item in state.volumes}),
         "receivers": sorted(item.name for item in state.receivers),
         "images": _needed_images(state),
+        "new_defaults": new_defaults.find(
+            cluster.view.labels,
+            stored_values(cluster),
+            [json.loads(item.spec) for item in state.listed(SERVICE)],
+        ),
     }
 
 

@@ -7,15 +7,19 @@ import json
 from msgspec.structs import replace
 
 from swarmpy.model.errors import InvalidArgument
-from swarmpy.model.labels.settings import AFFINITY, SETTINGS, with_defaults
+from swarmpy.model.labels.settings import AFFINITY, SETTINGS, Value, with_defaults
 from swarmpy.model.objects import Cluster
 from swarmpy.model.specs import compact_json, swarm_view
 
 
 def adopt(cluster: Cluster) -> Cluster:
     """Give each setting that nobody chose its default, in a new, an upgraded or a restored cluster."""
-    stored = {setting.field: getattr(cluster, setting.field) for setting in SETTINGS}
-    return replace(cluster, **with_defaults(cluster.view.labels, stored))
+    return replace(cluster, **with_defaults(cluster.view.labels, stored_values(cluster)))
+
+
+def stored_values(cluster: Cluster) -> dict[str, Value]:
+    """Return the settings' fields by name."""
+    return {setting.field: getattr(cluster, setting.field) for setting in SETTINGS}
 
 
 def check_choices(spec: str) -> None:

@@ -12,12 +12,13 @@ from swarmpy.host import wheel
 NEVER_READY = "async def fail(*_): raise OSError(5, 'broken')\nAgent.start = fail"
 
 
-def node(cluster, *words, site=None):
+def node(cluster, *words, site=None, stdin=subprocess.DEVNULL):
     """Run `swarmpy node`, or that of the package in `site`."""
     command = [sys.executable, "-u", "-m", "swarmpy", "-H", cluster.socket("m1", "SWARMPY_HOST"), "node"]
     done = subprocess.run(
         [*command, *words, "--timeout", "2m"],
         cwd=site,
+        stdin=stdin,
         text=True,
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,

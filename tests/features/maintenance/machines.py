@@ -37,6 +37,7 @@ class Machines:
     def __init__(self, cluster: Cluster, folder: Path, release: tuple[str, ...]) -> None:
         self.cluster = cluster
         self.folder = folder
+        self.release = release
         self.ssh = Ssh(folder / "ssh")
         self.events: list[str] = []
         self._stop = threading.Event()
@@ -87,7 +88,7 @@ class Machines:
     def _serve(self) -> None:
         while not self._stop.wait(0.1):
             for node in self.cluster.lab.members:
-                for verb, act in (("restart", self._restart), ("reboot", self._reboot)):
+                for verb, act in (("restart", self.restart), ("reboot", self._reboot)):
                     if (request := self.folder / node.name / verb).exists():
                         self.events.append(f"{verb} {node.name}")
                         try:
@@ -95,7 +96,7 @@ class Machines:
                         finally:
                             request.unlink()
 
-    def _end_daemon(self, node, signum: signal.Signals) -> None:
+    def end_daemon(self, node, signum: signal.Signals) -> None:
         lab = self.cluster.lab
         if nodes.find_program(lab, node, "daemon"):
             nodes.signal_program(lab, node, "daemon", signum)
@@ -111,12 +112,12 @@ class Machines:
         except LabError:
             failed.touch()
 
-    def _restart(self, node) -> None:
-        self._end_daemon(node, signal.SIGTERM)
+    def restart(self, node) -> None:
+        self.end_daemon(node, signal.SIGTERM)
         self._start_daemon(node)
 
     def _reboot(self, node) -> None:
-        self._end_daemon(node, signal.SIGPWR)
+        self.end_daemon(node, signal.SIGPWR)
         labs.kill(self.cluster.lab, node, "node")
         labs.start(self.cluster.lab, node, "node")  # the lab was made without a cluster, so no daemon starts
         self._mount(node)

@@ -1,4 +1,4 @@
-"""A cluster of 0.3.0 is upgraded by one command and rebooted by one, over real ssh and under HTTPS load."""
+"""A cluster of the previous release is upgraded by one command and rebooted by one, over real ssh and under HTTPS load."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ import pytest
 from swarmpy import __version__
 from swarmpy.features.maintenance.cli.api import Api
 from swarmpy.features.maintenance.cli.lock import locked
+from swarmpy.host.versions import PREVIOUS_RELEASE
 from swarmpy.lab import lab as labs
 from tests.e2e.cluster import wait_until
 from tests.e2e.route_requests import curl
@@ -57,7 +58,7 @@ def machines(request, tmp_path, monkeypatch):
     size = getattr(request, "param", {"managers": 3, "workers": 1})
     lab = labs.up(f"maintain-{os.getpid()}", print, **size, with_cluster=False, owned=True)
     try:
-        old = release.check_out(lab.folder / "release", "0.3.0")
+        old = release.check_out(lab.folder / "release", PREVIOUS_RELEASE)
         with closing(Machines(release.form(lab, old), tmp_path, old)) as made:
             monkeypatch.setenv("PATH", made.ssh.path)
             yield made
@@ -94,19 +95,16 @@ def test_upgrade_and_reboot_under_load(machines, tmp_path):
     def containers():
         return {(on, one): cluster.containers(one, on) for on in cluster.nodes() for one in ("shop", "db")}
 
-    code, output = node(cluster, "reboot", "--all", "--allow-downtime")
-    assert (code, "would leave volume data behind" in output) == (1, True)
-
     before = containers()
     site = broken_package(tmp_path, "daemon.py", "import sys\nif 'daemon' in sys.argv: sys.exit('broken')")
     with no_failed_request(cluster, "all"):
         code, output = node(cluster, "upgrade", "w1", site=site)
         assert (code, "returned to its previous version" in output) == (1, True)
-        assert versions(cluster) == {("0.3.0", "Ready", "Active")}
+        assert versions(cluster) == {(PREVIOUS_RELEASE, "Ready", "Active")}
         leader = cluster.leader()
         machines.events.clear()
         code, output = node(cluster, "upgrade", "--all")
-        assert (code, "--ingress-isolation on" in output, "--health-grace on" in output) == (0, True, True)
+        assert (code, "To keep the old value" in output) == (0, False)
     assert (machines.events[0], machines.events[-1]) == ("restart w1", f"restart {leader}")
     assert versions(cluster) == {(__version__, "Ready", "Active")}
     assert containers() == before
@@ -129,7 +127,7 @@ def test_upgrade_and_reboot_under_load(machines, tmp_path):
 
 
 @pytest.mark.parametrize("machines", [{"managers": 1, "workers": 2}], indirect=True)
-def test_a_cluster_of_0_3_with_one_manager(machines, tmp_path):
+def test_a_cluster_with_one_manager(machines, tmp_path):
     cluster = machines.cluster
     cluster.swarmpy("swarm", "update", "--dispatcher-heartbeat", "20s")
     data = ("--mount", "source=data,target=/data", "--constraint", "node.role==worker")
@@ -140,7 +138,11 @@ def test_a_cluster_of_0_3_with_one_manager(machines, tmp_path):
     containers = cluster.containers("db", db["Node"])
     site = broken_package(tmp_path, "agent/agent.py", NEVER_READY)
     code, output = node(cluster, "upgrade", db["Node"], site=site)
-    assert (code, "did not become Ready" in output, "is back on 0.3.0" in output) == (1, True, True)
+    assert (code, "did not become Ready" in output, f"is back on {PREVIOUS_RELEASE}" in output) == (
+        1,
+        True,
+        True,
+    )
     assert cluster.containers("db", db["Node"]) == containers
 
     code, output = node(cluster, "reboot", "--plan", "m1")
@@ -160,6 +162,8 @@ def test_a_cluster_of_0_3_with_one_manager(machines, tmp_path):
     done = labs.run_on_node(cluster.lab, "m1", own, timeout=120)
     assert "This command runs on m1" in done.stdout, done.stderr
     wait_until(lambda: machines.events[-1] == "reboot m1" and machines.is_idle(), 120, "m1 has rebooted")
-    wait_until(lambda: versions(cluster) == {("0.3.0", "Ready", "Active")}, 60, "it needs nobody to finish")
+    wait_until(
+        lambda: versions(cluster) == {(PREVIOUS_RELEASE, "Ready", "Active")}, 60, "it needs nobody to finish"
+    )
     assert "has rebooted; return it to service" in node(cluster, "reboot", "--allow-downtime", "m1")[1]
     assert cluster.swarmpy("exec", "db", "cat", "/data/table").stdout == "row\n"

@@ -12,6 +12,7 @@ from contextlib import closing, contextmanager, suppress
 import pytest
 
 from swarmpy import __version__
+from swarmpy.host.versions import PREVIOUS_RELEASE
 from swarmpy.lab import lab as labs
 from tests.e2e.cluster import wait_until
 from tests.features.maintenance.lab_upgrades import NEVER_READY, broken_package, node, versions
@@ -40,7 +41,9 @@ def started(cluster, *words, site=None):
     """Start `swarmpy node` as from a laptop, in a process group that its ssh clients share."""
     host = f"ssh://{cluster.lab.node('m1').address}"
     command = ["env", "--default-signal", sys.executable, "-m", "swarmpy", "-H", host, "node", *words]
-    with subprocess.Popen(command, cwd=site, text=True, stdout=subprocess.PIPE, process_group=0) as process:
+    with subprocess.Popen(
+        command, cwd=site, text=True, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, process_group=0
+    ) as process:
         try:
             yield process
         finally:
@@ -114,7 +117,7 @@ def test_a_second_run_waits_for_the_command_of_the_first(machines, tmp_path, rep
     assert versions(cluster) == IN_SERVICE
 
 
-@pytest.mark.parametrize("machines", ["0.3.0"], indirect=True)
+@pytest.mark.parametrize("machines", [PREVIOUS_RELEASE], indirect=True)
 def test_an_interrupted_upgrade_leaves_no_manager_locked_and_no_broken_daemon(machines, tmp_path):
     cluster = machines.cluster
     cluster.swarmpy("swarm", "update", "--autolock=true")
@@ -125,7 +128,7 @@ def test_an_interrupted_upgrade_leaves_no_manager_locked_and_no_broken_daemon(ma
             end(process, signum)
 
     interrupt("m1", signal.SIGINT)
-    expected = IN_SERVICE | {("0.3.0", "Ready", "Active")}
+    expected = IN_SERVICE | {(PREVIOUS_RELEASE, "Ready", "Active")}
     wait_until(lambda: versions(cluster) == expected, 20, "m1 is unlocked")
     code, output = node(cluster, "upgrade", "m1")
     assert (code, "finish that" in output, machines.events) == (0, True, ["restart m1"])
@@ -133,7 +136,7 @@ def test_an_interrupted_upgrade_leaves_no_manager_locked_and_no_broken_daemon(ma
     interrupt("w1", signal.SIGKILL, broken_package(tmp_path, "agent/agent.py", NEVER_READY))
     cluster.swarmpy("config", "rm", "swarmpy-maintenance")
     code, output = node(cluster, "upgrade", "w1")
-    assert (code, "w1 is back on 0.3.0" in output, versions(cluster)) == (1, True, expected)
+    assert (code, f"w1 is back on {PREVIOUS_RELEASE}" in output, versions(cluster)) == (1, True, expected)
 
 
 def test_a_reboot_waits_for_apt_and_the_load_balancer_but_not_into_a_broken_installation(machines):

@@ -3,6 +3,7 @@
 import json
 
 import pytest
+from msgspec.structs import replace
 
 from swarmpy.model import commands as c
 from swarmpy.model.errors import InvalidArgument
@@ -69,6 +70,7 @@ def test_an_upgraded_cluster_is_advised_to_turn_it_on_and_then_keeps_it():
     assert cluster.ingress in affected_networks(before, cluster.state)
     cluster.set()
     assert (cluster.peers(), cluster.advice()) == ((table.nodes[0].mac,), [])
+    assert cluster.tables()[cluster.ingress] == replace(table, isolated=True)
     cluster.set("off")
     assert cluster.peers() == ()
 

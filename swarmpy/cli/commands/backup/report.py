@@ -9,6 +9,7 @@ from typing import Any
 from swarmpy.cli.commands.swarm.handlers import listen_address, unlock_instructions
 from swarmpy.cli.format.human import go_duration, time_ago
 from swarmpy.cli.parser.definitions import ParsedArgs
+from swarmpy.cli.upgrade_check import describe_defaults
 
 SECOND = 1_000_000_000
 
@@ -56,6 +57,8 @@ def describe(summary: dict[str, Any], *, from_file: bool = True) -> Iterator[str
         yield ""
         yield "Pushed images are not in the backup. The manager copies each from an Engine that still has"
         yield "it. After a restore, push or deploy again those for which 'swarmpy image ls' shows no copies."
+    heading = "A restore gives these settings their defaults at once, as nobody chose them."
+    yield from describe_defaults(heading, summary.get("new_defaults", ()))
 
 
 def next_steps(reply: dict[str, Any], *, nodes_lost: bool = False) -> Iterator[str]:

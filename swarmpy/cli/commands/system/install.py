@@ -10,14 +10,16 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from swarmpy import __version__
+from swarmpy.cli import upgrade_check
 from swarmpy.cli.commands.swarm.start_daemon import SYSTEMD_RUN_DIR
 from swarmpy.cli.commands.system.doctor import ENGINE_HOST, try_get
-from swarmpy.cli.format.output import echo, warn
+from swarmpy.cli.format.output import echo, echo_lines, warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
-from swarmpy.client.api import is_remote
+from swarmpy.client.api import Client, is_remote
 from swarmpy.host import checks, installation, probe
 from swarmpy.host.changes import Change, InstallError, Run, Write
 from swarmpy.host.installation import API, CONTEXT, DOCKER_SWARM_STATE, STATE_DIR, Machine
+from swarmpy.host.versions import is_before_previous
 
 _ENGINE_OPTIONS = Path("/etc/default/docker")
 _RELOAD_TIMEOUT = 15.0
@@ -30,6 +32,8 @@ def install(parsed: ParsedArgs) -> int:
         changes = installation.install(machine, probe.packaged_units())
     except InstallError as error:
         raise CommandError(f"swarmpy install: {error}. Nothing was changed.") from None
+    if not parsed.get_bool("force"):
+        _check_cluster()
     if not _apply_changes("install", changes, dry_run=parsed.get_bool("dry-run")):
         return 0
     _await_live_restore()
@@ -42,6 +46,25 @@ def install(parsed: ParsedArgs) -> int:
     if machine.contexts:
         echo(f"To make plain `docker service ls` work, type:\n\n    docker context use {CONTEXT}\n")
     return 0
+
+
+def _check_cluster() -> None:
+    """Refuse to upgrade beside older nodes. On a manager, list the settings that will change."""
+    status = try_get(API, "/swarmpy/v1/status", "the swarmpy daemon")[0]
+    if status is None or status["node"]["state"] == "inactive":
+        return
+    notice: list[str] = []
+    older = {"this node": status["version"]} if is_before_previous(status["version"]) else {}
+    advice = "If the managers are upgraded already, stop only this daemon and install again."
+    if (status.get("cluster") or {}).get("available"):
+        get = Client(API, timeout=upgrade_check.TIMEOUT).get
+        older, advice = upgrade_check.older_nodes(get), ""
+        notice = upgrade_check.upgrade_notice(get)
+    if older:
+        lines = [upgrade_check.describe_older(older), *notice, "", f"{advice} Nothing was changed.".lstrip()]
+        raise CommandError("swarmpy install: " + "\n".join(lines))
+    if notice:
+        echo_lines([*notice, ""])
 
 
 def _await_live_restore() -> None:

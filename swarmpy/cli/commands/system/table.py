@@ -120,7 +120,10 @@ GROUP = CommandGroup(
             "install",
             "Install the daemon as a systemd service, or upgrade it",
             "swarmpy.cli.commands.system.install:install",
-            flags=(_DRY_RUN,),
+            flags=(
+                _DRY_RUN,
+                Flag("force", BOOL, "Install even though this node or another is too old for a live upgrade"),
+            ),
         ),
         Command(
             "uninstall",

@@ -8,6 +8,7 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 
+from swarmpy.cli import upgrade_check
 from swarmpy.cli.commands.propagation import wait_for_nodes
 from swarmpy.cli.commands.service.rebalance import rebalance
 from swarmpy.cli.commands.volumes.transfer import move_all
@@ -39,6 +40,8 @@ echo 'DPkg::Options { "--force-confold"; }; DPkg::Lock::Timeout "600";' >"$APT_C
 def reboot(parsed: ParsedArgs) -> int:
     """Return to service what an earlier run has left, and then reboot the nodes that are due."""
     with rollout(parsed) as run:
+        if older := upgrade_check.older_nodes(run.api.client.get):
+            raise order.Refusal(upgrade_check.describe_older(older))
         work = _find_work(run, run.connect())
         _finish_earlier_run(run, work)
         if not (work.due or work.unfinished):

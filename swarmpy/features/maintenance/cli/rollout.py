@@ -31,15 +31,18 @@ class Rollout:
         """By node ID."""
         self.states: dict[str, str] = {}
         """How far each node has come, by ID."""
+        self.skipped: list[str] = []
+        """The names of the workers that --all has left out."""
         self.unlock_key = ""
         self.lock: Lock | None = None
         self.interrupts = Interrupts(stack)
         self._stack = stack
 
-    def connect(self) -> Cluster:
+    def connect(self, *, skip_absent: bool = False) -> Cluster:
         """Take the lock, log in to every machine and get the unlock key. Returns the cluster.
 
         It waits for what an interrupted run has left running, so that the plan starts from the result.
+        With `skip_absent`, --all leaves out the workers that are down, unless they only need an upgrade.
         """
         cluster = self.api.poll()
         if self.parsed.get_bool("plan"):
@@ -51,15 +54,28 @@ class Rollout:
         for address in [parse_address(text) for text in self.parsed.args if text not in names]:
             self._log_in(cluster, address.host, self._with_user(address), None)
         selected = cluster.nodes if self.parsed.get_bool("all") else wanted
-        for key in selected:
-            if key not in self.machines:
-                self._log_in(cluster, cluster.nodes[key].name, self._address(cluster.nodes[key]), key)
+        for node in [cluster.nodes[key] for key in dict.fromkeys(selected) if key not in self.machines]:
+            if skip_absent and node.is_absent_worker and node.id not in wanted:
+                self._try_absent(cluster, node)
+            else:
+                self._log_in(cluster, node.name, self._address(node), node.id)
         if any(cluster.nodes[key].manager for key in self.machines):
             self.unlock_key = self.api.get("/swarm/unlockkey")["UnlockKey"]
         if not self.parsed.get_bool("plan"):
             for machine in self.machines.values():
                 machine.await_idle(self.timeout)
         return self.api.cluster()
+
+    def _try_absent(self, cluster: Cluster, node: Node) -> None:
+        reason = "it is down"
+        if node.too_old:
+            try:
+                self._log_in(cluster, node.name, self._address(node), node.id)
+                return
+            except order.Refusal as error:
+                reason = str(error)
+        self.skipped.append(node.name)
+        warn(f"{node.name}: Skipped: {reason}")
 
     def _address(self, node: Node) -> SshAddress | None:
         is_local = not is_remote(self.parsed.host) and node.name == socket.gethostname()

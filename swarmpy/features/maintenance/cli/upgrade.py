@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
+import sys
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from functools import partial
 from typing import NamedTuple
 
 from swarmpy import __version__
-from swarmpy.cli.format.output import echo, echo_lines
+from swarmpy.cli import upgrade_check
+from swarmpy.cli.format.output import echo, warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
+from swarmpy.client.api import Client
+from swarmpy.features.maintenance.cli.api import patiently
 from swarmpy.features.maintenance.cli.machine import Machine
 from swarmpy.features.maintenance.cli.rollout import Rollout, rollout
 from swarmpy.features.maintenance.plan import downtime, order
@@ -16,6 +21,7 @@ from swarmpy.features.maintenance.plan.cluster import Cluster, Node, version_key
 from swarmpy.host import wheel
 from swarmpy.host.changes import InstallError
 from swarmpy.host.installation import SHUTDOWN_UNIT, UNIT
+from swarmpy.host.versions import PREVIOUS_RELEASE
 
 MIN_START_TIME = 20.0
 """Seconds for a new daemon to become Ready. The old one must be back within the leader's grace of 30 s."""
@@ -26,7 +32,8 @@ _PENDING = "/run/swarmpy-upgrade.pending"
 """Has the new version and its directory, until its daemon was seen Ready or the previous one is back."""
 _PREPARE = """
 source "$1"
-prepare_release "$2"
+check_machine "$2"
+prepare_release
 "$release/bin/python" -P -c 'import swarmpy.daemon, swarmpy.cli.commands.system.install'
 echo "$release"
 """
@@ -36,7 +43,7 @@ tar -C / -xf {_SAVED} && rm -f {_PENDING} && systemctl daemon-reload && systemct
 _SWITCH = f"""
 tar -C / --ignore-failed-read -cf {_SAVED} .{UNIT} .{SHUTDOWN_UNIT} .{_COMMAND} || exit
 echo "{__version__} $1" >{_PENDING} || exit
-timeout "$2" "$1/bin/swarmpy" install && ln -sfn "$1/bin/swarmpy" {_COMMAND} && exit
+timeout "$2" "$1/bin/swarmpy" install --force && ln -sfn "$1/bin/swarmpy" {_COMMAND} && exit
 echo "Returning to the previous version"
 {_REVERT}
 exit 1
@@ -58,17 +65,24 @@ class _Release(NamedTuple):
 def upgrade(parsed: ParsedArgs) -> int:
     """Upgrade the nodes that run an older version."""
     with rollout(parsed) as run:
-        unfinished = _finish_earlier_run(run, run.connect())
+        reader = Client(parsed.host, timeout=upgrade_check.TIMEOUT)
+        if older := upgrade_check.older_nodes(reader.get):
+            lines = [upgrade_check.describe_older(older), *upgrade_check.upgrade_notice(reader.get), ""]
+            raise order.Refusal("\n".join(lines))
+        unfinished = _finish_earlier_run(run, run.connect(skip_absent=True))
         cluster = run.api.cluster()
         nodes = _outdated(run, cluster, unfinished)
-        if (nodes or unfinished) and not _confirm(run, cluster, nodes):
-            return 0
+        if nodes or unfinished:
+            notice = patiently(partial(upgrade_check.upgrade_notice, reader.get))
+            if not _confirm(run, cluster, nodes, notice):
+                return 0
         if nodes:
             releases = _install(run, nodes)
             run.each(releases, partial(_switch, run, releases))
         echo(f"{', '.join(sorted(item.name for item in run.machines.values()))}: swarmpy {__version__}")
-        if all(node.version == __version__ for node in run.api.cluster().nodes.values()):
-            _print_new_defaults(run)
+        if run.skipped:
+            names = " ".join(sorted(run.skipped))
+            warn(f"Workers that are down were left out. When they are back: swarmpy node upgrade {names}")
     return 0
 
 
@@ -108,19 +122,29 @@ def _outdated(run: Rollout, cluster: Cluster, unfinished: set[str]) -> list[Node
     for node in nodes:
         if version_key(node.version) > version_key(__version__):
             raise order.Refusal(f"{node.name} runs {node.version}, which is newer. Use that version's CLI")
+        if node.too_old:
+            continue
         if node.state != "ready" and run.machines[node.id].swarm().get("LocalNodeState") != "locked":
             raise order.Refusal(f"{node.name} is {node.state}. Repair it, or name the other nodes")
     return [node for node in nodes if node.version != __version__ or node.state != "ready"]
 
 
-def _confirm(run: Rollout, cluster: Cluster, nodes: list[Node]) -> bool:
+def _confirm(run: Rollout, cluster: Cluster, nodes: list[Node], notice: list[str]) -> bool:
     steps, outages = [], []
     for number, node in enumerate(nodes, 1):
         steps.append(f"{number}. {node.name}: upgrade from {node.version} to {__version__}")
-        losses = downtime.losses(run.api.findings(node.id))
+        losses = () if node.too_old else downtime.losses(run.api.findings(node.id))
         steps += (f"   only if it does not come back: {text}" for text in losses)
         outages.append(order.quorum_outage(cluster, node, [item.id for item in nodes[: number - 1]]))
-    return run.confirm(steps, list(filter(None, outages)))
+    if any(node.version == PREVIOUS_RELEASE and not node.too_old for node in cluster.managers):
+        steps.append(f"The managers can be downgraded to {PREVIOUS_RELEASE} until the last one is upgraded.")
+    if not run.confirm([*steps, *notice], list(filter(None, outages))):
+        return False
+    if notice and sys.stdin and sys.stdin.isatty():
+        print("Upgrade, and change these settings? [y/N] ", end="", flush=True)
+        if sys.stdin.readline().strip().lower() not in ("y", "yes"):
+            raise order.Refusal("the upgrade was not confirmed")
+    return True
 
 
 def _install(run: Rollout, nodes: list[Node]) -> dict[str, str]:
@@ -173,16 +197,28 @@ def _await_or_revert(run: Rollout, node: Node, version: str, seconds: float) -> 
     try:
         run.await_ready(node, seconds, version)
     except CommandError as error:
+        if _is_too_late_to_revert(run, node, version):
+            run.states[node.id] = "upgraded, but is not Ready"
+            run.await_ready(node, run.timeout, version)
+            return
         run.states[node.id] = "failed, and did not return to its previous version"
         machine.say(f"Returning to swarmpy {node.version}")
         machine.run_step("returning to the previous version", ["bash", "-c", _REVERT])
         raise _await_previous(run, node, error) from None
 
 
+def _is_too_late_to_revert(run: Rollout, node: Node, version: str) -> bool:
+    """Return whether the cluster would refuse the node's previous version."""
+    with suppress(CommandError):
+        return node.too_old or run.api.poll().is_upgraded_to(version)
+    return False
+
+
 def _await_previous(run: Rollout, node: Node, cause: CommandError) -> CommandError:
     """Wait until the previous version is Ready again, and return the error that ends the run."""
     run.states[node.id] = "failed, and did not return to its previous version"
-    run.await_ready(node, run.timeout, node.version)
+    if not node.too_old:
+        run.await_ready(node, run.timeout, node.version)
     run.states[node.id] = "failed, and returned to its previous version"
     return CommandError(
         f"{node.name} is back on {node.version}, because the new daemon failed: {cause.message}\nSee "
@@ -198,33 +234,3 @@ def _complete(run: Rollout, before: Cluster, node: Node, release: _Release) -> s
     run.await_services(before, node)
     machine.say(f"Ready with swarmpy {release.version}")
     return "upgraded"
-
-
-def _print_new_defaults(run: Rollout) -> None:
-    """Print the defaults that are off. A setting that the user has chosen is not among them."""
-    status = run.api.get("/swarmpy/v1/status")["cluster"]
-    labels = run.api.get("/swarm")["Spec"].get("Labels") or {}
-    kinds = {finding["kind"] for finding in run.api.get("/swarmpy/v1/doctor")["findings"]}
-    defaults = (
-        ("volume-affinity", "auto", status.get("volume_affinity") != "auto"),
-        ("disk-threshold", "85", "disk-cleanup" in kinds),
-        ("log-rotation", "on", "logs" in kinds),
-        ("ingress-isolation", "on", status.get("ingress_isolation") is False),
-        ("history", "on", status.get("history_bytes") == 0),
-        ("memory-guard", "on", status.get("memory_guard") is False),
-        ("replace-ejected", "on", status.get("replace_ejected") is False),
-        ("health-grace", "on", status.get("health_grace") is False),
-    )
-    flags = [
-        f"--{name} {on}" for name, on, is_off in defaults if is_off and f"io.swarmpy.{name}" not in labels
-    ]
-    if flags:
-        echo_lines(
-            [
-                "",
-                "New clusters have defaults that this one can now turn on. That rules out a downgrade, so",
-                "read the upgrade guide first:",
-                "",
-                f"    swarmpy swarm update {' '.join(flags)}",
-            ]
-        )

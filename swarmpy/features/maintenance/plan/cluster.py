@@ -25,6 +25,13 @@ class Node:
     problem: str = ""
     version: str = ""
     reboot: reboot.Reboot | None = None
+    too_old: bool = False
+    """The leader refuses its version, so it is down until it is upgraded."""
+
+    @property
+    def is_absent_worker(self) -> bool:
+        """Whether it is a worker that is down, for which an upgrade of the cluster does not wait."""
+        return self.state == "down" and not self.manager
 
     @property
     def fault(self) -> str:
@@ -58,6 +65,10 @@ class Cluster:
         """The Raft members."""
         return [node for node in self.nodes.values() if node.manager]
 
+    def is_upgraded_to(self, version: str) -> bool:
+        """Return whether the cluster may already use what is new in the version."""
+        return all(node.version == version or node.is_absent_worker for node in self.nodes.values())
+
 
 def from_summary(summary: Json) -> Cluster:
     """Convert the API's reply."""
@@ -72,6 +83,7 @@ def from_summary(summary: Json) -> Cluster:
             problem=row["problem"],
             version=row["swarmpy_version"] or "0.1.0",
             reboot=reboot.parse(row["labels"].get(reboot.LABEL, "")),
+            too_old=row.get("too_old", False),
         )
         for key, row in summary["nodes"].items()
     }

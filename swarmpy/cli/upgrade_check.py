@@ -1,0 +1,84 @@
+"""What `node upgrade`, `install` and `restore` say before a cluster gets this version."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any
+
+from swarmpy import __version__
+from swarmpy.client.api import ApiError
+from swarmpy.host.versions import PREVIOUS_RELEASE, is_before_previous
+from swarmpy.model import new_defaults
+from swarmpy.model.labels.settings import AFFINITY, ROTATION, SETTINGS, THRESHOLD
+
+Get = Callable[[str], Any]
+"""Reads a path of a manager's API. Raises CommandError."""
+TIMEOUT = 600.0
+"""Seconds for a request, as nodes may have to measure their disks."""
+MAX_NAMES = 10
+TWO_WAYS = f"""\
+Upgrade all nodes to {PREVIOUS_RELEASE} first. Or upgrade all daemons at once, which restarts no container:
+
+    swarmpy swarm update --dispatcher-heartbeat 1h    # on a manager, so that no task is replaced
+    sudo systemctl stop swarmpy                       # on every node
+    sudo deploy/install.sh                            # on every node, when all have stopped
+    swarmpy swarm update --dispatcher-heartbeat 5s    # when all nodes are Ready"""
+
+
+def older_nodes(get: Get) -> dict[str, str]:
+    """Return by name the versions that this one cannot work with. A node that is down can follow later."""
+    found = {}
+    for node in get("/nodes"):
+        about = node.get("Description") or {}
+        has_reported = (about.get("Engine") or {}).get("EngineVersion")
+        version = about.get("SwarmpyVersion") or ("0.1.0" if has_reported else "")
+        if node["Status"]["State"] != "down" and is_before_previous(version):
+            found[about["Hostname"]] = version
+    return found
+
+
+def describe_older(versions: dict[str, str]) -> str:
+    """Explain why nodes with these versions prevent an upgrade node by node, and what to do."""
+    names = _listed([f"{name} runs {version}" for name, version in sorted(versions.items())])
+    return f"swarmpy {__version__} works only beside {PREVIOUS_RELEASE}, but {names}.\n{TWO_WAYS}"
+
+
+def upgrade_notice(get: Get) -> list[str]:
+    """Return the lines about the settings that the upgrade will change, if there are any."""
+    labels = get("/swarm")["Spec"].get("Labels") or {}
+    reported = get("/swarmpy/v1/status")["cluster"]
+    stored = {setting.field: reported.get(setting.field, 0) for setting in SETTINGS}
+    if AFFINITY.chosen(labels) or stored[AFFINITY.field] != AFFINITY.default:
+        stored[AFFINITY.field] = ""  # what the API reports is not the stored value
+        if THRESHOLD.chosen(labels) is None or ROTATION.chosen(labels) is None:
+            stored |= _disk_settings(get)
+    changes = new_defaults.find(labels, stored, [service["Spec"] for service in get("/services")])
+    heading = "When the last node is upgraded, these settings get their defaults, as nobody chose them."
+    return list(describe_defaults(heading, changes))
+
+
+def _disk_settings(get: Get) -> dict[str, Any]:
+    """Ask only if the answer matters, because every node measures its disks for it."""
+    try:
+        reply = get("/swarmpy/v1/system/df")
+    except ApiError as error:
+        if error.status != 404:
+            raise
+        return {}  # a release that lacks both settings
+    return {THRESHOLD.field: reply["threshold"], ROTATION.field: reply["log_rotation"]}
+
+
+def describe_defaults(heading: str, changes: Sequence[new_defaults.NewDefault]) -> Iterator[str]:
+    """List each change with its effect, and the command that keeps the old value."""
+    if changes:
+        yield from ("", heading, "No task is restarted or moved for it.")
+    for change in changes:
+        yield from ("", f"  {change['flag']}: {change['old']} -> {change['new']}", f"    {change['effect']}")
+        if change["services"]:
+            yield f"    Services: {_listed(change['services'])}"
+        yield f"    To keep the old value: swarmpy swarm update --{change['flag']} {change['old']}"
+
+
+def _listed(names: Sequence[str]) -> str:
+    more = f" and {len(names) - MAX_NAMES} more" if len(names) > MAX_NAMES else ""
+    return ", ".join(names[:MAX_NAMES]) + more

@@ -1,0 +1,122 @@
+"""What `node upgrade` and the installer say to a cluster that 0.2.0 made, and how they upgrade it."""
+
+from __future__ import annotations
+
+import os
+import pty
+import re
+import signal
+import sys
+import time
+from contextlib import closing
+
+import pytest
+
+from swarmpy import __version__
+from swarmpy.features.maintenance.cli.api import Api
+from swarmpy.host.versions import PREVIOUS_RELEASE
+from swarmpy.lab import lab as labs
+from swarmpy.model.labels.settings import SETTINGS
+from tests.cli.ssh.server import ROOT
+from tests.e2e.cluster import Cluster, wait_until
+from tests.features.maintenance.lab_upgrades import node, versions
+from tests.features.maintenance.machines import Machines
+from tests.upgrade import release
+
+pytestmark = [pytest.mark.lab, pytest.mark.ssh, pytest.mark.full, pytest.mark.timeout(900)]
+
+
+@pytest.fixture
+def machines(request, tmp_path, monkeypatch):
+    """A cluster of 0.2.0 with a task on each node. Restarting a daemon gives it the release in the parameter."""
+    lab = labs.up(f"defaults-{os.getpid()}", print, managers=1, workers=2, with_cluster=False, owned=True)
+    try:
+        cluster = release.form(lab, release.check_out(lab.folder / "first", "0.2.0"))
+        cluster.create("web", "--replicas=3", "-p", "8080:80")
+        cluster.create("admin", "-p", "8081:80")
+        cluster.wait_running("web", 3)
+        installed = release.check_out(lab.folder / "release", request.param)
+        with closing(Machines(cluster, tmp_path, installed)) as made:
+            monkeypatch.setenv("PATH", made.ssh.path)
+            yield made
+    finally:
+        labs.down(lab.name, print)
+
+
+def install(cluster, name):
+    done = labs.run_on_node(
+        cluster.lab, name, ["env", "-u", "PYTHONPATH", f"{ROOT}/deploy/install.sh"], timeout=300
+    )
+    print(done.stdout, done.stderr)
+    return done.returncode, done.stdout + done.stderr
+
+
+def advice(output):
+    return re.findall(r"To keep the old value: swarmpy (.*)", output)
+
+
+def containers(cluster):
+    return {name: cluster.containers("web", name) for name in ("m1", "w1", "w2")}
+
+
+def settings(cluster):
+    status = Api(cluster.socket("m1", "SWARMPY_HOST")).get("/swarmpy/v1/status")["cluster"]
+    return status["volume_affinity"], status["memory_guard"]
+
+
+@pytest.mark.parametrize("machines", [PREVIOUS_RELEASE], indirect=True)
+def test_the_settings_are_listed_and_can_be_kept_and_a_down_worker_follows_later(machines):
+    cluster, lab = machines.cluster, machines.cluster.lab
+    for name in ("w1", "w2", "m1"):
+        machines.restart(lab.node(name))
+    wait_until(lambda: versions(cluster) == {(PREVIOUS_RELEASE, "Ready", "Active")}, 60, "all have 0.7.0")
+    code, output = node(cluster, "upgrade", "--all", "--plan")
+    assert (code, len(advice(output)), "can be downgraded" in output) == (0, len(SETTINGS), True)
+    assert "overlay network.\n    Services: admin, web\n" in output
+    checked = labs.run_on_node(lab, "m1", [sys.executable, "-m", "swarmpy", "install", "--dry-run"])
+    assert advice(checked.stdout) == advice(output)
+
+    old_cli = Cluster(lab, machines.release)
+    for command in advice(output)[1:]:
+        old_cli.swarmpy(*command.split())
+    primary, terminal = pty.openpty()
+    with open(primary, "wb", buffering=0) as keyboard, open(terminal) as stdin:
+        keyboard.write(b"n\n")
+        code, output = node(cluster, "upgrade", "--all", "--allow-downtime", stdin=stdin)
+    assert (code, "[y/N]" in output, machines.events) == (1, True, [])
+    assert advice(output) == ["swarm update --volume-affinity preferred"]
+
+    cluster.swarmpy("node", "update", "--availability=drain", "w2")
+    wait_until(
+        lambda: not cluster.containers("web", "w2") and cluster.wait_running("web", 3), 60, "w2 is empty"
+    )
+    cluster.kill("w2", "daemon")
+    wait_until(lambda: cluster.nodes()["w2"]["Status"] == "Down", 90, "w2 is down")
+    before = containers(cluster)
+    code, output = node(cluster, "upgrade", "--all", "--allow-downtime")
+    assert (code, "swarmpy node upgrade w2" in output, containers(cluster)) == (0, True, before)
+    wait_until(lambda: settings(cluster) == ("auto", False), 330, "the upgrade is complete without w2")
+
+    machines.restart(lab.node("w2"))
+    assert node(cluster, "upgrade", "--all")[0] == 0
+    assert {row[:2] for row in versions(cluster)} == {(__version__, "Ready")}
+
+
+@pytest.mark.parametrize("machines", ["0.2.0"], indirect=True)
+def test_an_older_cluster_is_refused_and_upgraded_all_at_once(machines):
+    cluster, before = machines.cluster, containers(machines.cluster)
+    for code, output in (node(cluster, "upgrade", "--all"), install(cluster, "m1"), install(cluster, "w1")):
+        assert (code, "runs 0.2.0" in output, "--dispatcher-heartbeat 1h" in output) == (1, True, True)
+    assert not any(machines.folder.glob("*/opt/*"))
+
+    Cluster(cluster.lab, machines.release).swarmpy("swarm", "update", "--dispatcher-heartbeat", "1h")
+    for member in cluster.lab.members:
+        machines.end_daemon(member, signal.SIGTERM)
+    assert [install(cluster, name)[0] for name in ("w1", "m1")] == [0, 0]
+    time.sleep(45)  # longer than the grace period after a cold start
+    assert install(cluster, "w2")[0] == 0
+    wait_until(lambda: versions(cluster) == {(__version__, "Ready", "Active")}, 60, "all nodes are Ready")
+    cluster.swarmpy("swarm", "update", "--dispatcher-heartbeat", "5s")
+    time.sleep(10)
+    assert (versions(cluster), containers(cluster)) == ({(__version__, "Ready", "Active")}, before)
+    assert settings(cluster) == ("auto", True)
