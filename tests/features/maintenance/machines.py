@@ -57,7 +57,7 @@ class Machines:
                 f"[global]\nno-index = true\nfind-links = {folder}/wheels\n[install]\ncompile = false\n"
             )
             (etc / "systemd/system").mkdir(parents=True, exist_ok=True)
-            self._unit(node).write_text(f"ExecStart={program} daemon\n")
+            self.unit(node).write_text(f"ExecStart={program} daemon\n")
             self._mount(node)
         self._thread = threading.Thread(target=self._serve)
         self._thread.start()
@@ -76,7 +76,7 @@ class Machines:
         options = ["-q", "--use-pep517", "-w", self.folder / "wheels", "-c", self.folder / "pins"]
         subprocess.run([sys.executable, "-m", "pip", "wheel", *options, *wanted], check=True)
 
-    def _unit(self, node) -> Path:
+    def unit(self, node) -> Path:
         return self.cluster.lab.node_dir(node) / "etc/systemd/system/swarmpy.service"
 
     def _mount(self, node) -> None:
@@ -104,7 +104,7 @@ class Machines:
 
     def _start_daemon(self, node) -> None:
         lab, failed = self.cluster.lab, self.folder / node.name / "failed"
-        command = self._unit(node).read_text().partition("ExecStart=")[2].splitlines()[0]
+        command = self.unit(node).read_text().partition("ExecStart=")[2].splitlines()[0]
         failed.unlink(missing_ok=True)
         try:
             words = ["env", "-u", "PYTHONPATH", "sh", "-c", f"exec {command}"]

@@ -95,11 +95,17 @@ def test_the_settings_are_listed_and_can_be_kept_and_a_down_worker_follows_later
     before = containers(cluster)
     code, output = node(cluster, "upgrade", "--all", "--allow-downtime")
     assert (code, "swarmpy node upgrade w2" in output, containers(cluster)) == (0, True, before)
-    wait_until(lambda: settings(cluster) == ("auto", False), 330, "the upgrade is complete without w2")
+    assert re.search("Upgrade incomplete.*w2", cluster.swarmpy("status", check=False).stdout, re.S)
 
-    machines.restart(lab.node("w2"))
-    assert node(cluster, "upgrade", "--all")[0] == 0
-    assert {row[:2] for row in versions(cluster)} == {(__version__, "Ready")}
+    previous_unit = machines.unit(lab.node("w2")).read_text()
+    for state in ("Ready", "Down"):  # the second time, it returns after the upgrade is complete
+        machines.unit(lab.node("w2")).write_text(previous_unit)
+        machines.restart(lab.node("w2"))
+        expected = (PREVIOUS_RELEASE, state, "Drain")
+        wait_until(lambda expected=expected: expected in versions(cluster), 60, "w2 is back")
+        assert node(cluster, "upgrade", "--all")[0] == 0
+        assert {row[:2] for row in versions(cluster)} == {(__version__, "Ready")}
+        wait_until(lambda: settings(cluster) == ("auto", False), 20, "the defaults are adopted")
 
 
 @pytest.mark.parametrize("machines", ["0.2.0"], indirect=True)
