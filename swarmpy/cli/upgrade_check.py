@@ -32,15 +32,19 @@ def older_nodes(get: Get) -> dict[str, str]:
         about = node.get("Description") or {}
         has_reported = (about.get("Engine") or {}).get("EngineVersion")
         version = about.get("SwarmpyVersion") or ("0.1.0" if has_reported else "")
-        if node["Status"]["State"] != "down" and is_before_previous(version):
+        is_away = node["Status"]["State"] == "down" or node["Status"].get("TooOld")
+        if not is_away and is_before_previous(version):
             found[about["Hostname"]] = version
     return found
 
 
-def describe_older(versions: dict[str, str]) -> str:
+def describe_older(versions: dict[str, str], notice: Sequence[str] = ()) -> str:
     """Explain why nodes with these versions prevent an upgrade node by node, and what to do."""
     names = _listed([f"{name} runs {version}" for name, version in sorted(versions.items())])
-    return f"swarmpy {__version__} works only beside {PREVIOUS_RELEASE}, but {names}.\n{TWO_WAYS}"
+    lines = [f"swarmpy {__version__} works only beside {PREVIOUS_RELEASE}, but {names}.", TWO_WAYS, *notice]
+    if notice:
+        lines += ["", "Keep old values before the first step, and with the new CLI, which has these flags."]
+    return "\n".join([*lines, ""])
 
 
 def upgrade_notice(get: Get) -> list[str]:

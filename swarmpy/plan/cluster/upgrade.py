@@ -39,6 +39,17 @@ def plan(now: int, state: ClusterState) -> Plan:
     return Plan((Put(raised, f"the upgrade to {levels.VERSION} has begun"),), wake_at)
 
 
+def waiting_for(now: int, state: ClusterState) -> list[Node]:
+    """Return the nodes that keep the gate closed."""
+    return [
+        node
+        for node in levels.older_nodes(state)
+        if _is_manager(node)
+        or node.status.state is not NodeState.DOWN
+        or now < node.status.since + DOWN_WORKER_WAIT
+    ]
+
+
 def _is_manager(node: Node) -> bool:
     """An older manager could not read the Raft log after the gate has opened, however long it was down."""
     return node.role is Role.MANAGER or node.view.role == "manager" or bool(node.manager_address)

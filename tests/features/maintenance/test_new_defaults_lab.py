@@ -14,6 +14,7 @@ import pytest
 
 from swarmpy import __version__
 from swarmpy.features.maintenance.cli.api import Api
+from swarmpy.host import wheel
 from swarmpy.host.versions import PREVIOUS_RELEASE
 from swarmpy.lab import lab as labs
 from swarmpy.model.labels.settings import SETTINGS
@@ -44,9 +45,10 @@ def machines(request, tmp_path, monkeypatch):
 
 
 def install(cluster, name):
-    done = labs.run_on_node(
-        cluster.lab, name, ["env", "-u", "PYTHONPATH", f"{ROOT}/deploy/install.sh"], timeout=300
-    )
+    package = cluster.lab.folder / wheel.WHEEL_NAME
+    package.write_bytes(wheel.build_wheel())
+    words = ["env", "-u", "PYTHONPATH", f"{ROOT}/deploy/install.sh", str(package)]
+    done = labs.run_on_node(cluster.lab, name, words, timeout=300)
     print(done.stdout, done.stderr)
     return done.returncode, done.stdout + done.stderr
 
@@ -95,7 +97,7 @@ def test_the_settings_are_listed_and_can_be_kept_and_a_down_worker_follows_later
     before = containers(cluster)
     code, output = node(cluster, "upgrade", "--all", "--allow-downtime")
     assert (code, "swarmpy node upgrade w2" in output, containers(cluster)) == (0, True, before)
-    assert re.search("Upgrade incomplete.*w2", cluster.swarmpy("status", check=False).stdout, re.S)
+    assert re.search("Upgrade incomplete.*w2", cluster.swarmpy("status", check=False).stdout, re.DOTALL)
 
     previous_unit = machines.unit(lab.node("w2")).read_text()
     for state in ("Ready", "Down"):  # the second time, it returns after the upgrade is complete
@@ -115,6 +117,7 @@ def test_an_older_cluster_is_refused_and_upgraded_all_at_once(machines):
         assert (code, "runs 0.2.0" in output, "--dispatcher-heartbeat 1h" in output) == (1, True, True)
     assert not any(machines.folder.glob("*/opt/*"))
 
+    cluster.swarmpy("swarm", "update", "--memory-guard", "off")
     Cluster(cluster.lab, machines.release).swarmpy("swarm", "update", "--dispatcher-heartbeat", "1h")
     for member in cluster.lab.members:
         machines.end_daemon(member, signal.SIGTERM)
@@ -125,4 +128,4 @@ def test_an_older_cluster_is_refused_and_upgraded_all_at_once(machines):
     cluster.swarmpy("swarm", "update", "--dispatcher-heartbeat", "5s")
     time.sleep(10)
     assert (versions(cluster), containers(cluster)) == ({(__version__, "Ready", "Active")}, before)
-    assert settings(cluster) == ("auto", True)
+    assert settings(cluster) == ("auto", False)

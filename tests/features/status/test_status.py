@@ -9,8 +9,10 @@ from msgspec.structs import replace
 
 from swarmpy.features.status.api import probes, survey
 from swarmpy.features.status.plan import local
+from swarmpy.features.status.plan.findings import incomplete_upgrade
 from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import Ejection, Follow, RouteFailure, RouteHealth
+from swarmpy.plan.cluster.upgrade import DOWN_WORKER_WAIT
 from swarmpy.plan.levels import FEATURE_LEVEL, PREVIOUS_LEVEL
 from swarmpy.plan.nodes.liveness import begin_term
 from swarmpy.plan.releases import history
@@ -137,6 +139,20 @@ async def test_an_incomplete_upgrade_names_the_nodes_that_hold_it_up(site, level
     code, text, _ = await site.status()
     is_incomplete = level == PREVIOUS_LEVEL
     assert (code, "Upgrade incomplete" in text, "wait for host2" in text) == (is_incomplete,) * 3
+
+
+async def test_a_worker_that_has_long_been_down_holds_up_no_upgrade(site):
+    node, state = site.node("host2"), site.control.current
+    old = replace(node.description, feature_level=PREVIOUS_LEVEL)
+    down = replace(node.status, state=NodeState.DOWN, since=START)
+    site.control.evolve(
+        [
+            Put(replace(node, description=old, status=down)),
+            Put(replace(state.cluster, feature_level=PREVIOUS_LEVEL)),
+        ]
+    )
+    found = [list(incomplete_upgrade(now, site.control.current)) for now in (START, START + DOWN_WORKER_WAIT)]
+    assert list(map(len, found)) == [1, 0]
 
 
 @pytest.mark.parametrize("hangs", [False, True])

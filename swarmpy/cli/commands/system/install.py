@@ -55,14 +55,14 @@ def _check_cluster() -> None:
         return
     notice: list[str] = []
     older = {"this node": status["version"]} if is_before_previous(status["version"]) else {}
-    advice = "If the managers are upgraded already, stop only this daemon and install again."
+    advice = "If the managers are upgraded already, stop only this daemon and install again. "
     if (status.get("cluster") or {}).get("available"):
         get = Client(API, timeout=upgrade_check.TIMEOUT).get
         older, advice = upgrade_check.older_nodes(get), ""
         notice = upgrade_check.upgrade_notice(get)
     if older:
-        lines = [upgrade_check.describe_older(older), *notice, "", f"{advice} Nothing was changed.".lstrip()]
-        raise CommandError("swarmpy install: " + "\n".join(lines))
+        reason = upgrade_check.describe_older(older, notice)
+        raise CommandError(f"swarmpy install: {reason}\n{advice}Nothing was changed.")
     if notice:
         echo_lines([*notice, ""])
 

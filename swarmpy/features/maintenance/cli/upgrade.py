@@ -67,8 +67,7 @@ def upgrade(parsed: ParsedArgs) -> int:
     with rollout(parsed) as run:
         reader = Client(parsed.host, timeout=upgrade_check.TIMEOUT)
         if older := upgrade_check.older_nodes(reader.get):
-            lines = [upgrade_check.describe_older(older), *upgrade_check.upgrade_notice(reader.get), ""]
-            raise order.Refusal("\n".join(lines))
+            raise order.Refusal(upgrade_check.describe_older(older, upgrade_check.upgrade_notice(reader.get)))
         unfinished = _finish_earlier_run(run, run.connect(skip_absent=True))
         cluster = run.api.cluster()
         nodes = _outdated(run, cluster, unfinished)

@@ -120,7 +120,11 @@ class Survey:
         rules = self._context.rules()
         yield from cache.refresh(facts.now, state)
         known = find_problems(facts, rules)
-        problems = [*known, *findings.unserved_sites(facts, known), *findings.incomplete_upgrade(state)]
+        problems = [
+            *known,
+            *findings.unserved_sites(facts, known),
+            *findings.incomplete_upgrade(facts.now, state),
+        ]
         if not self._is_admin or len(state.tasks) > MAX_TASKS_FOR_RISKS:
             return problems, None
         risks: list[Problem] = []

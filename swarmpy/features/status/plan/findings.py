@@ -9,6 +9,7 @@ from typing import Literal
 from swarmpy.features.status.plan.next_steps import Step, next_step
 from swarmpy.model.objects import Node
 from swarmpy.plan import levels
+from swarmpy.plan.cluster import upgrade
 from swarmpy.plan.diagnostics.outages import outage_of
 from swarmpy.plan.problem_types import Facts, Problem, Severity
 from swarmpy.plan.problems.registry import worst_first
@@ -107,12 +108,14 @@ def unserved_sites(facts: Facts, known: Sequence[Problem]) -> Iterator[Problem]:
             )
 
 
-def incomplete_upgrade(state: ClusterState) -> Iterator[Problem]:
+def incomplete_upgrade(now: int, state: ClusterState) -> Iterator[Problem]:
     """Yield a problem while some nodes keep the cluster from using this version."""
     if levels.gate_is_open(state):
         return
     # A node without an Engine version is still joining.
-    if names := [node.hostname for node in levels.older_nodes(state) if node.description.engine_version]:
+    if names := [
+        node.hostname for node in upgrade.waiting_for(now, state) if node.description.engine_version
+    ]:
         detail = f"the defaults and features of {levels.VERSION} wait for {listed(sorted(names))}"
         fix = "run 'swarmpy node upgrade --all'"
         yield of_cluster("upgrade", "warning", "Upgrade incomplete", detail, fix)
