@@ -21,7 +21,6 @@ from typing import NamedTuple
 from tests.conventions import ROOT
 from tests.pythons import WITHOUT_PURE_LAYERS
 from tests.release_inputs import Tree
-from tests.upgrade.release import LATEST
 
 
 class Step(NamedTuple):
@@ -62,7 +61,9 @@ def _faults(*options: str) -> Step:
 STEPS = {
     "seeds": Step((*PYTHON, "tests.sim.campaign", "--seeds", "10..309"), ("tests/sim/campaign.py",)),
     "upgrade": _pytest(
-        "tests/upgrade/test_live_features.py", "tests/upgrade/test_live_followed.py", keyword=LATEST
+        "tests/upgrade/test_live_features.py",
+        "tests/upgrade/test_live_followed.py",
+        "tests/upgrade/test_live_upgrade.py",
     ),
     "restore": _pytest("tests/e2e/test_snapshot_restore.py", keyword="advice"),
     "faults": _faults("--only", *FAULTS),

@@ -93,6 +93,6 @@ def test_a_gated_command_waits_for_the_gate():
     gated = Declaration(RebalanceServices, rebalance.rebalance, gated="rebalances")
     rules, stage = Rules(commands=(gated,)), upgrading("w1")
     with pytest.raises(FailedPrecondition, match=r"^rebalances need swarmpy"):
-        admit(stage.now, stage.state, RebalanceServices(plans=()), {}, rules)
+        admit(stage.now, stage.state, RebalanceServices(plans={}), {}, rules)
     stage.set_node("w1", about=NEW)
-    assert admit(stage.now, stage.state, RebalanceServices(plans=()), {}, rules)[0] == []
+    assert admit(stage.now, stage.state, RebalanceServices(plans={}), {}, rules)[0] == []

@@ -1,15 +1,13 @@
-"""What a version offers by name: commands, flags, routes, labels, metrics and exports.
+"""What a version offers by name: commands, flags, routes, labels and metrics.
 
-As a script, it prints the `interfaces` or the `exports` of the release on the path. So it imports only what 0.3.0 has.
+As a script, it prints those of the release on the path. So it imports only what 0.3.0 has.
 """
 
 from __future__ import annotations
 
 import argparse
 import asyncio
-import importlib
 import re
-import sys
 import tempfile
 from collections.abc import Iterable, Iterator
 from pathlib import Path
@@ -107,21 +105,10 @@ async def routes_of_release() -> list[tuple[str, str]]:
     return [(method, path) for method, path, _ in server.routes.all]
 
 
-def exports() -> Iterator[tuple[str, list[str]]]:
-    for path in sorted(PACKAGE.rglob("*.py")):
-        if re.search(r"^__all__", path.read_text(), re.MULTILINE):
-            name = ".".join(path.relative_to(PACKAGE.parent).with_suffix("").parts).removesuffix(".__init__")
-            yield name, sorted(importlib.import_module(name).__all__)
-
-
-def main(kind: str) -> None:
-    if kind == "exports":
-        for module, names in exports():
-            print(module, *names)
-    else:
-        for subject, words in sorted(interfaces(asyncio.run(routes_of_release())).items()):
-            print(f"{subject}:", *sorted(words))
+def main() -> None:
+    for subject, words in sorted(interfaces(asyncio.run(routes_of_release())).items()):
+        print(f"{subject}:", *sorted(words))
 
 
 if __name__ == "__main__":
-    main(sys.argv[1])
+    main()

@@ -30,6 +30,7 @@ COMMITS = {
     "0.4.0": "ddb69e9c",
     "0.5.0": "6834086d",
     "0.6.0": "cb5e606e",
+    "0.7.0": "e3bab3c2",
 }
 LATEST = list(COMMITS)[-1]
 
@@ -49,6 +50,7 @@ REPLICAS = {version: HERE / f"replica-{version}.tar.gz" for version in since("0.
 """The primary's files about a replicated volume, and its cluster's backup. replica.py writes them."""
 MARK = "swarmpy-mark.json"
 STORED_ROUTE = "blog.test,tls=off,eject=false"
+SECRET_FILE = b"\x00\xffkey"
 SHOP = """
 services:
   web:
@@ -158,6 +160,16 @@ def use_features_of_0_6(cluster: Cluster) -> None:
         )
 
 
+def use_features_of_0_7(cluster: Cluster) -> None:
+    """Limit the route of `broken`, store a secret's file with `blog`, and pause repairs."""
+    limits = "--route-add=broken.test,tls=off,max-requests=4,deny=192.0.2.0/24"
+    cluster.swarmpy("service", "update", "-d", limits, "broken")
+    content = cluster.lab.folder / "key"
+    content.write_bytes(SECRET_FILE)
+    cluster.swarmpy("stack", "env", "set", "--path=key", f"--value-file={content}", "--no-deploy", "blog")
+    cluster.swarmpy("swarm", "update", "--pause-repairs", "2h")
+
+
 def with_contexts(lab: Lab, release: tuple[str, ...] = ("env",)) -> Cluster:
     """Return the cluster as that release's CLI reaches it, which keeps its contexts in the lab's folder."""
     return Cluster(lab, (*release, f"XDG_CONFIG_HOME={lab.folder / 'config'}"))
@@ -211,9 +223,8 @@ def write_other_files(cluster: Cluster, release: tuple[str, ...], version: str) 
     if version in since("0.5.0"):
         files["wiki"] = lab.node_dir(lab.node("m1")) / "docker/volumes/wiki"
     OTHER_FILES[version].write_bytes(pack(files))
-    for kind in ("exports", "interfaces"):
-        listed = subprocess.check_output([*release, sys.executable, HERE / "interfaces.py", kind])
-        (HERE / f"{kind}-{version}.txt").write_bytes(listed)
+    listed = subprocess.check_output([*release, sys.executable, HERE / "interfaces.py"])
+    (HERE / f"interfaces-{version}.txt").write_bytes(listed)
 
 
 def wait_version(cluster, name, version):
@@ -249,6 +260,8 @@ def main(version: str) -> None:
                 use_features_of_0_2(cluster)
             if version in since("0.6.0"):
                 use_features_of_0_6(cluster)
+            if version in since("0.7.0"):
+                use_features_of_0_7(cluster)
             write_state(cluster, version)
             if version in since("0.3.0"):
                 write_other_files(cluster, release, version)

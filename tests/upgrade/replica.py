@@ -21,6 +21,9 @@ def main(version: str) -> None:
     with tempfile.TemporaryDirectory() as place, machines.cluster(Path(place)) as cluster:
         older = Path(place, "release")
         release.check_out(older, version)
+        guard = older / "swarmpy/features/memory/agent.py"
+        if guard.exists():  # so that it saves its history soon
+            guard.write_text(guard.read_text().replace("SAVE_INTERVAL = 600.0", "SAVE_INTERVAL = 5.0"))
         manager, worker, _ = cluster.nodes
         for node in (manager, worker):
             node.use_release(older)
@@ -36,6 +39,8 @@ def main(version: str) -> None:
         files = "-C /var/lib/swarmpy agent/replicas replicas"
         if version in release.since("0.6.0"):
             files += " agent/memory-guard"
+        if version in release.since("0.7.0"):
+            files += " agent/memory-history"
         files += " -C /run swarmpy-replicas cluster.backup"
         manager.run(f"tar -czf /run/out/replica.tar.gz {files} && sync")
         shutil.copyfile(manager.directory / "out/replica.tar.gz", release.REPLICAS[version])

@@ -1,4 +1,4 @@
-"""An older cluster that uses routes, a canary, users, snapshots and WireGuard is upgraded node by node."""
+"""A cluster of the previous release with routes, a canary, users, snapshots and WireGuard is upgraded live."""
 
 import os
 
@@ -26,15 +26,10 @@ def lab():
     labs.down(made.name, print)
 
 
-@pytest.fixture(params=release.since("0.3.0"))
-def version(request):
-    return request.param
-
-
 @pytest.fixture
-def old(lab, version):
+def old(lab):
     """The cluster, as the CLI of its release reaches it."""
-    wrapper = release.check_out(lab.folder / "release", version)
+    wrapper = release.check_out(lab.folder / "release", release.LATEST)
     release.form(lab, wrapper)
     return release.with_contexts(lab, wrapper)
 
@@ -63,11 +58,11 @@ def as_deployer(cluster, *arguments):
 
 
 @pytest.mark.timeout(900)
-def test_the_features_of_0_3_work_during_an_upgrade_and_after_it(lab, old, hook, version):
+def test_the_features_work_during_an_upgrade_and_after_it(lab, old, hook):
     cluster = release.with_contexts(lab)
     names = cluster.workers + cluster.managers
     old.swarmpy("swarm", "update", "--dispatcher-heartbeat", "60s")
-    release.use_features_of_0_3(old, hook, version)
+    release.use_features_of_0_3(old, hook, release.LATEST)
     release.use_features_of_0_2(old)
     old.swarmpy("exec", "notes", "sh", "-c", "echo later >/data/file")
     wait_served(old)

@@ -18,11 +18,11 @@ PATHS = ["/swarmpy/v1/follows", "/swarmpy/v1/stacks/blog/builds", "/swarmpy/v1/s
 LISTS = ["stack ls", "stack builds blog", "stack history blog"]
 
 
-@pytest.fixture(params=["0.4.0", release.LATEST])
-def site(request):
+@pytest.fixture
+def site():
     lab = labs.up(f"followed-{os.getpid()}", print, managers=1, workers=1, with_cluster=False, owned=True)
     try:
-        old = release.check_out(lab.folder / "release", request.param)
+        old = release.check_out(lab.folder / "release", release.LATEST)
         release.form(lab, old).swarmpy("swarm", "update", "--dispatcher-heartbeat", "60s")
         with followed.blog(Cluster(lab, old)) as made:
             yield made
@@ -76,9 +76,7 @@ def test_commits_are_deployed_during_an_upgrade_and_after_it(site):
             lost += outputs.lost(cli, outputs.of_cli(client, LISTS))
     production.assert_no_failures(min_requests=20)
     preview.assert_no_failures(min_requests=20)
-    # From 0.4.0, the preview's is replaced once, because its next commit gives it the alias blog_db.
-    assert databases(new)["blog"] == before["blog"]
-    assert '"blog_db"' in new.swarmpy("service", "inspect", f"{PREVIEW}_db").stdout
+    assert databases(new) == before
     for stack, password in PASSWORDS.items():
         assert [row["State"] for row in site.rows("stack", "builds", stack)] == ["succeeded"] * 3
         assert new.swarmpy("exec", f"{stack}_db", "cat", "/data/table").stdout == f"{password}\n"

@@ -1,13 +1,15 @@
-"""A running cluster of a released version is upgraded node by node."""
+"""A running cluster of a released version is upgraded, node by node or all at once."""
 
 import os
+import time
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 from swarmpy import __version__
 from swarmpy.lab import lab as labs
 from tests.e2e.cluster import WEB_1, WEB_2, Cluster, wait_until
-from tests.e2e.route_requests import ROUTE, wait_served
+from tests.e2e.route_requests import ROUTE
 from tests.e2e.traffic import traffic
 from tests.upgrade import release
 from tests.upgrade.release import wait_version
@@ -28,133 +30,134 @@ def lab():
     labs.down(made.name, print)
 
 
-def test_a_cluster_of_0_1_is_upgraded_under_load_and_new_features_wait_for_it(lab, tmp_path):
-    old = release.check_out(lab.folder / "release", "0.1.0")
-    cluster = release.form(lab, old)
-    names = cluster.managers + cluster.workers
-    cluster.swarmpy("swarm", "update", "--dispatcher-heartbeat", "60s")
+def restart(cluster, name, wrapper=()):
+    cluster.kill(name, "daemon")
+    labs.start(cluster.lab, cluster.lab.node(name), "daemon", wrapper=wrapper)
+
+
+def form_0_2(lab):
+    """Return a cluster with the oldest defaults. The database `db` has a row on w1, but may run anywhere."""
+    old = release.check_out(lab.folder / "0.2.0", "0.2.0")
+    release.form(lab, old)
+    cluster = Cluster(lab, old)
     cluster.create("web", "--replicas", "4", "-p", "8080:80")
     cluster.wait_running("web", 4)
-    before = {name: cluster.containers("web", name) for name in names}
-    (tmp_path / "data").write_text("content")
+    for availability in ("pause", "active"):
+        for name in cluster.managers:
+            cluster.swarmpy("node", "update", "--availability", availability, name)
+        if availability == "pause":
+            cluster.create("db", "--mount", "source=data,target=/data")
+            cluster.wait_running("db", 1)
+    cluster.swarmpy("exec", "db", "sh", "-c", "echo row >/data/table")
+    return Cluster(lab), old
 
-    def replace(name, under=(), version=__version__):
-        cluster.kill(name, "daemon")
-        labs.start(lab, lab.node(name), "daemon", wrapper=under)
-        wait_version(cluster, name, version)
 
-    with traffic(cluster, *(f"{lab.node(name).address}:8080" for name in names), rate=20) as load:
-        for name, still_old in (("m1", "m2, m3"), ("m2", "m3")):
-            replace(name)
-            for words in (["secret", "create", "s", str(tmp_path / "data")],
-                          ["service", "create", "-d", "--mode", "global-job", "registry:5000/busybox"]):  # fmt: skip
-                assert f"upgrade or demote {still_old}\n" in cluster.swarmpy(*words, check=False).stderr
-            refused = cluster.swarmpy("swarm", "ca", "--rotate", check=False)
-            assert f"upgrade or remove {still_old}, w1\n" in refused.stderr
-        replace("m3")
-        assert "upgrade or remove w1\n" in cluster.docker("swarm", "ca", "--rotate", check=False).stderr
-        cluster.swarmpy("secret", "create", "s", str(tmp_path / "data"))
-        cluster.create("user", "--mode", "global", "--secret", "s")
-        assert {row["Node"] for row in cluster.wait_running("user", 3)} == set(cluster.managers)
-        assert "upgrade swarmpy on node w1" in cluster.swarmpy("explain", "user").stdout
-        assert "upgrade the node first" in cluster.swarmpy("node", "promote", "w1", check=False).stderr
-        replace("w1")
-        cluster.wait_running("user", 4)
-    load.assert_no_failures(min_requests=50)
+def running(cluster):
+    names = cluster.managers + cluster.workers
+    return {(name, one): cluster.container_ids(one, name) for name in names for one in ("web", "db")}
 
-    follower = next(name for name in ("m2", "m3") if name != cluster.leader())
-    replace(follower, old, "0.1.0")
-    assert cluster.nodes()[follower]["ManagerStatus"] == "Stalled"
-    replace(follower)
+
+def load_on(cluster, names):
+    return traffic(cluster, *(f"{cluster.lab.node(name).address}:8080" for name in names), rate=20)
+
+
+def check_database_waits(cluster, before):
+    """While w1 is away, its `web` task is replaced, and `db` is not."""
     wait_until(
-        lambda: cluster.nodes()[follower]["ManagerStatus"] in ("Reachable", "Leader"), 30, "it is back"
+        lambda: sum(len(cluster.container_ids("web", one)) for one in cluster.managers) == 4, 90, "web"
     )
-    assert cluster.swarmpy("secret", "ls", "--format", "{{.Name}}", node=follower).stdout == "s\n"
-    assert {name: cluster.containers("web", name) for name in names} == before
+    wait_until(lambda: "w1" in cluster.swarmpy("explain", "db").stdout, 30, "db waits for w1")
+    time.sleep(10)  # longer than the restart delay
+    assert [name for name in cluster.managers if cluster.container_ids("db", name)] == []
+    assert cluster.container_ids("db", "w1") == before["w1", "db"] != []
 
 
-def test_a_locked_cluster_of_0_2_is_upgraded_under_load_and_keeps_its_settings(lab):
-    cluster = release.form(lab, release.check_out(lab.folder / "release", "0.2.0"))
-    names = cluster.managers + cluster.workers
-    cluster.swarmpy("swarm", "update", "--dispatcher-heartbeat", "60s", "--autolock=true")
-    key = cluster.swarmpy("swarm", "unlock-key", "-q").stdout
-    cluster.create("web", "--replicas", "4", "-p", "8080:80")
-    release.use_features_of_0_2(cluster)
-    cluster.wait_running("web", 4)
-
-    def observed():
-        settings = cluster.docker("info", "--format", "{{json .Swarm.Cluster.Spec}}").stdout
-        return settings, {
-            (name, one): cluster.containers(one, name) for name in names for one in ("web", "db")
-        }
-
-    before = observed()
-    with traffic(cluster, *(f"{lab.node(name).address}:8080" for name in names), rate=20) as load:
-        for name in names:
-            if name == "m2":
-                for words in (
-                    ("swarm", "update", "--api-port", "2376"),
-                    ("service", "update", "-d", "--canary", "10%", "web"),
-                ):
-                    assert "upgrade or demote m2, m3" in cluster.swarmpy(*words, check=False).stderr
-            cluster.kill(name, "daemon")
-            labs.start(lab, lab.node(name), "daemon")
-            if name in cluster.managers:
-                cluster.swarmpy("swarm", "unlock", node=name, stdin=key)
-            wait_version(cluster, name, __version__)
-            assert "Stalled" not in cluster.swarmpy("node", "ls").stdout
-        cluster.swarmpy("swarm", "update", "--api-port", "2376")
-    load.assert_no_failures(min_requests=50)
-    assert observed() == before
-    assert (
-        cluster.swarmpy("exec", "db", "cat", "/data/table", "/run/secrets/password").stdout == "row\nsecond"
-    )
-    runs = cluster.swarmpy("service", "ps", "--format", "{{.CurrentState}}", "migrate").stdout
-    assert [line.split()[0] for line in runs.splitlines()] == ["Complete"]
+def check_database_returns(cluster, before):
+    restart(cluster, "w1")
+    wait_version(cluster, "w1", __version__)
+    cluster.wait_running("db", 1)
+    assert cluster.container_ids("db", "w1") == before["w1", "db"]
+    assert cluster.swarmpy("exec", "db", "cat", "/data/table").stdout == "row\n"
 
 
 @pytest.mark.timeout(600)
-def test_a_site_on_0_3_is_upgraded_under_load_and_then_survives_a_bad_release(lab):
-    cluster = release.form(lab, release.check_out(lab.folder / "release", "0.3.0"))
+def test_old_defaults_end_with_a_live_upgrade_through_the_previous_release(lab):
+    cluster, _ = form_0_2(lab)
+    previous = release.check_out(lab.folder / "previous", release.LATEST)
     names = cluster.workers + cluster.managers
     cluster.swarmpy("swarm", "update", "--dispatcher-heartbeat", "60s")
-    cluster.create("shop", "--replicas", "2", "--route", ROUTE)
-    cluster.create("db", "--mount", "source=data,target=/data")
-    cluster.wait_running("db", 1)
-    cluster.swarmpy("exec", "db", "sh", "-c", "echo row >/data/table")
-    wait_served(cluster)
-
-    def containers():
-        return {(name, one): cluster.containers(one, name) for name in names for one in ("shop", "db")}
-
-    targets = (f"{lab.node(name).address}:80" for name in names)
-    with traffic(cluster, *targets, rate=20, host="shop.test") as load:
+    before = running(cluster)
+    with load_on(cluster, names) as load:
         for name in names:
-            if name == "m2":  # an update works while the versions are mixed, but a new option does not
-                cluster.swarmpy("service", "update", "--image", WEB_2, "shop", seconds=120)
-                added = ("service", "update", "-d", "--route-add", f"{ROUTE},health=/", "shop")
-                assert "upgrade or demote m2, m3" in cluster.swarmpy(*added, check=False).stderr
-                wait_until(lambda: not cluster.stopping_count("shop"), 60, "the old tasks stop")
-            before = containers()
-            cluster.kill(name, "daemon")
-            labs.start(lab, lab.node(name), "daemon")
+            restart(cluster, name, previous)
+            wait_version(cluster, name, release.LATEST)
+        Cluster(lab, previous).swarmpy("swarm", "update", "--memory-guard", "off")
+        for name in ("m1", "m2"):  # a manager can still go back
+            restart(cluster, name)
             wait_version(cluster, name, __version__)
+        assert "Upgrade incomplete" in cluster.swarmpy("status", check=False).stdout
+        restart(cluster, "m2", previous)
+        wait_version(cluster, "m2", release.LATEST)
+        for name in ("w1", "m3", "m2"):
             assert "Stalled" not in cluster.swarmpy("node", "ls").stdout
-            assert containers() == before
-        cluster.swarmpy("swarm", "update", "--ingress-isolation", "on")
-        crash = ("service", "update", "--entrypoint", "false", "shop")
-        failed = cluster.swarmpy(*crash, check=False, seconds=120)
-        assert (failed.returncode, "rolled back" in failed.stderr) == (1, True), failed.stderr
-    load.assert_no_failures(min_requests=200)
-    assert containers() == before
-    cluster.swarmpy("service", "update", "--env-add", "A=1", "db", seconds=120)
-    assert cluster.swarmpy("exec", "db", "cat", "/data/table").stdout == "row\n"
+            restart(cluster, name)
+            wait_version(cluster, name, __version__)
+        cluster.swarmpy("swarm", "update", "--dispatcher-heartbeat", "5s")
+        wait_until(lambda: not cluster.swarmpy("status", check=False).returncode, 60, "all is well")
+    load.assert_no_failures(min_requests=100)
+    assert running(cluster) == before
+    guard = lab.node_dir(lab.node("w1")) / "swarmpy/agent/memory-guard"
+    assert not guard.exists()  # a node writes it when the guard is turned on
+
+    cluster.kill("w1", "daemon")
+    check_database_waits(cluster, before)
+    labs.start(lab, lab.node("w1"), "daemon", wrapper=previous)
+    wait_until(lambda: cluster.nodes()["w1"]["Status"] == "Too old", 60, "w1 is refused")
+    assert "swarmpy node upgrade w1" in cluster.swarmpy("status", check=False).stdout
+    check_database_waits(cluster, before)
+    check_database_returns(cluster, before)
+
+
+@pytest.mark.timeout(600)
+def test_a_locked_cluster_of_0_2_is_upgraded_all_at_once_and_a_forgotten_node_keeps_its_data(lab):
+    cluster, old = form_0_2(lab)
+    Cluster(lab, old).swarmpy("swarm", "update", "--autolock=true")
+    key = cluster.swarmpy("swarm", "unlock-key", "-q").stdout
+    before = running(cluster)
+
+    def restart_all(names):
+        for name in names:
+            cluster.kill(name, "daemon")
+        for name in names:
+            labs.start(lab, lab.node(name), "daemon")
+        with ThreadPoolExecutor() as pool:
+            list(
+                pool.map(
+                    lambda name: cluster.swarmpy("swarm", "unlock", node=name, stdin=key), cluster.managers
+                )
+            )
+        for name in names:
+            wait_version(cluster, name, __version__)
+
+    with load_on(cluster, cluster.managers) as load:
+        restart_all(cluster.managers)
+        wait_until(lambda: cluster.nodes()["w1"]["Status"] == "Too old", 60, "w1 is refused")
+        told = Cluster(lab, old).swarmpy("info", node="w1").stdout
+        assert "or all daemons at once" in told
+        check_database_waits(cluster, before)
+        check_database_returns(cluster, before)
+    load.assert_no_failures(min_requests=100)
+    for name in cluster.managers:
+        assert set(before[name, "web"]) <= set(cluster.container_ids("web", name))
+
+    cluster.kill("w1", "daemon")
+    check_database_waits(cluster, before)
 
 
 @pytest.mark.keepalived
 @pytest.mark.timeout(600)
-def test_a_floating_address_of_0_5_serves_throughout_an_upgrade_and_the_history_stays(lab):
-    old = release.check_out(lab.folder / "release", "0.5.0")
+def test_a_floating_address_serves_throughout_an_upgrade_and_the_history_stays(lab):
+    old = release.check_out(lab.folder / "release", release.LATEST)
     cluster = release.form(lab, old)
     names = cluster.workers + cluster.managers
     cluster.swarmpy("swarm", "update", "--dispatcher-heartbeat", "60s")

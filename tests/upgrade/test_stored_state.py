@@ -3,6 +3,7 @@
 import subprocess
 
 import pytest
+from msgspec.structs import replace
 
 from swarmpy.adapters.disk import FileDisk
 from swarmpy.adapters.raft import RaftLog
@@ -14,13 +15,15 @@ from swarmpy.model.kinds import REGISTRY
 from swarmpy.node import record
 from swarmpy.pki.encryption import DataKeys
 from swarmpy.pki.identity import NodeIdentity
-from swarmpy.plan.pipeline import reconcile
+from swarmpy.plan import levels
 from swarmpy.sim.checkers.invariants import check
+from swarmpy.state.changes import Put
 from swarmpy.streams import backup_file
 from tests.adapters.raft.fakes import FakeClock, FakeEntropy, FakeTransport, Network
 from tests.adapters.raft.one_member import wait_until_leader
+from tests.plan.harness import PlanHarness
 from tests.upgrade.followed import BRANCH, PREVIEW, PREVIEW_HOST
-from tests.upgrade.release import BACKUPS, STATES, passphrase, since
+from tests.upgrade.release import BACKUPS, SECRET_FILE, STATES, passphrase, since
 from tests.upgrade.stored_features import check_features_of_0_3, of_0_3
 
 
@@ -65,6 +68,14 @@ def check_features_of_0_6(state):
     assert all(node.description.boot_id and node.description.started_at for node in state.nodes)
 
 
+def check_features_of_0_7(state):
+    [route] = state.service_named("broken").view.routes
+    assert (route.max_requests, list(route.deny)) == (4, ["192.0.2.0/24"])
+    assert state.follows["blog"].settings.secret_files == {"key": SECRET_FILE}
+    assert state.cluster.health_grace
+    assert state.cluster.repairs_paused_until > state.at
+
+
 def check_agent_files_of_0_3(disk, state, node_id):
     """A file that cannot be read counts as empty, so each must be seen to have its content."""
     disks, tunnel = load_disks(disk), load_tunnel(disk)
@@ -75,6 +86,21 @@ def check_agent_files_of_0_3(disk, state, node_id):
     assert [peer.node_id for peer in tunnel.config.peers] == [
         one.id for one in state.nodes if one.id != node_id
     ]
+
+
+def check_upgrade_changes_no_task(state):
+    stage = PlanHarness()
+    stage.state, stage.now = state, state.at
+    upgraded = {"feature_level": levels.FEATURE_LEVEL, "swarmpy_version": levels.VERSION}
+    stage.plan()
+    stage.put(*(Put(replace(one, description=replace(one.description, **upgraded))) for one in state.nodes))
+    stage.plan()
+    assert stage.plan().changes == ()
+    assert levels.gate_is_open(stage.state)
+    assert (stage.state.cluster.volume_affinity, stage.state.cluster.health_grace) == ("auto", True)
+    before, after = ({one.id: (one.desired, one.node_id) for one in at.tasks} for at in (state, stage.state))
+    assert after == before
+    assert check(stage.state) == []
 
 
 @pytest.mark.parametrize("version", BACKUPS)
@@ -89,12 +115,22 @@ def test_a_backup_opens(version):
         check_features_of_0_4(state, version)
     if version in since("0.6.0"):
         check_features_of_0_6(state)
+    if version in since("0.7.0"):
+        check_features_of_0_7(state)
     assert check(state) == []
 
 
 @pytest.mark.parametrize(
     ("version", "level", "tasks"),
-    [("0.1.0", 0, 3), ("0.2.0", 1, 4), ("0.3.0", 2, 8), ("0.4.0", 3, 12), ("0.5.0", 4, 13), ("0.6.0", 5, 14)],
+    [
+        ("0.1.0", 0, 3),
+        ("0.2.0", 1, 4),
+        ("0.3.0", 2, 8),
+        ("0.4.0", 3, 12),
+        ("0.5.0", 4, 13),
+        ("0.6.0", 5, 14),
+        ("0.7.0", 6, 14),
+    ],
 )
 async def test_a_state_directory_loads(tmp_path, version, level, tasks):
     subprocess.run(["tar", "-xzf", STATES[version], "--no-same-owner", "-C", tmp_path], check=True)
@@ -140,5 +176,7 @@ async def test_a_state_directory_loads(tmp_path, version, level, tasks):
         check_features_of_0_4(state, version)
     if level > 4:
         check_features_of_0_6(state)
+    if level > 5:
+        check_features_of_0_7(state)
     assert check(state) == []
-    assert reconcile.plan(state.at, state).changes == ()
+    check_upgrade_changes_no_task(state)
