@@ -106,7 +106,7 @@ class Agent:
         self._parts = [part for create in parts if (part := create(context))]
         self._network.proxy = next(filter(None, (part.task_proxy() for part in self._parts)), None)
         self._worker = self._make_worker(state, trigger)
-        self._volumes = VolumeStreams(ports.volumes, ports.engine)
+        self._volumes = VolumeStreams(ports.volumes, ports.engine, ports.clock)
         self._streams = StreamServer(ports.transport, self._handlers(ports.task_access, ports.bind_sources))
         self._logs = LogSender(ports.transport, ports.engine, self._worker)
         self._streams.add(handler for part in self._parts for handler in part.handlers())
@@ -276,6 +276,7 @@ class Agent:
             asyncio.create_task(supervise(self._report_stalls), name="stalls"),
             asyncio.create_task(supervise(self._network.aborter.run), name="dead-connections"),
             asyncio.create_task(supervise(self._volumes.remove_abandoned), name="volume-cleanup"),
+            asyncio.create_task(supervise(self._volumes.remove_expired), name="volume-expiry"),
         ]
         for part in self._parts:
             for name, loop in part.loops().items():

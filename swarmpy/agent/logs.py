@@ -43,6 +43,12 @@ MAX_CHUNK_BYTES = 1 << 19
 """Maximum bytes of log data per frame. A batch that ends with such a frame still fits in a message."""
 
 
+async def _wait_for_hangup(channel: Channel) -> None:
+    """Discard the manager's messages. Raises TransportError on disconnect."""
+    while True:
+        await channel.recv()
+
+
 class LogSender:
     """Serves log subscriptions, each in its own asyncio task."""
 
@@ -82,7 +88,7 @@ class LogSender:
             logger.info("cannot open log stream: manager=%s error=%s", request.address, error)
             return
         sending = asyncio.ensure_future(self._send_all(channel, request))
-        hangup = asyncio.ensure_future(channel.recv())  # the manager sends nothing
+        hangup = asyncio.ensure_future(_wait_for_hangup(channel))
         try:
             await asyncio.wait({sending, hangup}, return_when=asyncio.FIRST_COMPLETED)
             if sending.done():

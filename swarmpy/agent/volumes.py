@@ -20,6 +20,7 @@ from swarmpy.ports import (
     Engine,
     EngineError,
     EngineUnavailableError,
+    NodeClock,
     StagedVolume,
     VolumeError,
     Volumes,
@@ -32,6 +33,8 @@ SIZE_TIMEOUT = 10.0
 """Seconds for measuring the volumes of one listing. The rest are listed without a size."""
 CLEANUP_RETRY_INTERVAL = 5.0
 """Seconds between attempts to remove abandoned staging space. At boot, the Engine starts later."""
+EXPIRY_INTERVAL = 3600.0
+"""Seconds between searches for volumes that have expired."""
 PROGRESS_INTERVAL = 0.2
 """Minimum seconds between the byte counts of a pass."""
 
@@ -39,7 +42,8 @@ PROGRESS_INTERVAL = 0.2
 class VolumeStreams:
     """Serves the volume streams of one node."""
 
-    def __init__(self, volumes: Volumes, engine: Engine) -> None:
+    def __init__(self, volumes: Volumes, engine: Engine, clock: NodeClock) -> None:
+        self._clock = clock
         self._volumes = volumes
         self._engine = engine
 
@@ -64,6 +68,19 @@ class VolumeStreams:
             except (EngineError, VolumeError) as error:
                 logger.debug("cannot remove abandoned staging volumes, retrying: error=%s", error)
             await asyncio.sleep(CLEANUP_RETRY_INTERVAL)
+
+    async def remove_expired(self) -> None:
+        """Keep removing the volumes whose mark has expired. A task that takes one over marks it again."""
+        while True:
+            await asyncio.sleep(EXPIRY_INTERVAL)
+            try:
+                for volume in await self._volumes.find():
+                    mark = await self._volumes.read_mark(volume)
+                    if mark is not None and 0 < mark.until < self._clock.now() and not volume.containers:
+                        await self._volumes.remove(volume.name)
+                        logger.info("expired volume removed: volume=%s", volume.name)
+            except (EngineError, VolumeError) as error:
+                logger.info("cannot remove expired volumes, retrying later: error=%s", error)
 
     async def _list(self, channel: Channel, params: vs.ListParams) -> None:
         volumes = await self._volumes.find(params.name)

@@ -75,8 +75,19 @@ class Volumes(Protocol):
     async def is_empty(self, volume: LocalVolume) -> bool:
         """Return whether the volume has no files."""
 
-    async def shipped_paths(self, image: str, paths: tuple[str, ...]) -> frozenset[str]:
-        """Return those of `paths` below which the image has a regular file that is not empty."""
+    async def adopt_image_files(self, name: str, image_id: str, path: str) -> None:
+        """Record which files of a volume, which may be in use, the Engine copied from the image's `path`."""
+
+    async def update_image_files(self, name: str, image_id: str, path: str) -> None:
+        """Replace the recorded files of a volume that is not in use with those at this image's `path`. What
+        tasks have added, changed or deleted stays so.
+        """
+
+    async def is_written(self, name: str) -> bool:
+        """Return whether the volume's files differ from the recorded ones. This is cheap enough to poll."""
+
+    async def has_spare_room(self, name: str) -> bool:
+        """Return whether the volume's disk can afford to keep data that no task needs."""
 
     async def create_folders(self, wanted: VolumeFolders) -> None:
         """Create a volume's missing folders. Any user may write to those, and to a volume that is new."""

@@ -19,7 +19,7 @@ from typing import Any
 from urllib.parse import quote
 
 from swarmpy.adapters.docker.client import DockerClient
-from swarmpy.adapters.volumes import files, folders, marks, rsync
+from swarmpy.adapters.volumes import files, folders, marks, rsync, shipped
 from swarmpy.adapters.volumes.image_files import ImageFiles
 from swarmpy.model.streams.volumes import ImportParams, LocalVolume, Mark, Pass, VolumeContainer
 from swarmpy.plan.agent.tasks.container import TASK_LABEL
@@ -34,6 +34,11 @@ CLEANUP_TIMEOUT = 10.0
 RESERVED_BYTES = 128 << 20
 """Disk space that staging leaves free for the node's tasks and its Raft log."""
 
+MIN_FREE_SHARE = 0.1
+"""The share of a disk that must be free for it to keep volumes that no task needs."""
+MAX_DIRECTORIES = 1024
+"""Volumes whose directory is cached."""
+
 Replacer = Callable[[str, Path, bool], Awaitable[bool]]
 """Commits to a volume whose directory is a mount point, and so cannot be renamed. It gets the volume's name,
 the new files and `overwrite`, returns False for a volume that is not its own, and raises VolumeError.
@@ -47,6 +52,8 @@ def volume_errors(action: str) -> Iterator[None]:
         yield
     except OSError as error:
         raise VolumeError(f"cannot {action}: {error.strerror}") from error
+    except RecursionError:
+        raise VolumeError(f"cannot {action}: its directories are nested too deeply") from None
 
 
 def _check_room(directory: Path, size: int) -> None:
@@ -124,6 +131,7 @@ class EngineVolumes:
         self._client = client
         self.replacers: list[Replacer] = []
         self._image_files = ImageFiles(client)
+        self._directories: dict[str, Path] = {}
         self._staging: set[str] = set()
         """The staging volumes of imports in progress."""
 
@@ -182,10 +190,35 @@ class EngineVolumes:
         with volume_errors(f"read volume {volume.name}"):
             return await asyncio.to_thread(files.is_empty, Path(volume.mountpoint))
 
-    async def shipped_paths(self, image: str, paths: tuple[str, ...]) -> frozenset[str]:
-        """Return those of `paths` below which the image has a regular file that is not empty."""
-        with volume_errors(f"read the volumes of image {image}"):
-            return await self._image_files.shipped_paths(image, paths)
+    async def adopt_image_files(self, name: str, image_id: str, path: str) -> None:
+        """Record which of the volume's files the Engine copied from the image."""
+        with volume_errors(f"record the image's files in {path}"):
+            await self._image_files.adopt(image_id, path, await self._directory(name))
+
+    async def update_image_files(self, name: str, image_id: str, path: str) -> None:
+        """Give the volume the image's files, except where a task has changed them."""
+        with volume_errors(f"update the image's files in {path}"):
+            await self._image_files.update(image_id, path, await self._directory(name))
+
+    async def is_written(self, name: str) -> bool:
+        """Return whether a task has added, changed or deleted a file."""
+        with volume_errors(f"read volume {name}"):
+            return await asyncio.to_thread(shipped.is_written, await self._directory(name))
+
+    async def has_spare_room(self, name: str) -> bool:
+        """Return whether a tenth of the volume's disk is free."""
+        with volume_errors(f"read volume {name}"):
+            usage = shutil.disk_usage(await self._directory(name))
+        return usage.free >= MIN_FREE_SHARE * (usage.used + usage.free)
+
+    async def _directory(self, name: str) -> Path:
+        """Return a local volume's directory. It is cached, so that a poll asks nothing of the Engine."""
+        if name not in self._directories:
+            volume = await self._client.request("GET", f"/volumes/{quote(name, safe='')}")
+            if len(self._directories) >= MAX_DIRECTORIES:
+                self._directories.clear()
+            self._directories[name] = Path(volume["Mountpoint"])
+        return self._directories[name]
 
     async def create_folders(self, wanted: VolumeFolders) -> None:
         """Create the volume's missing folders, unless its data is outside the Engine's directory."""

@@ -77,7 +77,7 @@ async def extract(chunks: AsyncIterator[bytes], directory: Path) -> None:
 async def flush(directory: Path) -> None:
     """Wait until the directory's files are on disk. Raises VolumeError."""
     try:
-        await asyncio.to_thread(_sync_file_system, directory)
+        await asyncio.to_thread(sync_file_system, directory)
     except OSError as error:
         raise VolumeError(f"cannot write the files to disk: {error.strerror}") from error
 
@@ -121,17 +121,6 @@ def is_placeholder(directory: Path) -> bool:
     return bool(attributes & _IMMUTABLE) and is_empty(directory)
 
 
-def has_content(directory: Path) -> bool:
-    """Return whether there is a regular file below the directory that is not empty. Raises OSError."""
-    with os.scandir(directory) as entries:
-        return any(
-            has_content(Path(entry.path))
-            if entry.is_dir(follow_symlinks=False)
-            else entry.is_file(follow_symlinks=False) and entry.stat().st_size > 0
-            for entry in entries
-        )
-
-
 def write_durably(path: Path, content: bytes) -> None:
     """Replace a small file, atomically and durably. Blocks, and raises OSError."""
     with path.with_suffix(".new").open("wb") as file:
@@ -155,10 +144,10 @@ def replace_directory(source: Path, target: Path, *, overwrite: bool) -> None:
         _check(_libc.renameat2(_AT_FDCWD, bytes(source), _AT_FDCWD, bytes(target), _RENAME_EXCHANGE))
     else:
         source.rename(target)
-    _sync_file_system(target)
+    sync_file_system(target)
 
 
-def _sync_file_system(directory: Path) -> None:
+def sync_file_system(directory: Path) -> None:
     """Flush the whole file system, which is much faster than an fsync of each of many files."""
     descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
     try:

@@ -1,6 +1,7 @@
-"""Finds out whether an image has files at given paths.
+"""Gets an image's files at the paths of its volumes, and applies them to volumes (see shipped.py).
 
-The Engine has no request for that. It does copy them into the volumes of a new container, which need not run.
+The Engine copies those files into the volumes of a new container, which need not run. That copy is on the
+volumes' file system, so files can be renamed from it.
 """
 
 from __future__ import annotations
@@ -8,38 +9,55 @@ from __future__ import annotations
 import asyncio
 import json
 import secrets
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
-from urllib.parse import quote
 
 from swarmpy.adapters.docker.client import DockerClient
-from swarmpy.adapters.volumes import files
+from swarmpy.adapters.volumes import files, shipped
 from swarmpy.ports import EngineError
 
 PROBE_LABEL = "io.swarmpy.image-probe"
 MAX_REMEMBERED = 256
-"""Answers that are cached."""
+
+Operation = Callable[[Path | None, Path, str], None]
+"""`shipped.adopt` or `shipped.update`."""
 
 
 class ImageFiles:
-    """Probes each image once."""
+    """Probes one image at a time."""
 
     def __init__(self, client: DockerClient) -> None:
         self._client = client
         self._lock = asyncio.Lock()
-        self._known: dict[tuple[str, tuple[str, ...]], frozenset[str]] = {}
+        self._without_files: set[tuple[str, str]] = set()
+        """(image ID, path) for which no probe is needed."""
 
-    async def shipped_paths(self, image: str, paths: tuple[str, ...]) -> frozenset[str]:
-        """Return those of `paths` below which the image has content. Raises EngineError or OSError."""
-        image_id = (await self._client.request("GET", f"/images/{quote(image, safe='/:@')}/json"))["Id"]
-        if (shipped := self._known.get((image_id, paths))) is not None:
-            return shipped
+    async def adopt(self, image_id: str, path: str, volume: Path) -> None:
+        """Record the image's files at `path` in a volume, once. Raises EngineError or OSError."""
+        if await asyncio.to_thread(shipped.image_of, volume) is None:
+            await self._apply(shipped.adopt, image_id, path, volume)
+
+    async def update(self, image_id: str, path: str, volume: Path) -> None:
+        """Give a volume the image's files at `path`, unless it has them. Raises EngineError or OSError."""
+        if await asyncio.to_thread(shipped.image_of, volume) != image_id:
+            await self._apply(shipped.update, image_id, path, volume)
+
+    async def _apply(self, operation: Operation, image_id: str, path: str, volume: Path) -> None:
+        if (image_id, path) in self._without_files:
+            await asyncio.to_thread(operation, None, volume, image_id)
+            return
+        name = f"swarmpy-image-probe-{secrets.token_hex(8)}"
         async with self._lock:
-            if (image_id, paths) not in self._known:
-                if len(self._known) >= MAX_REMEMBERED:
-                    self._known.clear()
-                self._known[image_id, paths] = await self._probe(image_id, paths)
-            return self._known[image_id, paths]
+            try:
+                source = await self._copy(name, image_id, path)
+                if await asyncio.to_thread(files.is_empty, source):
+                    if len(self._without_files) >= MAX_REMEMBERED:
+                        self._without_files.clear()
+                    self._without_files.add((image_id, path))
+                await asyncio.to_thread(operation, source, volume, image_id)
+            finally:
+                await self._remove(name)
 
     async def remove_abandoned(self) -> None:
         """Remove the containers of probes that were interrupted."""
@@ -48,22 +66,15 @@ class ImageFiles:
             for item in await self._client.request("GET", "/containers/json", query=query):
                 await self._remove(item["Id"])
 
-    async def _probe(self, image_id: str, paths: tuple[str, ...]) -> frozenset[str]:
-        name = f"swarmpy-image-probe-{secrets.token_hex(8)}"
-        host = {"NetworkMode": "none", "Mounts": [{"Type": "volume", "Target": path} for path in paths]}
+    async def _copy(self, name: str, image_id: str, path: str) -> Path:
+        """Create the container `name`, and return the directory of its volume at `path`."""
+        host = {"NetworkMode": "none", "Mounts": [{"Type": "volume", "Target": path}]}
         body = {"Image": image_id, "Entrypoint": ["none"], "Labels": {PROBE_LABEL: ""}, "HostConfig": host}
-        try:
-            await self._client.request(
-                "POST", "/containers/create", query={"name": name}, body=body, read_timeout=None, slow=True
-            )
-            mounts = (await self._client.request("GET", f"/containers/{name}/json"))["Mounts"]
-            shipped = set()
-            for mount in (item for item in mounts if item["Destination"] in paths):
-                if await asyncio.to_thread(files.has_content, Path(mount["Source"])):
-                    shipped.add(mount["Destination"])
-            return frozenset(shipped)
-        finally:
-            await self._remove(name)
+        await self._client.request(
+            "POST", "/containers/create", query={"name": name}, body=body, read_timeout=None, slow=True
+        )
+        mounts = (await self._client.request("GET", f"/containers/{name}/json"))["Mounts"]
+        return next(Path(mount["Source"]) for mount in mounts if mount["Destination"] == path)
 
     async def _remove(self, container: str) -> None:
         with suppress(EngineError):  # left to the next daemon

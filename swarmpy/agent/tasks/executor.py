@@ -16,14 +16,13 @@ from swarmpy.agent.network.engine_networks import EngineNetworks
 from swarmpy.agent.tasks.hooks import TaskHooks
 from swarmpy.agent.tasks.image_supply import ImageSupply
 from swarmpy.model.streams.volumes import MarkParams
-from swarmpy.plan.agent.tasks import image_volumes, publishing
+from swarmpy.plan.agent.tasks import publishing
 from swarmpy.plan.agent.tasks.container import CLUSTER_LABEL, TASK_LABEL, ContainerError
-from swarmpy.plan.agent.tasks.model import Create, InspectImage, Pull, Remove, Start, Stop
+from swarmpy.plan.agent.tasks.model import Create, Pull, Remove, Start, Stop
 from swarmpy.plan.agent.tasks.mounts import Mounts, MountSources, with_mounts
 from swarmpy.ports import (
     Engine,
     EngineError,
-    EngineUnavailableError,
     NameConflictError,
     Sockets,
     TaskMounts,
@@ -108,6 +107,7 @@ class TaskExecutor:
             case Start():
                 await self._refuse_second_start(action.container_id)
                 await self._mark_volumes(action.marks)
+                await self._update_image_files(action)
                 async with self._starts.acquire():
                     if action.mounts is not None:
                         await self._complete_mounts(action, action.mounts)
@@ -120,19 +120,16 @@ class TaskExecutor:
                 await self._remove(action)
         return ""
 
-    async def shipped_paths(self, action: InspectImage) -> frozenset[str]:
-        """Return the paths at which the image has files. If that cannot be told, data is kept rather than
-        lost. Raises EngineUnavailableError.
-        """
-        if self._volumes is None:
-            return frozenset()
+    async def _update_image_files(self, action: Start) -> None:
+        """Bring the kept volumes up to date. If that fails, so does the task: it would run old code."""
+        if self._volumes is None or not action.kept:
+            return
+        image_id = (await self._engine.inspect(action.container_id)).image_id
         try:
-            return await self._volumes.shipped_paths(action.image, action.paths)
-        except EngineUnavailableError:
-            raise
-        except (EngineError, VolumeError) as error:
-            logger.warning("cannot inspect an image's volumes: image=%s error=%s", action.image, error)
-            return frozenset()
+            for path, name in action.kept:
+                await self._volumes.update_image_files(name, image_id, path)
+        except VolumeError as error:
+            raise EngineError(str(error)) from None
 
     async def _refuse_second_start(self, container_id: str) -> None:
         """Raise a conflict, which has the container recreated, if a start of it has failed unnoticed: its
@@ -152,10 +149,20 @@ class TaskExecutor:
             return
         await self._mark_volumes(action.kept)
         await self._engine.remove(action.container_id, keep_volumes=True)
+        if self._volumes is None:
+            return
         for name in action.discarded:
             with suppress(EngineError):  # in use, which the Engine too would ignore
-                if self._volumes is not None:
-                    await self._volumes.remove(name)
+                await self._volumes.remove(name)
+        for item in (item for item in action.kept if item.mark.until):
+            with suppress(EngineError, VolumeError):
+                if await self._volumes.has_spare_room(item.name):
+                    logger.info("volume stays for a week: volume=%s task=%s", item.name, action.key)
+                else:  # a crash loop would fill the disk
+                    await self._volumes.remove(item.name)
+                    logger.warning(
+                        "volume removed, disk nearly full: volume=%s task=%s", item.name, action.key
+                    )
 
     async def _mark_volumes(self, marks: tuple[MarkParams, ...]) -> None:
         """Write the volumes' marks. A failure is only logged, because a task can start without them."""
@@ -172,9 +179,6 @@ class TaskExecutor:
         If a connection fails, the container is removed so that the next attempt starts clean.
         """
         config = await self._devices.grant(await self._resolve_interfaces(action.config), action.devices)
-        if paths := image_volumes.kept_paths(config):
-            shipped = await self.shipped_paths(InspectImage(action.key, config["Image"], paths))
-            config = image_volumes.without_mounts(config, shipped)
         for hook in self._hooks:
             config = await hook.amend_container(action, config)
         if action.mounts is not None:

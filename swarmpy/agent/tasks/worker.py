@@ -27,6 +27,7 @@ from swarmpy.agent.tasks.completion import CompletionMonitor
 from swarmpy.agent.tasks.executor import AlreadyCreatedError, MissingVolumesError, TaskExecutor
 from swarmpy.agent.tasks.exit_tracker import ExitTracker
 from swarmpy.agent.tasks.hooks import TaskHooks
+from swarmpy.agent.tasks.image_volumes import ImageVolumeMonitor
 from swarmpy.agent.tasks.listeners import ListenerMonitor
 from swarmpy.agent.tasks.readiness import ReadinessMonitor
 from swarmpy.model.lifecycle import TERMINAL, TaskState
@@ -44,7 +45,8 @@ from swarmpy.plan.agent.tasks.model import (
     Create,
     EngineAction,
     Forget,
-    InspectImage,
+    Inspected,
+    InspectVolumes,
     LocalTask,
     Pull,
     Remove,
@@ -194,6 +196,7 @@ class Worker:
         """Polls the sockets of starting tasks. Its `run` must be running alongside the worker's."""
         self._answers = AnswerMonitor(sockets, trigger.wake)
         self._listeners = ListenerMonitor(sockets, trigger.wake)
+        self._image_volumes = ImageVolumeMonitor(volumes, self.tasks, trigger.wake)
 
     def _make_executor(self, sockets: Sockets, volumes: Volumes | None) -> TaskExecutor:
         return TaskExecutor(
@@ -328,6 +331,7 @@ class Worker:
             self._completion.retain(())
             self._answers.set_awaited(())
             self._listeners.set_awaited(())
+            self._image_volumes.stop()
             tasks = [event_watcher, *(task for task, _ in self._in_flight.values())]
             for task in tasks:
                 task.cancel()
@@ -464,7 +468,7 @@ class Worker:
                 interruptible=frozenset(
                     key
                     for key, (_, action) in self._in_flight.items()
-                    if isinstance(action, Pull | InspectImage) or key in self._executor.stalled_creates
+                    if _may_be_cancelled(action) or key in self._executor.stalled_creates
                 ),
                 networks=self._network.local_networks(),
                 booted_at=self._clock.boot_time(),
@@ -515,8 +519,8 @@ class Worker:
     async def _execute(self, action: EngineAction) -> None:
         needs_poll = True
         try:
-            if isinstance(action, InspectImage):
-                self._update_task(action.key, shipped_paths=await self._executor.shipped_paths(action))
+            if isinstance(action, InspectVolumes):
+                await self._image_volumes.inspect(action)
                 needs_poll = False
                 return
             result = await self._executor.execute(action)
@@ -568,8 +572,8 @@ class Worker:
                 )
                 asyncio.get_running_loop().call_later(delay, self._trigger.refresh)
             return
-        if isinstance(action, InspectImage):  # that must not stop a task that runs
-            self._update_task(action.key, shipped_paths=frozenset())
+        if isinstance(action, InspectVolumes):  # that must not stop a task that runs
+            self._update_task(action.key, inspected=Inspected((), action.is_final))
         elif (local := self.tasks.get(action.key)) is not None:
             self.tasks[action.key] = p.after_error(
                 local, action, str(error), missing=error.missing, conflict=error.conflict
@@ -601,6 +605,11 @@ class Worker:
     def container_of(self, task_id: str) -> Container | None:
         """Return the task's container from the last listing, or None."""
         return next((container for container in self._containers or () if container.task_id == task_id), None)
+
+
+def _may_be_cancelled(action: EngineAction) -> bool:
+    """Return whether an action can take long, and is of no use to a task that is to stop."""
+    return isinstance(action, Pull) or (isinstance(action, InspectVolumes) and not action.is_final)
 
 
 @contextmanager

@@ -64,7 +64,7 @@ class TaskStatus(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, 
     answers: tuple[tuple[str, int], ...] = ()
     """By route, the lowest HTTP status with which it has answered a readiness probe."""
     reusable_volumes: tuple[tuple[str, str], ...] = ()
-    """(path, volume name) for those of `image_volumes` at which the image has no files."""
+    """(path, volume name) of those that the Engine made for the running container, unless disposable."""
     empty_volumes: tuple[str, ...] = ()
     """Paths of the image's volumes, kept or not, that held nothing written by a task when the node last
     looked. Any other may hold data. A task that has ended has the result of a look after its exit.

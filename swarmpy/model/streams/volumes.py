@@ -60,6 +60,8 @@ class Mark(msgspec.Struct, frozen=True, kw_only=True):
     users: tuple[VolumeUser, ...] = ()
     moved_to: str = ""
     moved_to_name: str = ""
+    until: int = 0
+    """When the node removes the volume (its own time, ns), or 0 if it does not."""
 
 
 class MarkParams(msgspec.Struct, frozen=True, kw_only=True):

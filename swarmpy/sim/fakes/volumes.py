@@ -152,9 +152,19 @@ class SimVolumes:
         """Return whether the volume has no content."""
         return not self._storage.content[volume.name]
 
-    async def shipped_paths(self, image: str, paths: tuple[str, ...]) -> frozenset[str]:
-        """Return nothing, because a simulated image has no files."""
-        return frozenset()
+    async def adopt_image_files(self, name: str, image_id: str, path: str) -> None:
+        """Do nothing, because a simulated image has no files."""
+
+    async def update_image_files(self, name: str, image_id: str, path: str) -> None:
+        """Do nothing, because a simulated image has no files."""
+
+    async def is_written(self, name: str) -> bool:
+        """Return whether the volume has content."""
+        return bool(self._storage.content.get(name))
+
+    async def has_spare_room(self, name: str) -> bool:
+        """Return True: a simulated disk for volumes never fills."""
+        return True
 
     async def create_folders(self, wanted: VolumeFolders) -> None:
         """Do nothing, because a simulated volume has no folders."""

@@ -3,7 +3,8 @@
 from msgspec.structs import replace
 
 from swarmpy.model.lifecycle import TaskState
-from swarmpy.plan.agent.tasks.model import InspectImage, Remove
+from swarmpy.plan.agent.tasks.image_volumes import RETENTION
+from swarmpy.plan.agent.tasks.model import Inspected, InspectVolumes, Remove
 from swarmpy.plan.volumes.kept import with_mounts
 from tests.plan.agent.task_harness import TEMPLATE, assigned, container, decide, local
 
@@ -12,21 +13,64 @@ VOLUMES = {
     "image_volumes": ("/data", "/site"),
     "anonymous_volumes": (("/data", "one"), ("/scratch", "two"), ("/site", "three")),
 }
+DATA, SITE = ("/data", "one"), ("/site", "three")
+KEEPING = with_mounts(TEMPLATE, {"/data": "one"})
 
 
-def test_task_runs_once_its_image_was_inspected():
+def test_task_runs_once_its_volumes_were_inspected():
     task, running = local(TaskState.STARTING), container("running", **VOLUMES)
-    assert decide(task, running) == [InspectImage("t", "sha256:1", ("/data", "/site"))]
-    [report] = decide(replace(task, shipped_paths=frozenset({"/site"})), running)
-    assert (report.status.state, report.status.reusable_volumes) == (TaskState.RUNNING, (("/data", "one"),))
+    assert decide(task, running) == [InspectVolumes("t", "sha256:1", (DATA, SITE), (DATA, SITE), False)]
+    [report] = decide(replace(task, inspected=Inspected((SITE,), False)), running)
+    assert report.status.state is TaskState.RUNNING
+    assert (report.status.reusable_volumes, report.status.empty_volumes) == ((DATA, SITE), ("/site",))
 
 
-def test_removal_spares_only_the_volume_that_the_task_has_a_mount_of():
-    task, exited = local(TaskState.SHUTDOWN, TaskState.REMOVE), container("exited", **VOLUMES)
-    assert decide(task, exited) == [Remove("t", "c")]
-    keeping = replace(task, assigned=assigned(TaskState.REMOVE, with_mounts(TEMPLATE, {"/data": "one"})))
-    [removal] = decide(keeping, exited)
-    assert ([item.name for item in removal.kept], removal.discarded) == (["one"], ("two", "three"))
+def test_only_a_change_is_reported():
+    running = container("running", **VOLUMES)
+    task = local(TaskState.STARTING, inspected=Inspected((SITE,), False))
+    task = replace(task, status=decide(task, running)[0].status)
+    assert decide(task, running) == []
+    [report] = decide(replace(task, inspected=Inspected((), False)), running)
+    assert report.status == replace(task.status, empty_volumes=())
+
+
+def test_starting_task_reports_nothing_as_empty():
+    task = local(TaskState.STARTING, inspected=Inspected((SITE,), False))
+    [report] = decide(task, container("running", health="starting", **VOLUMES))
+    assert (report.status.state, report.status.empty_volumes) == (TaskState.STARTING, ())
+
+
+def test_exit_is_reported_after_another_inspection():
+    task = local(TaskState.RUNNING, inspected=Inspected((DATA, SITE), False))
+    exited = container("exited", exit_code=1, **VOLUMES)
+    [inspection] = decide(task, exited)
+    assert inspection.is_final
+    [report] = decide(replace(task, inspected=Inspected((SITE,), True)), exited)
+    assert (report.status.state, report.status.empty_volumes) == (TaskState.FAILED, ("/site",))
+
+
+def test_volumes_of_a_vanished_container_may_have_data():
+    task = local(TaskState.RUNNING)
+    [report] = decide(replace(task, status=replace(task.status, empty_volumes=("/data",))))
+    assert (report.status.state, report.status.empty_volumes) == (TaskState.FAILED, ())
+
+
+def test_successor_updates_and_inspects_the_kept_volume():
+    task = replace(local(TaskState.STARTING), assigned=assigned(template=KEEPING))
+    [start] = decide(task, container("created"))
+    assert start.kept == (DATA,)
+    assert decide(task, container("running")) == [InspectVolumes("t", "", (DATA,), (), False)]
+
+
+def test_removal_spares_a_kept_volume_for_good_and_a_written_one_for_a_week():
+    task = local(TaskState.SHUTDOWN, TaskState.REMOVE)
+    exited = container("exited", started_at=1, **VOLUMES)
+    assert [action.is_final for action in decide(task, exited)] == [True]
+    assert decide(replace(task, inspected=Inspected((DATA, SITE), True)), exited) == [Remove("t", "c")]
+    task = replace(task, assigned=assigned(TaskState.REMOVE, KEEPING), inspected=Inspected((DATA,), True))
+    [removal] = decide(task, exited)
+    assert {item.name: item.mark.until for item in removal.kept} == {"one": 0, "three": 7 + RETENTION}
+    assert removal.discarded == ("two",)
 
 
 def test_container_of_an_unknown_task_leaves_its_image_volumes():

@@ -19,6 +19,16 @@ from swarmpy.plan.agent.tasks.listeners import AwaitListeners, Listeners
 from swarmpy.plan.agent.tasks.mounts import Mounts
 from swarmpy.plan.template import NodeContext
 
+ImageVolumes = tuple[tuple[str, str], ...]
+"""The path and name of volumes that only a task's image declares."""
+
+
+class Inspected(msgspec.Struct, frozen=True):
+    """The image volumes to which no task had written. `is_final`: the container had exited by then."""
+
+    empty: ImageVolumes
+    is_final: bool
+
 
 class LocalTask(msgspec.Struct, frozen=True, kw_only=True):
     """The agent's record of a task. `status` is the furthest state that it is known to have reached."""
@@ -39,8 +49,7 @@ class LocalTask(msgspec.Struct, frozen=True, kw_only=True):
     """How often the task was prepared again because something had disappeared from the Engine."""
     unassigned: bool = False
     """Whether the task is no longer assigned. Its container is removed, and then this record."""
-    shipped_paths: frozenset[str] | None = None
-    """The paths of the image's volumes at which the image has files; None until that is known."""
+    inspected: Inspected | None = None
 
     @property
     def id(self) -> str:
@@ -180,6 +189,8 @@ class Start:
     mounts: Mounts | None = None
     marks: tuple[MarkParams, ...] = ()
     """What to store beside its volumes first."""
+    kept: ImageVolumes = ()
+    """The volumes that get the files of its image first."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -204,12 +215,16 @@ class Remove:
 
 
 @dataclass(frozen=True, slots=True)
-class InspectImage:
-    """Find out at which of `paths` the image has files."""
+class InspectVolumes:
+    """Find out which of `volumes` are empty, after recording the image's files in those that the Engine has
+    `created` for this container. `is_final`: the container has exited.
+    """
 
     key: str
-    image: str
-    paths: tuple[str, ...]
+    image_id: str
+    volumes: ImageVolumes
+    created: ImageVolumes
+    is_final: bool
 
 
 @dataclass(frozen=True, slots=True)
@@ -226,5 +241,5 @@ class Forget:
     key: str
 
 
-EngineAction = Pull | Create | Start | Stop | Remove | InspectImage
+EngineAction = Pull | Create | Start | Stop | Remove | InspectVolumes
 Action = Report | EngineAction | readiness.AwaitPorts | AwaitAnswer | AwaitListeners | Cancel | Forget

@@ -122,10 +122,10 @@ def plan(now: int, node_state: WorkerState) -> tuple[Action, ...]:
             actions.extend(_interrupt(local, key in node_state.interruptible))
             continue
         actions.extend(_plan_task(now, node_state, local, containers[0] if containers else None))
-        actions.extend(_remove_surplus(containers[1:], node_state))
+        actions.extend(_remove_surplus(now, containers[1:], node_state))
     if node_state.complete or node_state.shutting_down:
         orphans = sorted((item for group in by_task.values() for item in group), key=lambda item: item.id)
-        actions.extend(_remove_surplus(orphans, node_state))
+        actions.extend(_remove_surplus(now, orphans, node_state))
     return tuple(actions)
 
 
@@ -134,14 +134,14 @@ def _preference(container: Container) -> tuple[bool, str]:
     return (not container.alive, container.id)
 
 
-def _remove_surplus(containers: Iterable[Container], node_state: WorkerState) -> Iterable[Action]:
+def _remove_surplus(now: int, containers: Iterable[Container], node_state: WorkerState) -> Iterable[Action]:
     for container in containers:
         if container.id in node_state.in_flight or container.state == "removing":
             continue
         if container.alive:
             yield Stop(container.id, container.id, grace_period(container.labels))
         else:
-            yield image_volumes.removal(None, container)
+            yield image_volumes.removal(now, None, container)
 
 
 def _interrupt(local: LocalTask, interruptible: bool) -> Iterable[Action]:
@@ -154,10 +154,12 @@ def _plan_task(
 ) -> tuple[Action, ...]:
     if container is not None and container.state == "removing":
         return ()
+    if container and not container.alive and (inspection := image_volumes.inspection(local, container)):
+        return (inspection,)
     if local.unassigned:
-        return (_stop_or_remove(local, container) if container else Forget(local.id),)
+        return (_stop_or_remove(now, local, container) if container else Forget(local.id),)
     if local.status.state in TERMINAL:
-        return _plan_terminal(local, container)
+        return _plan_terminal(now, local, container)
     if local.assigned.desired >= TaskState.SHUTDOWN:
         return _plan_shutdown(now, local, container)
     if node_state.shutting_down and not (container and container.alive):
@@ -205,16 +207,17 @@ def _device_request(local: LocalTask) -> Request:
     return request_of(template_view(local.assigned.template).container.labels)
 
 
-def _stop_or_remove(local: LocalTask, container: Container) -> Action:
-    grace = _grace(local)
-    return Stop(local.id, container.id, grace) if container.alive else image_volumes.removal(local, container)
+def _stop_or_remove(now: int, local: LocalTask, container: Container) -> Action:
+    if container.alive:
+        return Stop(local.id, container.id, _grace(local))
+    return image_volumes.removal(now, local, container)
 
 
 def _grace(local: LocalTask) -> float:
     return template_view(local.assigned.template).container.grace_seconds
 
 
-def _plan_terminal(local: LocalTask, container: Container | None) -> tuple[Action, ...]:
+def _plan_terminal(now: int, local: LocalTask, container: Container | None) -> tuple[Action, ...]:
     """Stop the container of a terminal task, which the manager may have rejected or orphaned.
 
     Exited containers are kept for `docker logs` until the task is removed.
@@ -222,7 +225,7 @@ def _plan_terminal(local: LocalTask, container: Container | None) -> tuple[Actio
     if container is None:
         return ()
     if container.alive or local.assigned.desired == TaskState.REMOVE:
-        return (_stop_or_remove(local, container),)
+        return (_stop_or_remove(now, local, container),)
     return ()
 
 
@@ -244,7 +247,15 @@ def _next_status(
     err = _shorten(err, MAX_ERROR_LENGTH)
     if container is None:
         return msgspec.structs.replace(
-            old, state=state, at=now, message=message, err=err, pid=0, ports=(), unhealthy=False
+            old,
+            state=state,
+            at=now,
+            message=message,
+            err=err,
+            pid=0,
+            ports=(),
+            unhealthy=False,
+            empty_volumes=(),
         )
     counted = old.listeners
     if state is TaskState.RUNNING:
@@ -271,6 +282,7 @@ def _next_status(
         image_volumes=container.image_volumes if container.alive else (),
         covered_volumes=container.covered_volumes,
         reusable_volumes=image_volumes.reusable_volumes(local, container),
+        empty_volumes=image_volumes.empty_paths(local, container, state),
         unlimited_logs=container.alive and container.unlimited_logs,
         exposed_ports=(container.exposed_ports[:MAX_EXPOSED_PORTS] or old.exposed_ports)
         if container.alive
@@ -411,9 +423,10 @@ def _plan_created(
     if names and any(_is_leaving(node_state, other, names) for other in node_state.containers):
         return ()
     try:
-        start = Start(local.id, container.id, _mounts(node_state, local), local.assigned.marks)
+        mounts = _mounts(node_state, local)
     except ValueError as error:
         return (_report_error(now, local, str(error), container),)
+    start = Start(local.id, container.id, mounts, local.assigned.marks, image_volumes.kept_volumes(local))
     if state >= TaskState.STARTING:
         return (start,)
     return Report(local.id, _next_status(now, local, TaskState.STARTING, "starting", container)), start

@@ -1,0 +1,192 @@
+"""A new image replaces the files in a volume that no task has changed, and nothing else."""
+
+from __future__ import annotations
+
+import itertools
+import os
+import shutil
+import stat
+from pathlib import Path
+
+import pytest
+
+from swarmpy.adapters.volumes import files, shipped
+
+pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="trusted attributes need root")
+
+ONE = {"same": "1", "code": "1", "seed": "1", "install": "1", "old/a": "1", "kind": "1", "link": "->same"}
+TWO = {"same": "1", "code": "2", "seed": "2", "install": "2", "new/a": "2", "kind/a": "2", "link": "->code"}
+
+
+def fill(directory: Path, content: dict[str, str]) -> Path:
+    directory.mkdir(exist_ok=True)
+    for name, text in content.items():
+        (path := directory / name).parent.mkdir(parents=True, exist_ok=True)
+        if text.startswith("->"):
+            path.symlink_to(text[2:])
+        else:
+            path.write_text(text)
+        os.utime(path, (1, 1), follow_symlinks=False)
+    return directory
+
+
+def read(directory: Path) -> dict[str, str]:
+    paths = (path for path in directory.rglob("*") if path.is_symlink() or path.is_file())
+    return {
+        str(path.relative_to(directory)): f"->{path.readlink()}" if path.is_symlink() else path.read_text()
+        for path in paths
+    }
+
+
+class Volume:
+    def __init__(self, root: Path) -> None:
+        self._names = (root / str(number) for number in itertools.count())
+
+    def copy(self, image: dict[str, str]) -> Path:
+        return fill(next(self._names), image)
+
+    def create(self, image: dict[str, str]) -> Path:
+        self.path = self.copy(image)
+        shipped.adopt(self.copy(image), self.path, "first")
+        return self.path
+
+    def update(self, image: dict[str, str]) -> dict[str, str]:
+        shipped.update(self.copy(image) if image else None, self.path, "next")
+        return read(self.path)
+
+
+@pytest.fixture
+def volume(tmp_path, monkeypatch) -> Volume:
+    monkeypatch.setattr(files, "sync_file_system", lambda _: None)  # it would flush the whole machine's
+    return Volume(tmp_path)
+
+
+def work(path: Path) -> None:
+    (path / "seed").write_text("x")
+    os.utime(path / "seed", (1, 1))  # only its content tells
+    (path / "install").unlink()
+    (path / "old/upload").write_text("mine")
+
+
+def worked_on(image: dict[str, str]) -> dict[str, str]:
+    return {key: text for key, text in image.items() if key != "install"} | {
+        "seed": "x",
+        "old/upload": "mine",
+    }
+
+
+def test_untouched_volume_follows_each_image(volume):
+    path = volume.create(ONE)
+    for image in (TWO, ONE, {}):
+        assert not shipped.is_written(path)
+        assert volume.update(image) == image
+    assert files.is_empty(path)
+
+
+def test_changes_survive_an_update_and_its_rollback(volume):
+    work(volume.create(ONE))
+    assert volume.update(TWO) == worked_on(TWO)
+    assert volume.update(ONE) == worked_on(ONE)
+
+
+def test_volume_can_be_adopted_after_its_task_has_worked(volume):
+    volume.path = volume.copy(ONE)
+    work(volume.path)
+    shipped.adopt(volume.copy(ONE), volume.path, "first")
+    assert volume.update(TWO) == worked_on(TWO)
+
+
+@pytest.mark.parametrize("last", [ONE, TWO])
+def test_update_can_be_interrupted_at_every_step(volume, monkeypatch, last):
+    def counted(call):
+        def run(*args, **keywords):
+            if next(steps) == limit:
+                raise InterruptedError
+            return call(*args, **keywords)
+
+        return run
+
+    for limit in itertools.count():
+        work(volume.create(ONE))
+        steps = itertools.count()
+        with monkeypatch.context() as patch:
+            for name in ("setxattr", "rename", "unlink", "rmdir"):
+                patch.setattr(os, name, counted(getattr(os, name)))
+            try:
+                volume.update(TWO)
+                break
+            except InterruptedError:
+                assert shipped.image_of(volume.path) != "next"
+        assert volume.update(last) == worked_on(last), limit
+    assert limit > 20
+
+
+def test_file_of_a_task_wins_over_one_that_the_image_adds(volume):
+    path = volume.create({"example": "1"})
+    (path / "example").rename(path / "settings")
+    (path / "notes").write_text("mine")
+    for version in "23":
+        image = dict.fromkeys(("example", "settings", "notes"), version)
+        assert volume.update(image) == {"settings": "1", "notes": "mine"}
+
+
+def test_links_that_lead_outside_are_not_followed(volume, tmp_path):
+    outside = fill(tmp_path / "outside", {"a": "1"})
+    path = volume.create({"dir/a": "1", "file": "1"})
+    shutil.rmtree(path / "dir")
+    (path / "file").unlink()
+    links = {"dir": f"->{outside}", "file": f"->{outside}/a", "new": f"->{outside}"}
+    fill(path, links)
+    shipped.adopt(volume.copy({"dir/a": "1", "file": "1"}), path, "first")
+    for image in ({"dir/a": "2", "dir/b": "2", "file": "2", "new/b": "2"}, {}):
+        assert volume.update(image) == links
+    assert read(outside) == {"a": "1"}
+    assert os.listxattr(outside) == os.listxattr(outside / "a") == []
+
+
+@pytest.mark.parametrize(("shipped_file", "written"), [("app.db", "app.db-wal"), ("db/PG_VERSION", "db/wal")])
+def test_database_is_never_half_replaced(volume, shipped_file, written):
+    path = volume.create({shipped_file: "1", "code": "1"})
+    (path / written).write_text("rows")
+    assert volume.update({shipped_file: "2", "code": "2"}) == {
+        shipped_file: "1",
+        written: "rows",
+        "code": "2",
+    }
+
+
+def test_owner_and_mode_follow_the_image_unless_a_task_has_set_them(volume):
+    path = volume.create({"ours": "1", "theirs": "1"})
+    os.chown(path / "theirs", 7, 7)
+    source = volume.copy({"ours": "2", "theirs": "2"})
+    for entry in (source, *source.iterdir()):
+        os.chown(entry, 9, 9)
+    (source / "ours").chmod(0o750)
+    shipped.update(source, path, "next")
+    assert read(path) == {"ours": "2", "theirs": "2"}
+    assert [(path / name).stat().st_uid for name in (".", "ours", "theirs")] == [9, 9, 7]
+    assert stat.S_IMODE((path / "ours").stat().st_mode) == 0o750
+
+
+def test_directory_with_too_many_entries_to_list_is_updated(volume):
+    volume.create(dict.fromkeys(map(str, range(1000)), "1"))
+    image = dict.fromkeys(map(str, range(1, 1001)), "2")
+    assert volume.update(image) == image
+
+
+@pytest.mark.parametrize(
+    ("act", "is_data"),
+    [
+        (lambda path: (path / "old/new").touch(), True),
+        (lambda path: (path / "code").write_text("x"), True),
+        (lambda path: (path / "code").unlink(), True),
+        (lambda path: (path / "code").rename(path / "same"), True),
+        (lambda path: (path / "folder").mkdir(), False),
+        (lambda path: os.mkfifo(path / "pipe"), False),
+        (lambda path: os.chown(path / "code", 7, 7), False),
+    ],
+)
+def test_what_counts_as_written(volume, act, is_data):
+    path = volume.create(ONE)
+    act(path)
+    assert shipped.is_written(path) is is_data
