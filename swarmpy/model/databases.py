@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 _BY_PORT = {
     1433: "SQL Server",
     1521: "Oracle",
@@ -35,6 +37,16 @@ _BY_IMAGE = {
     "clickhouse-server": "ClickHouse",
     "influxdb": "InfluxDB",
 }
+_OTHER_STORES = frozenset({
+    "arangodb", "cassandra", "clickhouse", "cockroach", "consul", "couchbase", "couchdb", "cp-kafka",
+    "cp-zookeeper", "dragonfly", "elasticsearch", "emqx", "etcd", "garage", "kafka", "keydb", "loki",
+    "mariadb-galera", "meilisearch", "milvus", "minio", "mysql-server", "nats", "neo4j", "opensearch",
+    "patroni", "percona", "percona-server", "percona-xtradb-cluster", "postgresql-repmgr", "prometheus",
+    "qdrant", "redis-cluster", "redis-stack", "redis-stack-server", "redpanda", "rethinkdb", "rqlite",
+    "scylla", "seaweedfs", "solr", "surrealdb", "typesense", "vault", "victoria-metrics", "weaviate",
+    "yugabyte", "zookeeper",
+})  # fmt: skip
+"""Images of further databases and clustered stores."""
 INITIAL_VARIABLES = frozenset(
     {f"POSTGRES_{name}" for name in ("USER", "PASSWORD", "DB", "INITDB_ARGS", "HOST_AUTH_METHOD")}
     | {f"MYSQL_{name}" for name in ("USER", "PASSWORD", "ROOT_PASSWORD", "DATABASE")}
@@ -49,6 +61,17 @@ DATA_DIRECTORIES = ("/var/lib/postgresql", "/var/lib/mysql", "/data/db")
 def of_image(repository: str) -> str:
     """Return the database or queue that an image is named after, or ""."""
     return _BY_IMAGE.get(repository.rpartition("/")[2], "")
+
+
+def is_store(repository: str, mount_targets: Iterable[str]) -> bool:
+    """Return whether a container is a database or a clustered store, whose replicas each need a directory.
+
+    A project's own image of one is recognized by where it mounts its data.
+    """
+    if of_image(repository) or repository.rpartition("/")[2] in _OTHER_STORES:
+        return True
+    directories = tuple(f"{path}/" for path in DATA_DIRECTORIES)
+    return any(f"{target}/".startswith(directories) for target in mount_targets)
 
 
 def listening_on(port: int, repository: str) -> str:

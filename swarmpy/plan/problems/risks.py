@@ -15,7 +15,12 @@ from swarmpy.plan.problems.nodes import managers_of
 from swarmpy.plan.releases.history import stack_of
 from swarmpy.plan.volume_lifecycle import image_volumes
 from swarmpy.plan.volume_lifecycle.divergence import Divergence, divergences
-from swarmpy.plan.volume_lifecycle.inference import common_volumes, separate_volumes, stays_at_one
+from swarmpy.plan.volume_lifecycle.inference import (
+    common_volumes,
+    is_application_behind_route,
+    separate_volumes,
+    stays_at_one,
+)
 from swarmpy.plan.volumes.affinity import affinity_of, has_one_replica, protects_data, shared_by
 from swarmpy.plan.volumes.mounts import is_local, node_name, requested_volume
 from swarmpy.plan.volumes.shared import current_copies, followed_volumes
@@ -126,11 +131,11 @@ def unnamed_volumes(facts: Facts) -> Iterator[Problem]:
 
 
 def unshared_volumes(facts: Facts) -> Iterator[Problem]:
-    """Yield the routed services whose replicas see one directory only because they are on one node."""
+    """Yield the services on or behind a route whose replicas see one directory only by being on one node."""
     state = facts.state
-    for service in (item for item in state.services if item.view.routes):
+    for service in state.services:
         names = [name for name in separate_volumes(state, service) if len(current_copies(state, name)) == 1]
-        if names:
+        if names and (service.view.routes or is_application_behind_route(state, service)):
             detail = f"a replica on another node would get an empty copy of {listed(names)}"
             fix = f"run 'swarmpy service update --volume-affinity shared {service.name}'"
             yield of_service("volume-unshared", service, "Volume is not shared", detail, fix)

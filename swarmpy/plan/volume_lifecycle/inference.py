@@ -7,13 +7,17 @@ current, because it also depends on other services and on where the data is.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterable, Iterator
 
 from msgspec.structs import replace
 
+from swarmpy.model import databases
+from swarmpy.model.images import repository_of
 from swarmpy.model.labels.volumes import AUTO, LABEL, PREFERRED, SHARED
+from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, SharedVolume, SharingReason, Task
 from swarmpy.plan import constraints
+from swarmpy.plan.lookup.needs import declared_behind
 from swarmpy.plan.orchestrator.autoscale_policy import policy_of
 from swarmpy.plan.orchestrator.slots import new_task
 from swarmpy.plan.types import Plan
@@ -49,7 +53,7 @@ def outdated(state: ClusterState) -> list[Service]:
     while True:  # one service's sharing can lead to another's
         step = [
             replace(service, shared_volumes=volumes)
-            for service in possible_sharers(state.services)
+            for service in _candidates(state)
             if (volumes := shared_volumes(state, service)) != service.shared_volumes
         ]
         if not step:
@@ -57,6 +61,16 @@ def outdated(state: ClusterState) -> list[Service]:
         changed |= {service.id: service for service in step}
         state = state.with_changes([Put(service) for service in step])
     return list(changed.values())
+
+
+def _candidates(state: ClusterState) -> Iterable[Service]:
+    """Return the services whose shared volumes can change without a command that names them."""
+    found = {service.id: service for service in possible_sharers(state.services)}
+    for name, mounts in sharers(state.services).items():
+        for service, _ in mounts:
+            if not stays_at_one(service) and _is_yet_to_write(state, service, name):
+                found[service.id] = service
+    return found.values()
 
 
 def shared_volumes(
@@ -164,7 +178,33 @@ def _is_inferred(state: ClusterState, service: Service, volume: NamedVolume, *, 
     else:
         joins = any(other in writers for other in shared_by(state.services).get(volume.name, ()))
         is_wanted = joins or (is_routed and (is_new or bool(writers)))
+        if not is_wanted and (is_new or _is_yet_to_write(state, service, volume.name)):
+            is_wanted = is_application_behind_route(state, service)
     return is_wanted and not _is_split(state, service, volume.name)
+
+
+def is_application_behind_route(state: ClusterState, service: Service) -> bool:
+    """Return whether the service is behind a route, such as that of the project's nginx, and is no database.
+
+    A held update of the routed service counts, because it may be waiting for this service's first tasks.
+    """
+    container = service.view.task_template.container
+    if databases.is_store(repository_of(container.image), (mount.target for mount in container.mounts)):
+        return False
+    behind = (other for front in state.services for other in declared_behind(state, front.requested))
+    return any(other.id == service.id for other in behind)
+
+
+def _is_yet_to_write(state: ClusterState, service: Service, name: str) -> bool:
+    """Return whether the service is new, or the volume is, and none of its tasks has started with the volume.
+
+    A deployment can store a service before the one that puts it behind a route. Until a task starts, the
+    planner can still share the volume without stopping anything.
+    """
+    if service.previous_spec and current_copies(state, name):
+        return False
+    started = (task for task in state.tasks_of(service.id) if task.status.state >= TaskState.STARTING)
+    return not any(name in task_volumes(state, task, task.node_id) for task in started)
 
 
 def can_meet(state: ClusterState, service: Service, other: Service) -> bool:

@@ -6,10 +6,11 @@ from collections.abc import Iterable, Iterator
 
 from msgspec.structs import replace
 
+from swarmpy.model.labels import dependencies
 from swarmpy.model.labels.volumes import SHARED
 from swarmpy.model.objects import Service, SharedVolume
 from swarmpy.plan.volume_lifecycle import inference
-from swarmpy.plan.volumes.affinity import affinity_of, protects_data, stays_local
+from swarmpy.plan.volumes.affinity import affinity_of, protects_data, shared_by, stays_local
 from swarmpy.plan.volumes.mounts import node_name
 from swarmpy.plan.volumes.shared import current_copies
 from swarmpy.plan.volumes.waits import listed
@@ -31,6 +32,11 @@ def _has_mounts(service: Service) -> bool:
     return bool(service.view.task_template.container.mounts)
 
 
+def _may_cause_sharing(service: Service) -> bool:
+    """Return whether the service mounts a volume, or can put another service behind a route."""
+    return _has_mounts(service) or bool(dependencies.required(service.view.labels))
+
+
 def _effects(state: ClusterState, new: Service) -> dict[str, Service]:
     """Return `new` and the services whose shared volumes the planner changes once it is stored, by ID."""
     new = replace(new, held=None, canary=None)
@@ -48,7 +54,7 @@ def _new_names(state: ClusterState, old: Service | None, new: Service) -> set[st
 
 def sharing_warnings(state: ClusterState, old: Service | None, new: Service) -> Iterator[str]:
     """Say which volumes become shared, what stands in the way, and where replicas get separate copies."""
-    if not _has_mounts(new):
+    if not _may_cause_sharing(new):
         return
     changed = _effects(state, new)
     planned = state.with_changes([Put(service) for service in changed.values()])
@@ -57,12 +63,12 @@ def sharing_warnings(state: ClusterState, old: Service | None, new: Service) -> 
     if old is not None and inference.stays_at_one(old) and protects_data(state, old):
         return  # single_writer.py refuses that, or warns
     known = inference.separate_volumes(state, old) if old is not None else set()
-    yield from map(separate_copies, sorted(inference.separate_volumes(planned, new) - known))
+    yield from map(_separate_copies, sorted(inference.separate_volumes(planned, new) - known))
 
 
 def announcements(state: ClusterState, new: Service) -> dict[str, tuple[str, str]]:
     """Return the warnings about the volumes that `new` makes shared, each with its service and volume."""
-    if not _has_mounts(new):
+    if not _may_cause_sharing(new):
         return {}
     changed = _effects(state, new).values()
     return _announcements(state, state.with_changes([Put(service) for service in changed]), changed)
@@ -111,7 +117,13 @@ def _obstacles(state: ClusterState, new: Service) -> Iterator[str]:
         )
 
 
-def separate_copies(name: str) -> str:
+def obsolete_warnings(state: ClusterState) -> set[str]:
+    """Return the warnings about separate copies of the volumes that are shared, or are about to be."""
+    planned = state.with_changes([Put(service) for service in inference.outdated(state)])
+    return set(map(_separate_copies, shared_by(planned.services)))
+
+
+def _separate_copies(name: str) -> str:
     """Return the warning that replicas do not see each other's files in a volume."""
     return (
         f"replicas on different nodes get separate copies of volume {name}: to give them one directory on "

@@ -22,14 +22,13 @@ from swarmpy.model.objects import Service
 from swarmpy.model.specs import Port, ServiceSpec, compact_json, parse_spec, service_view
 from swarmpy.plan.access.roles import restricted
 from swarmpy.plan.admission.volume import departures
-from swarmpy.plan.admission.volume.shared import separate_copies
+from swarmpy.plan.admission.volume.shared import obsolete_warnings
 from swarmpy.plan.admission.volume.warnings import definition_conflicts
 from swarmpy.plan.allocator.attachments import SERVICE_PREDEFINED
 from swarmpy.plan.orchestrator import update
 from swarmpy.plan.orchestrator.autoscale_policy import policy_of
 from swarmpy.plan.orchestrator.modes.registry import mode_of
 from swarmpy.plan.orchestrator.progress import has_exhausted_restarts
-from swarmpy.plan.volumes.affinity import shared_by
 
 _CONSTRAINTS = "TaskTemplate.Placement.Constraints"
 
@@ -65,7 +64,7 @@ def deploy(draft: Draft, placements: Mapping[str, Placement]) -> None:
                 raise errors[0]
             pending.add(holder)  # again, if its update is held and so has kept the ports
         draft.stage += 1
-    draft.withdraw_warnings(set(map(separate_copies, shared_by(draft.state.services))))
+    draft.withdraw_warnings(obsolete_warnings(draft.state))
     draft.assign_warnings()
 
 
