@@ -6,7 +6,6 @@ Admission calls `check_container`, and the agent calls `expand_container` and `e
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -17,7 +16,6 @@ import msgspec
 from swarmpy.gotemplate.checker import check_fields
 from swarmpy.gotemplate.errors import OutOfRangeError, TemplateError
 from swarmpy.gotemplate.evaluator import Budget, Functions, render
-from swarmpy.gotemplate.lexer import tokenize
 from swarmpy.gotemplate.parser import parse
 from swarmpy.gotemplate.spec_functions import SPEC_FUNCTIONS
 from swarmpy.gotemplate.values import from_bytes, to_bytes, valid_utf8
@@ -31,12 +29,6 @@ HOSTNAME_LIMITS = (1_000, 4096)
 """Lower, because the leader expands the hostname of every task for DNS."""
 FILE_LIMITS = (200_000, 16 * 1024 * 1024)
 """The evaluation limits for one secret or config."""
-
-_BASIC_TOKEN = re.compile(
-    r"""\{\{|[()|]|join|index|printf|-?\d+|(?:\.[A-Za-z_]\w*+)++
-      | "(?:[^\\]|\\[ntr"\\])*+ | `.* | /\*.*""",
-    re.VERBOSE | re.DOTALL,
-)
 
 
 @dataclass(frozen=True, slots=True)
@@ -180,30 +172,3 @@ def check_container(spec: ContainerSpec, service_name: str, service_labels: Mapp
     for text, budget in checks:
         with suppress(OutOfRangeError):
             _expand(text, data, budget, schema)
-
-
-def uses_full_syntax(spec: ContainerSpec) -> bool:
-    """Return whether any template uses syntax that swarmpy 0.1.0 does not support.
-
-    That version has fields, strings, decimal integers, `join`, `index` on maps, and `printf` without flags.
-    """
-    try:
-        return not all(_is_basic(text) for text in (spec.hostname, *_collect_templates(spec)))
-    except TemplateError:
-        return False  # validation reports the syntax error
-
-
-def _is_basic(text: str) -> bool:
-    function = ""  # the last function named in the current action
-    for kind, token, _ in tokenize(text):
-        if kind in ("text", "eof", "close"):
-            continue
-        if kind == "chain" or "}}" in token or not _BASIC_TOKEN.fullmatch(token):
-            return False
-        if kind in ("name", "open"):
-            function = token
-        if function == "index" and kind == "number":
-            return False
-        if function == "printf" and set(re.findall("%(.)", token[1:-1])) - set("svdq%"):
-            return False
-    return True

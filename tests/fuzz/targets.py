@@ -898,7 +898,6 @@ def go_templates(text: str) -> None:
     """A template gives valid UTF-8 or a TemplateError."""
     spec = ContainerSpec(env=(text,))
     context = template.TemplateContext("s", "web", "t", "web.1.t", "1", template.NodeContext("n"), {"a": "b"})
-    template.uses_full_syntax(spec)
     with suppress(TemplateError):
         template.check_container(spec, "web", {"a": "b"})
     with suppress(TemplateError):

@@ -9,7 +9,6 @@ from swarmpy.plan.template import (
     TemplateContext,
     check_container,
     expand_container,
-    uses_full_syntax,
 )
 
 LABELS = {"team": "a"}
@@ -32,9 +31,8 @@ def expand(*env):
         ('{{printf "%s %v %d %q %%, 5%" 1 .Service.Labels 010 `a"b`}}', '1 map[team:a] 10 "a"b" %, 5%'),
     ],
 )
-def test_first_release_syntax_is_unchanged_and_not_gated(text, expected):
+def test_first_release_syntax_is_unchanged(text, expected):
     assert expand(text) == expected
-    assert not uses_full_syntax(ContainerSpec(env=(text,)))
 
 
 @pytest.mark.parametrize(
@@ -53,10 +51,8 @@ def test_first_release_syntax_is_unchanged_and_not_gated(text, expected):
         ('{{slice "é" 1}}', "\ufffd"),
     ],
 )
-def test_the_full_language_is_accepted_and_gated(text, expected):
+def test_the_full_language_is_accepted(text, expected):
     assert expand(text) == expected
-    assert uses_full_syntax(ContainerSpec(env=(text,)))
-    assert uses_full_syntax(ContainerSpec(hostname=text))
 
 
 @pytest.mark.parametrize(
