@@ -9,7 +9,7 @@ import pytest
 from swarmpy.api.resources.events import diff_events
 from swarmpy.model.commands import DecideCanary
 from swarmpy.model.labels.canary import LABEL
-from tests.features.stacks.api_harness import finish, upgrade
+from tests.features.stacks.api_harness import finish
 
 COMPOSE = "services:\n  web:\n    image: app:%d\n    x-canary: %s\n    deploy: {replicas: 2}\n"
 
@@ -64,7 +64,6 @@ async def decide(rig, action):
 
 @pytest.fixture
 async def shop(rig, tmp_path):
-    upgrade(rig)
     assert (await deploy(rig, tmp_path, 1, "none", "-d").run())[0] == 0
     await finish(rig)
     return rig

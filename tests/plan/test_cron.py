@@ -58,8 +58,8 @@ class Scheduled(PlanHarness):
     def __init__(self, text: str) -> None:
         self.incremental, self.log = reconcile.Planner(), list[str]()
         super().__init__(
-            make_node("a", feature_level=1),
-            make_node("b", feature_level=1),
+            make_node("a"),
+            make_node("b"),
             planner=self.plan_both,
             history=1,
         )
@@ -175,7 +175,7 @@ def test_one_run_per_time_and_only_the_last_ones_are_kept(mode):
     assert cluster.log == ["job run started", "job run succeeded"] * 4
     [event] = [item for item in diff_events(before, cluster.state) if item["Action"] == "run"]
     assert event["Actor"]["Attributes"].items() >= {"run": "4", "state": "succeeded"}.items()
-    cluster.put(Put(make_node("late", feature_level=1)))
+    cluster.put(Put(make_node("late")))
     cluster.plan()
     assert not cluster.live("job")
 

@@ -35,7 +35,7 @@ class Cluster(PlanHarness):
             assert result.changes == reconcile.plan(now, state).changes
             return result
 
-        nodes = (make_node(name, feature_level=6) for name in "ab")
+        nodes = (make_node(name) for name in "ab")
         super().__init__(*nodes, planner=planner)
 
     def submit(self, command):

@@ -38,7 +38,7 @@ def wants(text):
     ],
 )  # fmt: skip
 def test_task_waits_until_a_node_grants_its_request(labels, access, error, remedy):
-    stage = PlanHarness(make_node("w1", feature_level=1, devices=access))
+    stage = PlanHarness(make_node("w1", devices=access))
     submit(stage, create(labels))
     [task] = stage.tasks()
     assert not task.node_id
@@ -53,9 +53,8 @@ def test_task_waits_until_a_node_grants_its_request(labels, access, error, remed
 @pytest.mark.parametrize(("replicas", "assigned"), [(3, 3), (None, 1)])
 def test_only_nodes_that_allow_it_get_tasks(replicas, assigned):
     stage = PlanHarness(
-        make_node("old", devices=FULL),
-        make_node("plain", feature_level=1),
-        make_node("w1", feature_level=1, devices=FULL),
+        make_node("plain"),
+        make_node("w1", devices=FULL),
     )
     submit(stage, create(wants(USB) | PRIVILEGED, replicas))
     assert [task.node_id for task in stage.tasks() if not task.status.err] == ["node-w1"] * assigned
@@ -74,7 +73,7 @@ def test_only_nodes_that_allow_it_get_tasks(replicas, assigned):
 )
 def test_bad_labels_are_refused(command, message):
     with pytest.raises(InvalidArgument, match=message):
-        submit(PlanHarness(make_node("w1", feature_level=1)), command)
+        submit(PlanHarness(make_node("w1")), command)
 
 
 def test_engine_fields():

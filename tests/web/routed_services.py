@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from msgspec.structs import replace
-
 from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.plan.admission.network import initial_ingress
 from swarmpy.state.changes import Put
@@ -12,8 +10,7 @@ from tests.api.conftest import Rig
 
 async def add_routes(rig: Rig, name: str, routes: str, *, stack: str = "", replicas: int = 2) -> None:
     state = rig.control.current
-    nodes = [replace(node, description=replace(node.description, feature_level=3)) for node in state.nodes]
     ingress = [] if state.ingress_network() else [initial_ingress(state.cluster, 0)]
-    rig.control.evolve(list(map(Put, [*nodes, *ingress, replace(state.cluster, feature_level=3)])))
+    rig.control.evolve(list(map(Put, ingress)))
     labels = {"io.swarmpy.routes": routes} | ({NAMESPACE_LABEL: stack} if stack else {})
     await rig.create(Name=name, Labels=labels, Mode={"Replicated": {"Replicas": replicas}})

@@ -35,7 +35,7 @@ from swarmpy.ports import TaskLogFrame
 from swarmpy.state.changes import Put
 from tests.api.conftest import Rig
 from tests.api.fakes import NO_LEADER
-from tests.features.stacks.api_harness import deploy, upgrade
+from tests.features.stacks.api_harness import deploy
 from tests.traffic import counts
 from tests.web.browser import (
     ESCAPED,
@@ -300,7 +300,6 @@ async def test_scheduled_and_held_services(rig: Rig, page: Page) -> None:
 
 
 async def test_stack_page_shows_releases_and_rolls_back(rig: Rig, page: Page) -> None:
-    upgrade(rig)
     await deploy(rig, 1, Message=HOSTILE)
     await deploy(rig, 2, Message="second")
     async with serve(rig) as url:
@@ -317,7 +316,6 @@ async def test_stack_page_shows_releases_and_rolls_back(rig: Rig, page: Page) ->
 
 
 async def test_stack_page_shows_the_commit_that_it_follows(rig: Rig, page: Page) -> None:
-    upgrade(rig)
     await deploy(rig, 1)
     repository = GitRepository(url="https://git.test/shop.git", token="hidden-token")
     follow = Follow(
@@ -335,7 +333,6 @@ async def test_stack_page_shows_the_commit_that_it_follows(rig: Rig, page: Page)
 
 
 async def test_a_canary_is_shown_with_its_traffic_and_steered(rig: Rig, page: Page) -> None:
-    upgrade(rig)
     control, labels = (
         rig.control,
         {"io.swarmpy.canary": "10%,50%", "io.swarmpy.routes": "a.test,port=80,tls=off"},

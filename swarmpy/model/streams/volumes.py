@@ -13,7 +13,7 @@
 An `IMPORT`, `RECEIVE` or `RESTORE` that ends before `commit` changes nothing.
 
 `SEND` and `RECEIVE` are the ends of an incremental copy. The manager names a `Pass`, and relays `data` both
-ways until each end has sent an empty one. A node that cannot take part, like any on 0.2.0, answers with
+ways until each end has sent an empty one. A node that cannot take part answers with
 Unimplemented instead of `ready`.
 """
 
@@ -110,7 +110,7 @@ class ListParams(msgspec.Struct, frozen=True, kw_only=True):
     name: str = ""
     sizes: bool = False
     survey: tuple[str, ...] = ()
-    """Selects these volumes instead, with their marks. A node on 0.2.0 ignores it."""
+    """Selects these volumes instead, with their marks."""
 
 
 class ListReply(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -136,7 +136,7 @@ class VolumeParams(msgspec.Struct, frozen=True, kw_only=True):
 class ImportParams(msgspec.Struct, frozen=True, kw_only=True):
     """The target of an import. `size` is the disk space needed.
 
-    `labels` and the driver's `options` apply if the volume is created. Nodes on 0.2.0 ignore `options`.
+    `labels` and the driver's `options` apply if the volume is created.
     """
 
     name: str

@@ -51,7 +51,7 @@ class Shared(PlanHarness):
     """Billing's API is on its own network and on `a_proxy`, which is searched first."""
 
     def __init__(self, grants):
-        nodes = [make_node(name, feature_level=3) for name in ("m1", "node.corp.test")]
+        nodes = [make_node(name) for name in ("m1", "node.corp.test")]
         super().__init__(replace(nodes[0], role=Role.MANAGER), nodes[1])
         self.put(Put(replace(self.state.cluster, ingress_isolation=True)))
         self.create_ingress()

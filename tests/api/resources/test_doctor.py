@@ -12,7 +12,6 @@ from swarmpy.model.lifecycle import NodeState
 from swarmpy.model.specs import SECOND
 from swarmpy.state.changes import Put
 from tests.api.fakes import NO_LEADER
-from tests.features.stacks.api_harness import upgrade
 
 PINNED = {"ContainerSpec": {"Image": "i"}, "Placement": {"Constraints": ["node.hostname==host2"]}}
 
@@ -41,7 +40,6 @@ async def test_without_asks_about_those_nodes_and_changes_nothing(rig, doctor):
 
 
 async def test_nodes_report_their_clocks_and_findings(rig, doctor):
-    upgrade(rig)
     tar = {"check": "tar", "status": "warning", "message": "no \x1b[2Jtar", "fix": "Install it."}
 
     @asynccontextmanager
@@ -96,7 +94,6 @@ async def test_lost_quorum_is_a_finding(rig, doctor):
 
 
 async def test_a_step_that_ignores_its_timeout_is_named_and_holds_up_no_command(rig, doctor, monkeypatch):
-    upgrade(rig)
     frozen, thawed = asyncio.Event(), asyncio.Event()
 
     @asynccontextmanager

@@ -42,10 +42,6 @@ async def run(rig, bind, capfd, monkeypatch):
         return text
 
     control = rig.control
-    nodes = control.current.nodes
-    control.evolve(
-        [Put(replace(one, description=replace(one.description, feature_level=4))) for one in nodes]
-    )
     monkeypatch.setattr(loop, "PROBE_INTERVAL", 0.05)
     leader = LeaderContext(Store(control), control.submit, None, lambda: control.current.at, None, None)
     task = asyncio.create_task(loop.maintain_records(leader, DnsClient()))

@@ -34,7 +34,7 @@ MAC = "02:00:00:00:00:09"
 
 class Site(PlanHarness):
     def __init__(self):
-        super().__init__(*(make_node(name, feature_level=4) for name in SOURCES))
+        super().__init__(*(make_node(name) for name in SOURCES))
 
     @property
     def address(self):

@@ -9,7 +9,6 @@ from msgspec.structs import replace
 
 from swarmpy.cli.main import main
 from swarmpy.state.changes import Put
-from tests.features.stacks.api_harness import upgrade
 from tests.webhook import TOKEN, Webhook, serving
 
 pytestmark = pytest.mark.slow
@@ -29,7 +28,6 @@ def notify(rig, capfd, caplog):
 
 
 async def test_add_test_list_and_remove(rig, notify, tmp_path, monkeypatch):
-    upgrade(rig)
     with serving(Webhook("127.0.0.1")) as hook:
         (tmp_path / "url").write_text(f"{hook.url}\n")
         assert (await notify("add", "--url-file", str(tmp_path / "url")))[1].startswith("json\n")

@@ -22,7 +22,7 @@ HOST, DIRECTORY = "shop.example.test", "https://ca.test/dir"
 
 class Routed(PlanHarness):
     def __init__(self, route: str | None = HOST, **settings) -> None:
-        super().__init__(make_node("m1", role=Role.MANAGER, feature_level=6))
+        super().__init__(make_node("m1", role=Role.MANAGER))
         self.create_ingress()
         self.configure(**{"email": "ops@example.test", "directory": DIRECTORY, **settings})
         if route:

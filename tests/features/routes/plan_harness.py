@@ -23,7 +23,7 @@ def mounting(**mount):
 
 class Cluster(PlanHarness):
     def __init__(self, *nodes):
-        super().__init__(*nodes or [make_node("a", feature_level=2)])
+        super().__init__(*nodes or [make_node("a")])
         self.ingress = self.create_ingress()
 
     def submit(self, command):

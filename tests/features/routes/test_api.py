@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import json
 
-from msgspec.structs import replace
-
 from swarmpy.model.commands import CreateInternalCA
 from swarmpy.model.objects import InternalCA, Service
 from swarmpy.state.changes import Put
@@ -15,8 +13,6 @@ PATH = "/swarmpy/v1/acme"
 
 
 async def test_settings_and_the_root_are_shown_but_no_key(rig: Rig) -> None:
-    state = rig.control.current
-    rig.control.evolve([Put(replace(state.cluster, feature_level=3))])
     assert (await rig.call("GET", "/swarmpy/v1/internal-ca"))[0] == 404
     await rig.control.submit(CreateInternalCA(authority=InternalCA("root", "PRIVATE KEY")))
     settings = {"Email": "ops@example.test", "Directory": "https://ca.test/dir", "EABKeyID": "kid"}
@@ -34,7 +30,6 @@ async def test_settings_and_the_root_are_shown_but_no_key(rig: Rig) -> None:
 
 
 async def test_routes_are_listed_with_what_keeps_their_certificate_from_being_ordered(rig: Rig) -> None:
-    rig.control.evolve([Put(replace(rig.control.current.cluster, feature_level=2))])
     labels = {"io.swarmpy.routes": "a.test,port=80;b.test/x,port=80,tls=off"}
     spec = {"Name": "shop", "Labels": labels, "TaskTemplate": {"ContainerSpec": {"Image": "shop"}}}
     rig.control.evolve([Put(Service(id="s", name="shop", spec=json.dumps(spec)))])

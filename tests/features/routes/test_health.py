@@ -35,7 +35,7 @@ class Site(Cluster):
     """Three nodes. Visitors enter at the first, as with a floating address, and wait for 5 s."""
 
     def __init__(self):
-        super().__init__(*(make_node(name, feature_level=5) for name in "abc"))
+        super().__init__(*(make_node(name) for name in "abc"))
         self.proxies = {node.id: SimProxy() for node in self.state.nodes}
         self.monitors = {key: HealthMonitor(lambda: None) for key in self.proxies}
         self.entry = self.proxies["node-a"]

@@ -20,7 +20,7 @@ NAMES = ("new", "old", "third")
 
 class Site(PlanHarness):
     def __init__(self):
-        super().__init__(make_node("a", role=Role.MANAGER, feature_level=6))
+        super().__init__(make_node("a", role=Role.MANAGER))
         self.create_ingress()
         for name in NAMES:
             self.route(name, "")

@@ -48,7 +48,7 @@ class RefusingProxy(SimProxy):
 
 class Shop(PlanHarness):
     def __init__(self):
-        super().__init__(*(make_node(name, feature_level=6, role=Role.MANAGER) for name in "abc"))
+        super().__init__(*(make_node(name, role=Role.MANAGER) for name in "abc"))
         self.ingress = self.create_ingress()
         self.clock = asyncio.get_running_loop().time
         self.chance = random.Random(1)

@@ -103,7 +103,7 @@ def test_a_rollback_cannot_take_a_route_back_and_the_ingress_network_stays():
 
 def test_routes_take_no_port_that_is_in_use():
     nginx = HostUsage(ports=(HostPort(443, 443, "tcp", owner="program nginx"),))
-    cluster = Cluster(make_node("a", feature_level=2, host=nginx))
+    cluster = Cluster(make_node("a", host=nginx))
     cluster.deploy("old", **publishing(80))
     with pytest.raises(ClusterError, match=r"port 80 .* service old"):
         cluster.deploy("web", "a.test")
@@ -138,7 +138,7 @@ def test_every_option_reaches_the_proxies_and_the_tasks_node(route):
 
 
 def test_changing_a_routes_limits_replaces_no_task():
-    cluster = Cluster(make_node("a", feature_level=6))
+    cluster = Cluster(make_node("a"))
     cluster.deploy("web", "a.test,port=80", 2)
     before = {(task.id, task.desired) for task in cluster.tasks()}
     cluster.deploy("web", "a.test,port=80,max-requests=4,deny=192.0.2.7", 2)
@@ -162,7 +162,7 @@ def test_passing_on_the_forwarded_host_needs_trusted_proxies():
 
 
 def test_a_proxy_knows_of_its_nodes_drain_and_of_lost_tasks():
-    cluster = Cluster(make_node("a", feature_level=3), make_node("b", feature_level=3))
+    cluster = Cluster(make_node("a"), make_node("b"))
     cluster.deploy("web", "a.test,port=80")
     cluster.set_node("b", availability="drain")
     cluster.settle()
@@ -188,7 +188,7 @@ def test_requests_are_held_and_the_drain_is_short_only_while_a_next_task_is_comi
 @pytest.mark.parametrize("config", [None, {"Parallelism": 1}, {"Order": ""}])
 @pytest.mark.parametrize("operation", ["update", "rollback", "restart", "drain"])
 def test_a_single_replica_is_replaced_without_a_gap_by_default(operation, config):
-    cluster = Cluster(make_node("a", feature_level=2), make_node("b", feature_level=2))
+    cluster = Cluster(make_node("a"), make_node("b"))
     configs = {"UpdateConfig": config, "RollbackConfig": config}
     for image in ("app:1", "app:2"):
         cluster.deploy("web", "a.test,port=80", image=image, **configs)
@@ -294,7 +294,7 @@ def test_explain_finds_the_route_of_a_url(reference, name, summary):
 
 
 def test_explain_finds_a_catch_all_route_and_says_why_its_task_is_not_ready():
-    cluster = Cluster(make_node("a", feature_level=3))
+    cluster = Cluster(make_node("a"))
     cluster.deploy("web", "*,port=443")
     [task] = cluster.tasks()
     status = replace(task.status, state=TaskState.STARTING, message="waiting: the port speaks TLS")

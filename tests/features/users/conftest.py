@@ -14,9 +14,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from msgspec.structs import replace
 
-from swarmpy.state.changes import Put
 from tests.api.conftest import Rig
 from tests.cli.conftest import ROOT, CommandResult
 
@@ -104,10 +102,6 @@ class Remote:
 
 @pytest.fixture
 async def remote(rig: Rig, tmp_path: Path) -> Remote:
-    nodes = rig.control.current.nodes
-    rig.control.evolve(
-        [Put(replace(one, description=replace(one.description, feature_level=2))) for one in nodes]
-    )
     for _ in range(10):  # another process may take the port first
         status, reply = await rig.call("POST", LISTENER, {"Port": free_port()})
         assert status == 200, reply

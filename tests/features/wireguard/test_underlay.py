@@ -37,7 +37,7 @@ def key(name: str) -> str:
 def node(name: str, local: str, public: str = ""):
     addresses = (HostAddress("docker0", "172.17.0.1"), HostAddress("eth0", local))
     host = HostUsage(addresses=addresses, routes=(HostRoute(f"{local.rpartition('.')[0]}.0/24", "eth0"),))
-    made = make_node(name, role=Role.MANAGER if name[0] == "m" else Role.WORKER, host=host, feature_level=6)
+    made = make_node(name, role=Role.MANAGER if name[0] == "m" else Role.WORKER, host=host)
     return replace(made, id=name, status=replace(made.status, address=public or local))
 
 

@@ -21,7 +21,7 @@ from tests.plan.harness import PlanHarness, make_node, spec
 
 class Cluster(PlanHarness):
     def __init__(self, *names: str) -> None:
-        super().__init__(*(make_node(name, feature_level=2) for name in names or ["n1"]))
+        super().__init__(*(make_node(name) for name in names or ["n1"]))
 
     def submit(self, command: c.AnyCommand) -> str:
         changes, result = admit(self.now, self.state, command, {})

@@ -83,7 +83,7 @@ def test_a_crash_loop_is_one_problem_throughout():
 
 @pytest.mark.parametrize(("last", "count"), [("running", 1), ("skipped", 1), ("succeeded", 0)])
 def test_a_failed_run_is_a_problem_until_one_succeeds(last, count):
-    cluster = PlanHarness(make_node("w1", feature_level=2))
+    cluster = PlanHarness(make_node("w1"))
     key = cluster.create(spec("backup", Mode={"ReplicatedJob": {}}))
     service = cluster.state.services[key]
     history = (JobRun(number=1, state="failed", reason="exit code 1"), JobRun(number=2, state=last))
