@@ -15,6 +15,7 @@ from swarmpy.model.labels import dependencies
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import (
     Address,
+    BindSource,
     Build,
     Certificate,
     Checkpoint,
@@ -213,6 +214,13 @@ VOLUME: Kind[Volume] = Kind(
     },
     redacted=("options",),  # those of a CIFS share include its password
 )
+BIND_SOURCE: Kind[BindSource] = Kind(
+    "bind-source",
+    BindSource,
+    lambda item: item.path,
+    indexes={"copies": lambda item: (item.path,)},
+    plural="bind_sources",
+)
 IMAGE: Kind[Image] = Kind("image", Image, lambda item: item.name)
 CERTIFICATE: Kind[Certificate] = Kind(
     "certificate",
@@ -291,6 +299,7 @@ REGISTRY: dict[str, Kind[Any]] = {
         BUILD,
         REPLICATED_VOLUME,
         CHECKPOINT,
+        BIND_SOURCE,
         ADDRESS,
         ROUTE_HEALTH,
     )

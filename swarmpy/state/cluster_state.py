@@ -17,6 +17,7 @@ from swarmpy.model.kinds import NAME_INDEX, NETWORK, REGISTRY, SERVICE, Kind
 from swarmpy.model.objects import (
     Address,
     AnyObject,
+    BindSource,
     Build,
     Certificate,
     Checkpoint,
@@ -86,6 +87,7 @@ class ClusterState:
     addresses: Table[Address] = field(default_factory=Table)
     route_health: Table[RouteHealth] = field(default_factory=Table)
     checkpoints: Table[Checkpoint] = field(default_factory=Table)
+    bind_sources: Table[BindSource] = field(default_factory=Table)
     requests: RequestCache = field(default_factory=RequestCache)
     indexes: Mapping[IndexName, Index[Any]] = field(default_factory=lambda: dict.fromkeys(_INDEXES, _EMPTY))
 
@@ -217,6 +219,11 @@ class ClusterState:
     def volumes_named(self, name: str) -> list[Volume]:
         """Return the volumes called `name` on all nodes, sorted by ID."""
         return self._volumes("copies", name)
+
+    def bind_sources_at(self, path: str) -> list[BindSource]:
+        """Return the records of a bind source on all nodes, sorted by ID."""
+        found = self.indexes["bind-source", "copies"].get(path, _EMPTY)
+        return [found[key] for key in sorted(found)]
 
     def volumes_on(self, node_id: str) -> list[Volume]:
         """Return a node's volumes, sorted by ID."""

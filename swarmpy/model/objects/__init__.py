@@ -102,6 +102,8 @@ from swarmpy.model.objects.tasks import (
 )
 from swarmpy.model.objects.users import Credential, StackGrants, User, UserRole
 from swarmpy.model.objects.volumes import (
+    BindContent,
+    BindSource,
     ImageVolume,
     MovePhase,
     RestorePhase,
@@ -132,6 +134,8 @@ __all__ = [
     "Attachment",
     "AutoscaleDecision",
     "AutoscaleStatus",
+    "BindContent",
+    "BindSource",
     "Blob",
     "Build",
     "BuildLimits",
@@ -250,6 +254,7 @@ AnyObject = (
     | Build
     | ReplicatedVolume
     | Checkpoint
+    | BindSource
     | RouteHealth
     | Address
 )

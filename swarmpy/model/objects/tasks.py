@@ -153,6 +153,9 @@ class Task(Object, frozen=True, kw_only=True, tag="task"):
     """Whether it replaces a task that a volume hold stopped. It follows the volume, whatever its affinity."""
     volumes_surveyed: bool = False
     """Whether the nodes have been asked which of them has its volumes."""
+    binds_recorded: bool = False
+    binds_surveyed: bool = False
+    """Like the two above, for the sources of its bind mounts and `BindSource` objects."""
     may_complete: bool = False
     """Whether an early exit with 0 ends it for good; see `plan.orchestrator.completion`."""
     one_off: OneOff | None = None

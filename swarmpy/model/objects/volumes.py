@@ -146,3 +146,21 @@ class Volume(Object, frozen=True, kw_only=True, tag="volume"):
     """Whether it has disappeared from its node's Engine, with data that tasks need."""
     kept_for: ImageVolume | None = None
     """Set if only an image declares it; see plan/volumes/kept.py."""
+
+
+BindContent = Literal["unknown", "empty", "filled", "network", "special"]
+"""What a node has at a path. A network file system, a socket or a device ties no task to the node."""
+
+
+class BindSource(Object, frozen=True, kw_only=True, tag="bind-source"):
+    """What the cluster knows about the source of a writable bind mount on one node."""
+
+    path: str
+    node_id: str
+    node_name: str = ""
+    """The node's hostname, for messages after the node is removed."""
+    users: tuple[VolumeUser, ...] = ()
+    """The slots that last ran with the path on this node, sorted."""
+    content: BindContent = "unknown"
+    digest: str = ""
+    """Tells copies apart. Like `content`, it is from the last survey."""

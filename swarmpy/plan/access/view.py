@@ -32,6 +32,8 @@ from swarmpy.model.objects import (
 )
 from swarmpy.model.specs import compact_json, parse_spec
 from swarmpy.plan.access.ownership import owners, specs_of, stack_of
+from swarmpy.plan.orchestrator.slots import spec_parts
+from swarmpy.plan.volumes.data import bound_paths
 from swarmpy.state.changes import Put
 from swarmpy.state.cluster_state import ClusterState, build_indexes
 from swarmpy.state.table import Table
@@ -128,6 +130,12 @@ SELECTORS: dict[str, Selector | None] = {
     "replicated-volume": lambda seen: (
         one for one in seen.state.replicated_volumes.rows.values() if seen.sees_volume(one.name)
     ),
+    "bind-source": lambda seen: {
+        one.id: one
+        for service in seen.services
+        for path in bound_paths(spec_parts(service.spec)[0])
+        for one in seen.state.bind_sources_at(path)
+    }.values(),
     "image": Visibility.images,
     "certificate": Visibility.certificates,
     "checkpoint": _by_stack("checkpoint"),

@@ -18,6 +18,7 @@ from swarmpy.plan.orchestrator.restart_policy import exited_on_its_own
 from swarmpy.plan.orchestrator.slot_index import SlotIndex
 from swarmpy.plan.orchestrator.slots import Slot
 from swarmpy.plan.types import Plan, earliest
+from swarmpy.plan.volumes import data
 from swarmpy.plan.volumes.mounts import mounts_volume, task_volumes
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.cluster_state import ClusterState
@@ -51,7 +52,7 @@ def hand_over(now: int, state: ClusterState, service: Service | None, slot_index
             continue
         elif new.not_before > now:
             wake_times.append(new.not_before)
-        elif _may_overlap(old, new):
+        elif _may_overlap(state, old, new):
             started = replace(new, desired=TaskState.RUNNING)
             changes[new.id] = Put(started, f"task {new.name} may start beside task {old.name}")
         elif turns > 0:
@@ -75,17 +76,17 @@ def _must_stop(state: ClusterState, old: Task, new: Task | None) -> str:
         new is not None
         and new.desired is TaskState.RUNNING
         and _is_prepared(new)
-        and not _may_overlap(old, new)
+        and not _may_overlap(state, old, new)
     ):
         return f"task {new.name} is starting"
     return ""
 
 
-def _may_overlap(old: Task, new: Task) -> bool:
+def _may_overlap(state: ClusterState, old: Task, new: Task) -> bool:
     """Return whether the tasks share nothing that only one may have: storage, a host's port or a device."""
-    mounts = (*old.view.container.mounts, *new.view.container.mounts)
+    mounts = (*data.classify(state, old), *data.classify(state, new))
     return not (
-        any(mount.may_store_data for mount in mounts)
+        any(mount.is_reused for mount in mounts)
         or _has_host_port(new)
         or len(cluster_attachments(new.view.networks)) < len(new.view.networks)  # the host's network
         or any(not attachment.addresses for attachment in new.networks)

@@ -29,7 +29,7 @@ from swarmpy.plan.orchestrator.restart_policy import may_restart
 from swarmpy.plan.orchestrator.slots import service_slots, with_state
 from swarmpy.plan.orchestrator.update_failures import UPDATING, is_updating
 from swarmpy.plan.types import Plan, earliest
-from swarmpy.plan.volumes.affinity import exclusive_volumes, has_one_replica
+from swarmpy.plan.volumes import data
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.cluster_state import ClusterState
 
@@ -64,12 +64,7 @@ def _is_enabled(state: ClusterState) -> bool:
 
 def is_only_writer(state: ClusterState, service: Service | None, task: Task) -> bool:
     """Return whether the task has data of its own, in a volume or a bind mount."""
-    if service is None:
-        return False
-    if exclusive_volumes(state, service, task):
-        return True
-    has_data = service.view.private_mounts(service.shared_names) or task.status.image_volumes
-    return bool(has_data) and has_one_replica(service)
+    return any(item.is_only_writer for item in data.classify(state, task, service))
 
 
 def with_traffic(state: ClusterState, running: Sequence[Task]) -> Sequence[Task]:

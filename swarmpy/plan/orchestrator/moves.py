@@ -18,7 +18,7 @@ from swarmpy.plan.nodes.status import is_emptying, is_reachable, is_shutting_dow
 from swarmpy.plan.orchestrator.enforcer import is_evicted
 from swarmpy.plan.orchestrator.slots import is_template_dirty
 from swarmpy.plan.scheduler.volumes import can_switch_copy
-from swarmpy.plan.volumes.mounts import is_local, task_volumes
+from swarmpy.plan.volumes import data
 from swarmpy.state.cluster_state import ClusterState
 
 STARTED_LABEL = "io.swarmpy.move-started"
@@ -65,10 +65,14 @@ def is_displaced(state: ClusterState, task: Task) -> bool:
 
 
 def has_data(state: ClusterState, task: Task) -> bool:
-    """Return whether the task has a volume that no other node could serve at once."""
-    volumes = task_volumes(state, task, task.node_id).values()
-    local = (item.name for item in volumes if is_local(state.volume_on(item.name, task.node_id) or item))
-    return not all(can_switch_copy(state, name, task) for name in local)
+    """Return whether the task has a volume or data that no other node could serve at once."""
+    for item in data.classify(state, task):
+        if item.is_local_volume:
+            if not can_switch_copy(state, item.source, task):
+                return True
+        elif item.holds_data and item.kind != "remote" and (item.source or item.is_only_writer):
+            return True
+    return False
 
 
 def is_move(task: Task) -> bool:

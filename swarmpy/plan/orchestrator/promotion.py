@@ -18,6 +18,7 @@ from swarmpy.plan.orchestrator import moves
 from swarmpy.plan.orchestrator.drain_delay import ACK_TIMEOUT, drain_delay
 from swarmpy.plan.orchestrator.slots import Slot, is_stopped
 from swarmpy.plan.types import Plan, earliest
+from swarmpy.plan.volumes import data
 from swarmpy.plan.volumes.affinity import exclusive_volumes
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.cluster_state import ClusterState
@@ -65,7 +66,7 @@ def start_time(state: ClusterState, slot: Slot, task: Task) -> tuple[int | None,
 
 def _is_stuck_without_data(state: ClusterState, task: Task) -> bool:
     """Return whether a sick node may never stop the task, which writes to nothing that its successor uses."""
-    writes = any(mount.may_store_data for mount in task.view.container.mounts)
+    writes = any(item.is_reused for item in data.classify(state, task))
     return bool(task.slot) and not (writes or task.job) and sickness.is_sick(state.nodes.get(task.node_id))
 
 

@@ -28,7 +28,7 @@ from swarmpy.plan.nodes.status import (
 from swarmpy.plan.orchestrator.enforcer import is_evicted
 from swarmpy.plan.orchestrator.slots import Slot, retire
 from swarmpy.plan.types import Plan
-from swarmpy.plan.volumes import replicas, restores
+from swarmpy.plan.volumes import data, replicas, restores
 from swarmpy.plan.volumes.homes import find_home
 from swarmpy.plan.volumes.mounts import is_local, task_volumes, user_of, volume_mounts
 from swarmpy.state.changes import Change, Delete, Put
@@ -95,13 +95,12 @@ def _withdraw(state: ClusterState, replacement: Task, cause: str) -> Change:
 
 def _serves_until_replaced(state: ClusterState, task: Task) -> bool:
     """Return whether the task stays while its replacement starts: it probably still serves, no other task of
-    its service does, and it writes to no mount.
+    its service does, and the two would not write to the same files.
     """
     node = state.nodes.get(task.node_id)
     if task.job or not task.slot or not (lacks_only_daemon(node) or is_reachable(node)):
         return False
-    mounts = task.view.container.mounts
-    if not all(mount.type == "tmpfs" or (mount.type == "bind" and mount.read_only) for mount in mounts):
+    if any(item.is_reused for item in data.classify(state, task)):
         return False
     others = (state.task_map_of(task.service_id) or {}).values()
     return not any(other.is_healthy and not other.is_canary for other in others)

@@ -23,7 +23,7 @@ from swarmpy.plan.orchestrator import completion
 from swarmpy.plan.orchestrator.autoscale_policy import adopt_spec
 from swarmpy.plan.orchestrator.update_index import UpdateIndex
 from swarmpy.plan.types import EMPTY_PLAN, Plan
-from swarmpy.plan.volumes import checkpoints
+from swarmpy.plan.volumes import checkpoints, data
 from swarmpy.plan.volumes.affinity import exclusive_volumes, has_one_replica
 from swarmpy.state.changes import Put
 from swarmpy.state.cluster_state import ClusterState
@@ -135,10 +135,17 @@ def foreign_data(state: ClusterState, service: Service) -> str:
         return ""
     shared = frozenset[str]() if _is_database(service) else _shared_sources(state, service)
     for task in state.tasks_of(service.id):
-        if names := exclusive_volumes(state, service, task) - shared:
-            return f"volume {min(names)}"
+        if own := _own_mount(state, task, shared):
+            return own
     mounts = service.view.private_mounts(shared)
     return _describe_mount(mounts[0]) if mounts else ""
+
+
+def _own_mount(state: ClusterState, task: Task, shared: frozenset[str]) -> str:
+    """Describe a volume that only the task and its successors write to, or return ""."""
+    own = (item for item in data.classify(state, task) if item.is_local_volume and item.is_only_writer)
+    names = {item.source for item in own} - shared
+    return f"volume {min(names)}" if names else ""
 
 
 def _is_database(service: Service) -> bool:

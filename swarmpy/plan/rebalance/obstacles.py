@@ -6,7 +6,6 @@ from swarmpy.model.labels.devices import Request, request_of
 from swarmpy.model.labels.rebalance import SKIP_LABEL
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task
-from swarmpy.model.specs import Mount
 from swarmpy.model.streams.image_volumes import ImageVolumes
 from swarmpy.plan.nodes.status import availability, is_active
 from swarmpy.plan.orchestrator import moves
@@ -14,7 +13,8 @@ from swarmpy.plan.orchestrator.slots import is_dirty, new_task
 from swarmpy.plan.orchestrator.update import PAUSED_STATES
 from swarmpy.plan.orchestrator.update_failures import is_updating
 from swarmpy.plan.scheduler.filters import is_ready
-from swarmpy.plan.volumes.mounts import is_disposable, is_local, requested_volume, task_volumes, volume_mounts
+from swarmpy.plan.volumes import data
+from swarmpy.plan.volumes.mounts import task_volumes, volume_mounts
 from swarmpy.state.cluster_state import ClusterState
 
 
@@ -49,7 +49,7 @@ def opted_out(service: Service) -> str:
 def tied_to_nodes(state: ClusterState, service: Service) -> str:
     """Return which of the service's settings would make a move lose data, requests or work."""
     task = new_task(state.at, state, service, 1, origin="rebalance")
-    for mount in task.view.container.mounts:
+    for mount in data.classify(state, task):
         if reason := _mount_obstacle(service, mount):
             return reason
     if mounts := volume_mounts(task.template):
@@ -76,16 +76,16 @@ def _device_obstacle(request: Request) -> str:
     return "its tasks have privileged access to their nodes' devices" if request.needs_privilege else ""
 
 
-def _mount_obstacle(service: Service, mount: Mount) -> str:
-    if mount.type == "bind":
-        return "" if mount.read_only else f"its tasks can write to {mount.source} on their nodes (bind mount)"
-    if mount.type not in ("", "volume") or is_disposable(mount):
-        return ""
-    if not mount.source:
-        return f"each task has an anonymous volume at {mount.target}"
-    if is_local(requested_volume(mount)):
+def _mount_obstacle(service: Service, mount: data.Storage) -> str:
+    if mount.is_path:
+        return (
+            f"its tasks can write to {mount.source} on their nodes (bind mount)" if mount.is_written else ""
+        )
+    if mount.is_local_volume:
         return f"volume {mount.source} is local to each node (see 'swarmpy volume move')"
-    if not mount.read_only and service.update_order != "start-first":
+    if not mount.source and not mount.is_scratch:
+        return f"each task has an anonymous volume at {mount.target}"
+    if mount.is_reused and service.update_order != "start-first":
         return (
             f"the old and the new task would both write to volume {mount.source} (if that is safe, set "
             "--update-order start-first)"

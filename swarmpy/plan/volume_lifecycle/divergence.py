@@ -12,8 +12,8 @@ from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.labels.volumes import NONE, REQUIRED
 from swarmpy.model.objects import Service, Volume, VolumeUser
 from swarmpy.plan.orchestrator.slots import new_task
-from swarmpy.plan.volume_lifecycle.inference import can_meet, spreads_on_purpose, stays_at_one
-from swarmpy.plan.volumes.affinity import affinity_of, shared_by
+from swarmpy.plan.volume_lifecycle.inference import can_meet, stays_at_one
+from swarmpy.plan.volumes.affinity import affinity_of, shared_by, spreads_on_purpose
 from swarmpy.plan.volumes.mounts import is_local, mounts_volume
 from swarmpy.state.cluster_state import ClusterState
 

@@ -28,6 +28,7 @@ from swarmpy.plan.volumes.affinity import (
     possible_sharers,
     shared_by,
     sharers,
+    spreads_on_purpose,
     stays_local,
 )
 from swarmpy.plan.volumes.homes import allows
@@ -130,13 +131,6 @@ def stays_at_one(service: Service) -> bool:
     """Return whether the service has at most one replica, and no autoscaling that could add one."""
     policy = policy_of(service.view)
     return has_one_replica(service) and (policy is None or policy.max == 1)
-
-
-def spreads_on_purpose(service: Service) -> bool:
-    """Return whether the spec asks for its replicas to run on different nodes."""
-    placement = service.view.task_template.placement
-    takes_host_port = any(port.publish_mode == "host" and port.published_port for port in service.view.ports)
-    return bool(placement.max_replicas or placement.preferences or takes_host_port)
 
 
 def other_writers(state: ClusterState, service: Service, name: str) -> Iterator[Service]:

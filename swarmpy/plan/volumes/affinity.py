@@ -65,6 +65,13 @@ def has_one_replica(service: Service) -> bool:
     return spec.mode.api_name == "replicated" and spec.replicas <= 1
 
 
+def spreads_on_purpose(service: Service) -> bool:
+    """Return whether the spec asks for its replicas to run on different nodes."""
+    placement = service.view.task_template.placement
+    takes_host_port = any(port.publish_mode == "host" and port.published_port for port in service.view.ports)
+    return bool(placement.max_replicas or placement.preferences or takes_host_port)
+
+
 def exclusive_volumes(state: ClusterState, service: Service | None, task: Task) -> set[str]:
     """Return the names of the task's single-writer volumes, if its affinity protects them. A global task is
     the only replica on its node.
@@ -73,7 +80,12 @@ def exclusive_volumes(state: ClusterState, service: Service | None, task: Task) 
         return set()
     mounted = task_volumes(state, task, task.node_id, service)
     names = {name for name, volume in mounted.items() if volume.writable and stays_local(state, volume)}
-    names -= service.shared_names
+    return unshared_names(state, service, task, names)
+
+
+def unshared_names(state: ClusterState, service: Service, task: Task, names: set[str]) -> set[str]:
+    """Return those of the task's volumes `names` that no other replica mounts and that are not shared."""
+    names = names - service.shared_names
     if isinstance(task.slot_key, str) or has_one_replica(service):
         return names
     shared = task_volumes(state, replace(task, slot=task.slot + 1), task.node_id, service)

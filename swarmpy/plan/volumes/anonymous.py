@@ -13,33 +13,22 @@ from zlib import crc32
 from msgspec.structs import replace
 
 from swarmpy.model.specs import Mount, TaskTemplate, VolumeOptions, compact_json, template_view
-from swarmpy.plan.volumes.mounts import (
-    ANONYMOUS_LABEL,
-    is_disposable,
-    is_from_image,
-    is_local,
-    requested_volume,
-)
+from swarmpy.plan.volumes.data import needs_name
+from swarmpy.plan.volumes.mounts import ANONYMOUS_LABEL, is_from_image
 
 MAX_PATH_LENGTH = 40
 """Characters of the mount's path that appear in a name."""
-
-
-def holds_data(mount: Mount) -> bool:
-    """Return whether the mount is an anonymous volume in which a task can store data on its node."""
-    anonymous = mount.type in ("", "volume") and not mount.source and not is_disposable(mount)
-    return anonymous and not mount.read_only and is_local(requested_volume(mount))
 
 
 @lru_cache(maxsize=20_000)
 def with_names(template: str, service_name: str) -> str:
     """Return the task template (JSON) with SERVICE.SLOT.PATH-HASH as the name of each anonymous volume."""
     mounts = template_view(template).container.mounts
-    if not any(map(holds_data, mounts)):
+    if not any(map(needs_name, mounts)):
         return template
     raw = json.loads(template)
     for mount, fields in zip(mounts, raw["ContainerSpec"]["Mounts"], strict=True):
-        if holds_data(mount):
+        if needs_name(mount):
             path = re.sub(r"[^a-zA-Z0-9_]+", "-", mount.target).strip("-")[-MAX_PATH_LENGTH:]
             digest = crc32(mount.target.rstrip("/").encode(errors="replace"))
             fields["Source"] = f"{service_name}.{{{{.Task.Slot}}}}.{path}-{digest:08x}"

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from functools import lru_cache
 
 from swarmpy.gotemplate.errors import TemplateError
+from swarmpy.model import storage
 from swarmpy.model.ids import ID_LENGTH, volume_id
 from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.labels.volumes import DISPOSABLE_LABEL, IMAGE_PATH_LABEL
@@ -18,11 +19,6 @@ from swarmpy.state.cluster_state import ClusterState
 
 ANONYMOUS_LABEL = "io.swarmpy.anonymous"
 """Volume label: the name was made up for an anonymous mount; see anonymous.py."""
-_NON_LOCAL_TYPES = frozenset(
-    {"9p", "ceph", "cifs", "davfs", "gfs2", "glusterfs", "lustre", "nfs", "nfs4", "ocfs2", "smb3", "smbfs"}
-    | {"ramfs", "tmpfs"}
-)
-"""File system types whose data is on another host, or is gone once the volume is unmounted."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,12 +43,7 @@ def is_local(volume: NamedVolume | Volume) -> bool:
     """Return whether the volume keeps its data on the node, in the Engine's directory, a bound one or a
     block device.
     """
-    options = volume.options
-    return not (
-        volume.driver != "local"
-        or options.get("type", "").removeprefix("fuse.") in _NON_LOCAL_TYPES
-        or any(option.startswith("addr=") for option in options.get("o", "").split(","))
-    )
+    return storage.is_node_local(volume.driver, volume.options)
 
 
 @lru_cache(maxsize=20_000)

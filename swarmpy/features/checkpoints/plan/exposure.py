@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from swarmpy.model.ids import volume_id
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Checkpoint, Task, Volume
-from swarmpy.plan.volumes.mounts import task_volumes
+from swarmpy.plan.volumes import data
 from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.cluster_state import ClusterState
 
@@ -46,9 +46,7 @@ def of_task(state: ClusterState, checkpoint: Checkpoint, task: Task) -> str:
         return "the new version was given traffic"
     if task.node_id != checkpoint.node_id:
         return "the new version ran on another node"
-    written = [name for name, one in task_volumes(state, task, task.node_id).items() if one.writable]
-    written += [one.source for one in task.view.container.mounts if one.type == "bind" and one.may_store_data]
-    for source in written:
+    for source in (one.source for one in data.classify(state, task) if one.is_reused):
         if source not in checkpoint.volumes:  # it may hold a socket, or the other half of the migration
             return f"the new version also writes to {source}, which has no copy"
     return ""

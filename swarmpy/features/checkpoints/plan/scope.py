@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+from operator import attrgetter
+
 from swarmpy.model import ids
 from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.labels.checkpoints import LABEL
 from swarmpy.model.objects import Checkpoint, Service, Volume
 from swarmpy.plan.orchestrator.slots import new_task
-from swarmpy.plan.volumes.affinity import exclusive_volumes, has_one_replica, sharers
+from swarmpy.plan.volumes import data
+from swarmpy.plan.volumes.affinity import exclusive_volumes, has_one_replica
 from swarmpy.plan.volumes.checkpoints import image_of
-from swarmpy.plan.volumes.mounts import is_plain, task_volumes
+from swarmpy.plan.volumes.mounts import is_plain
 from swarmpy.state.cluster_state import ClusterState
 
 
@@ -26,12 +29,12 @@ def own_volumes(state: ClusterState, service: Service) -> list[Volume]:
     task = new_task(state.at, state, service, min(slots, default=1), origin="checkpoint")
     if service.update_order != "stop-first" and not exclusive_volumes(state, service, task):
         return []
-    found = []
-    for name, mounted in sorted(task_volumes(state, task, "", service).items()):
-        has_sharer = any(other.id != service.id for other, _ in sharers(state.services).get(name, ()))
-        if mounted.writable and not has_sharer and name not in service.shared_names:
-            found += [item for item in state.volumes_named(name) if _has_data_of(item, service)]
-    return found if len({item.node_id for item in found}) == 1 else []
+    found: list[Volume] = []
+    for mount in sorted(data.classify(state, task, service), key=attrgetter("source")):
+        if mount.is_local_volume and mount.is_only_writer and not data.other_users(state, task, mount):
+            found += [item for item in state.volumes_named(mount.source) if _has_data_of(item, service)]
+    unique = {item.id: item for item in found}  # a volume may be mounted twice
+    return list(unique.values()) if len({item.node_id for item in found}) == 1 else []
 
 
 def _has_data_of(volume: Volume, service: Service) -> bool:

@@ -15,7 +15,7 @@ from swarmpy.plan.orchestrator.enforcer import is_evicted
 from swarmpy.plan.orchestrator.restart_policy import exited_on_its_own, max_attempts
 from swarmpy.plan.problem_types import HOUR, MINUTE
 from swarmpy.plan.rebalance.obstacles import busy
-from swarmpy.plan.volumes.affinity import exclusive_volumes
+from swarmpy.plan.volumes import data
 from swarmpy.state.cluster_state import ClusterState
 
 MAX_PER_HOUR = 3
@@ -105,12 +105,10 @@ def _task_obstacle(state: ClusterState, service: Service, task: Task, ejection: 
 
 def _writes_alone(state: ClusterState, service: Service, task: Task, siblings: Sequence[Task]) -> bool:
     """Return whether the task writes to a volume or a bind mount that no sibling on its node has."""
-    mounts = [one for one in task.view.container.mounts if one.may_store_data]
-    has_anonymous = task.status.image_volumes or any(not one.source for one in mounts)
-    if has_anonymous or exclusive_volumes(state, service, task):
+    written = [one for one in data.classify(state, task, service) if one.is_written]
+    if any(one.is_only_writer or not one.source or "{{" in one.source for one in written):
         return True
-    has_own_source = any("{{" in one.source for one in mounts)
-    return bool(mounts) and (has_own_source or all(one.node_id != task.node_id for one in siblings))
+    return bool(written) and all(one.node_id != task.node_id for one in siblings)
 
 
 def _may_restart(state: ClusterState, task: Task, ejection: Ejection, earlier: Sequence[Replacement]) -> bool:

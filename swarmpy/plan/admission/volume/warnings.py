@@ -16,7 +16,7 @@ from swarmpy.plan.orchestrator.modes.registry import mode_of
 from swarmpy.plan.orchestrator.slots import is_dirty, new_task, spec_parts
 from swarmpy.plan.scheduler.volumes import NO_ROOM, obstacle_at_home
 from swarmpy.plan.volume_lifecycle.notes import obstacle_to_moving
-from swarmpy.plan.volumes import affinity, anonymous
+from swarmpy.plan.volumes import affinity, data
 from swarmpy.plan.volumes.copies import start_elsewhere
 from swarmpy.plan.volumes.homes import allows, find_home, is_pinned
 from swarmpy.plan.volumes.mounts import (
@@ -160,14 +160,14 @@ def _anonymous(state: ClusterState, old: Service | None, new: Service) -> Iterat
     if new.view.is_job or affinity.affinity_of(state, new) == NONE:
         return
     mounts = (mount for task in _replaced_tasks(state, new) for mount in task.view.container.mounts)
-    if lost := {mount.target for mount in mounts if anonymous.holds_data(mount)}:
+    if lost := {mount.target for mount in mounts if data.needs_name(mount)}:
         yield (
             f"the data in the anonymous volume at {listed(lost)} is lost when its task is replaced: to keep "
             "data across updates, name the volume or use --volume-affinity auto"
         )
     before = {mount.target for mount in old.view.task_template.container.mounts} if old else set()
     added = {
-        item.target for item in filter(anonymous.holds_data, new.view.task_template.container.mounts)
+        item.target for item in filter(data.needs_name, new.view.task_template.container.mounts)
     } - before
     if added and affinity.is_automatic(state, new):
         yield (

@@ -11,8 +11,8 @@ from swarmpy.model.objects import Service, Task
 from swarmpy.plan.orchestrator.slot_index import SlotIndex, SlotLocations
 from swarmpy.plan.orchestrator.slots import Slot, SlotKey, is_stopped, new_task, new_tasks, retire
 from swarmpy.plan.types import EMPTY_PLAN, Plan
+from swarmpy.plan.volumes import data
 from swarmpy.plan.volumes.affinity import protects_data
-from swarmpy.plan.volumes.mounts import is_local, requested_volume, volume_mounts
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.cluster_state import ClusterState
 
@@ -71,11 +71,14 @@ def scale(
 
 
 def _requires_its_data(state: ClusterState, service: Service) -> bool:
-    """Return whether the service, which is not a job, has a node-local volume that its affinity protects."""
+    """Return whether the service, which is not a job, has node-local data that its affinity protects."""
     if service.view.is_job or not protects_data(state, service):
         return False
     task = new_task(state.at, state, service, 1, origin="replicas")
-    return any(is_local(requested_volume(mount)) for mount in volume_mounts(task.template))
+    return any(
+        item.is_local_volume or (item.kind == "bind" and item.holds_data)
+        for item in data.classify(state, task)
+    )
 
 
 def _add_slots(

@@ -25,20 +25,10 @@ from swarmpy.plan import constraints
 from swarmpy.plan.api_socket import is_docker_socket
 from swarmpy.plan.scheduler import filters
 from swarmpy.plan.volumes import affinity
+from swarmpy.plan.volumes.data import may_be_data
 from swarmpy.plan.volumes.mounts import is_local, node_name, task_volumes
 from swarmpy.state.cluster_state import ClusterState
 
-_HOST_TREES = (
-    *("/boot", "/dev", "/etc/ssl", "/lib", "/proc", "/run/dbus", "/run/systemd", "/run/udev", "/sys"),
-    *("/usr/bin", "/usr/lib", "/usr/share", "/var/lib/docker", "/var/log"),
-)
-_HOST_PATHS = frozenset(
-    {"/", "/etc", "/home", "/run", "/usr", "/var", "/var/lib", "/var/run"}
-    | {"/tmp", "/var/tmp"}  # noqa: S108 - only compared
-    | {f"/etc/{name}" for name in ("group", "hostname", "hosts", "localtime", "machine-id", "os-release")}
-    | {"/etc/passwd", "/etc/resolv.conf", "/etc/timezone"}
-)
-"""With `_HOST_TREES`, the paths that belong to each node's system. Files often mount them without `:ro`."""
 _NO_DATA = f"if it holds no data, mount it read-only or set the label {AFFINITY_LABEL}={NONE}"
 _CHOOSE = "choose a node with the constraint node.hostname==NAME"
 
@@ -66,9 +56,7 @@ def checked_mounts(spec: ServiceSpec) -> list[Mount]:
 
 def may_hold_data(mount: Mount, bind: Bind) -> bool:
     """Return whether tasks may keep data in the mount's source."""
-    path = posixpath.normpath(mount.source)
-    system = path in _HOST_PATHS or any(f"{path}/".startswith(f"{tree}/") for tree in _HOST_TREES)
-    return not mount.read_only and (bool(bind.project_path) or not system)
+    return not mount.read_only and (bool(bind.project_path) or may_be_data(mount))
 
 
 def is_node_constraint(text: str) -> bool:

@@ -19,8 +19,7 @@ from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.labels.volumes import DISPOSABLE_LABEL
 from swarmpy.model.limits import MAX_FILE_BYTES
 from swarmpy.model.specs import ContainerSpec, compact_json
-
-_BUILD_OUTPUT = frozenset({"node_modules", "vendor", ".venv", "venv", ".next", ".nuxt"})
+from swarmpy.model.storage import DEPENDENCY_FOLDERS
 
 
 def is_small_file(bind: Bind) -> bool:
@@ -93,7 +92,7 @@ def _renew_build_output(container: dict[str, Any], folder: str) -> None:
     for mount in container["Mounts"]:
         path = project_mounts.below(posixpath.normpath(mount.get("Target", "")), folder)
         is_anonymous = mount.get("Type", "volume") == "volume" and not mount.get("Source")
-        if is_anonymous and posixpath.basename(path) in _BUILD_OUTPUT:
+        if is_anonymous and posixpath.basename(path) in DEPENDENCY_FOLDERS:
             mount.setdefault("VolumeOptions", {}).setdefault("Labels", {})[DISPOSABLE_LABEL] = ""
 
 

@@ -1,0 +1,57 @@
+"""Rules that tell from names alone where a mount keeps its files, and whether they are data.
+
+plan/volumes/data.py classifies a task's mounts with them. They are here because the CLI needs them too.
+"""
+
+from __future__ import annotations
+
+import posixpath
+from collections.abc import Iterable, Mapping
+
+from swarmpy.model import databases
+
+DEPENDENCY_FOLDERS = frozenset({"node_modules", "vendor", ".venv", "venv", ".next", ".nuxt"})
+"""Folders that a build fills, so that each task should get those of its image."""
+MEMORY_TYPES = frozenset({"ramfs", "tmpfs"})
+_NETWORK_TYPES = frozenset(
+    {"9p", "ceph", "cifs", "davfs", "gfs2", "glusterfs", "lustre", "nfs", "nfs4", "ocfs2", "smb3", "smbfs"}
+)
+_TEMPORARY = ("/tmp", "/var/tmp")  # noqa: S108 - only compared
+_SCRATCH_TREES = (*_TEMPORARY, "/run", "/var/run", "/var/cache", "/var/log")
+_CACHES = frozenset({"Redis", "Valkey", "Memcached"})
+_HOST_TREES = (
+    *("/boot", "/dev", "/etc/ssl", "/lib", "/proc", "/run/dbus", "/run/systemd", "/run/udev", "/sys"),
+    *("/usr/bin", "/usr/lib", "/usr/share", "/var/lib/docker", "/var/log"),
+)
+_HOST_PATHS = frozenset(
+    {"/", "/etc", "/home", "/run", "/usr", "/var", "/var/lib", "/var/run", *_TEMPORARY}
+    | {f"/etc/{name}" for name in ("group", "hostname", "hosts", "localtime", "machine-id", "os-release")}
+    | {"/etc/passwd", "/etc/resolv.conf", "/etc/timezone", "/run/docker.sock", "/var/run/docker.sock"}
+)
+
+
+def is_node_local(driver: str, options: Mapping[str, str]) -> bool:
+    """Return whether a volume with this definition keeps its files on a disk of its node."""
+    file_system = options.get("type", "").removeprefix("fuse.")
+    has_server = any(option.startswith("addr=") for option in options.get("o", "").split(","))
+    return driver == "local" and not has_server and file_system not in _NETWORK_TYPES | MEMORY_TYPES
+
+
+def is_system_path(source: str) -> bool:
+    """Return whether a bind source belongs to each node's own system. Many are mounted without `:ro`."""
+    return posixpath.normpath(source) in _HOST_PATHS or _is_under(source, _HOST_TREES)
+
+
+def is_scratch_volume(path: str, repository: str) -> bool:
+    """Return whether an image's `VOLUME` holds only files that a task can start without."""
+    is_dependency = posixpath.basename(posixpath.normpath(path)) in DEPENDENCY_FOLDERS
+    return is_dependency or _is_under(path, _SCRATCH_TREES) or databases.of_image(repository) in _CACHES
+
+
+def is_database(repository: str) -> bool:
+    """Return whether an image is a known database other than a cache."""
+    return databases.of_image(repository) not in ("", *_CACHES)
+
+
+def _is_under(path: str, trees: Iterable[str]) -> bool:
+    return any(f"{posixpath.normpath(path)}/".startswith(f"{tree}/") for tree in trees)
