@@ -49,13 +49,13 @@ def opted_out(service: Service) -> str:
 def tied_to_nodes(state: ClusterState, service: Service) -> str:
     """Return which of the service's settings would make a move lose data, requests or work."""
     task = new_task(state.at, state, service, 1, origin="rebalance")
-    for mount in data.classify(state, task):
-        if reason := _mount_obstacle(service, mount):
-            return reason
     if mounts := volume_mounts(task.template):
         here, there = (task_volumes(state, task, node_id) for node_id in "ab")
         if here != there or len(here) < len({mount.source for mount in mounts}):
             return "a replacement would get another volume, because a template names the task or the node"
+    for mount in data.classify(state, task):
+        if reason := _mount_obstacle(service, mount):
+            return reason
     if reason := _device_obstacle(request_of(task.view.container.labels)):
         return reason
     host_network = any(network.target == "host" for network in task.view.networks)
