@@ -13,7 +13,7 @@ from swarmpy.model.specs import SECOND, template_view
 from swarmpy.model.streams.volumes import Mark, MarkParams
 from swarmpy.plan.agent.tasks.container import NODE_LABEL
 from swarmpy.plan.agent.tasks.model import Container, ImageVolumes, InspectVolumes, LocalTask, Remove
-from swarmpy.plan.volumes.anonymous import holds_data
+from swarmpy.plan.volumes.data import needs_name
 from swarmpy.plan.volumes.mounts import is_from_image, volume_mounts
 
 RETENTION = 7 * 24 * 3600 * SECOND
@@ -53,7 +53,7 @@ def reusable_volumes(local: LocalTask, container: Container) -> ImageVolumes:
     if not (container.alive and container.anonymous_volumes and local.assigned.slot) or local.assigned.job:
         return ()
     mounts = template_view(local.assigned.template).container.mounts
-    paths = {*container.image_volumes, *(posixpath.normpath(one.target) for one in mounts if holds_data(one))}
+    paths = {*container.image_volumes, *(posixpath.normpath(one.target) for one in mounts if needs_name(one))}
     return tuple(item for item in container.anonymous_volumes if item[0] in paths)
 
 
