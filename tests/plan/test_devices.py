@@ -52,10 +52,7 @@ def test_task_waits_until_a_node_grants_its_request(labels, access, error, remed
 
 @pytest.mark.parametrize(("replicas", "assigned"), [(3, 3), (None, 1)])
 def test_only_nodes_that_allow_it_get_tasks(replicas, assigned):
-    stage = PlanHarness(
-        make_node("plain"),
-        make_node("w1", devices=FULL),
-    )
+    stage = PlanHarness(make_node("plain"), make_node("w1", devices=FULL))
     submit(stage, create(wants(USB) | PRIVILEGED, replicas))
     assert [task.node_id for task in stage.tasks() if not task.status.err] == ["node-w1"] * assigned
 

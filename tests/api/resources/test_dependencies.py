@@ -24,6 +24,8 @@ def stack(image):
 
 
 async def test_dependent_is_not_submitted_until_its_dependency_is_stored(rig, monkeypatch):
+    """A stack that is too large for a release is applied step by step."""
+    monkeypatch.setattr("swarmpy.features.stacks.plan.releases.steps.MAX_BYTES", 0)
     submit, events = rig.control.submit, []
 
     async def slow_submit(command):
