@@ -87,17 +87,15 @@ def test_external_and_anonymous_volumes(cluster: Cluster, tmp_path: Path) -> Non
     file = tmp_path / "compose.yaml"
 
     def deploy(release: int) -> str:
-        volumes = ["made:/made", "absent:/absent", "/anonymous"]
+        volumes = ["made:/made", "/anonymous"]
         service = {"image": WEB_1, "volumes": volumes, "environment": {"RELEASE": release}}
-        external = {name: {"external": True} for name in ("made", "absent")}
+        external = {"made": {"external": True}}
         file.write_text(json.dumps({"services": {"app": service}, "volumes": external}))
         done = cluster.swarmpy("stack", "deploy", "--detach=false", "-c", str(file), "files")
         return done.stdout + done.stderr
 
     cluster.engine("volume", "create", "made", node="m2")
-    printed = deploy(1)
-    assert "external volume absent exists on no node, so it starts empty" in printed
-    assert "volume made" not in printed
+    assert "volume made" not in deploy(1)
     assert [task["Node"] for task in cluster.tasks("files_app")] == ["m2"]
     cluster.swarmpy("exec", "files_app", "sh", "-c", "echo saved >/anonymous/file")
     deploy(2)

@@ -6,15 +6,16 @@ from aiohttp import web
 
 from swarmpy.api import filters, lookup, name_generator, render
 from swarmpy.api import request as body
-from swarmpy.api.context import ApiContext
+from swarmpy.api.context import ApiContext, restricted_user
 from swarmpy.api.errors import HttpError, plain_errors
 from swarmpy.api.resources.local_networks import explain_local_networks
 from swarmpy.api.router import Route
-from swarmpy.api.volumes.external import external_volume_warnings
 from swarmpy.model.commands import CreateService, RemoveService, RestartService, UpdateService
+from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.specs import ServiceSpec, compact_json, normalize_keys, service_view
 from swarmpy.plan.access.roles import DEPLOY, READ
 from swarmpy.plan.orchestrator.update_failures import failure_action
+from swarmpy.streams import external_volumes
 
 _FILTERS = ("name", "id", "label", "mode", "runtime")
 
@@ -106,7 +107,13 @@ class ServicesApi:
 
     async def _submit_spec(self, command: CreateService | UpdateService) -> tuple[str, tuple[str, ...]]:
         """Return the service's ID and the warnings. Volumes are looked for before a task can create them."""
-        missing = await external_volume_warnings(self._context.control(), command.spec)
+        missing = []
+        spec = service_view(command.spec)
+        is_rollback = isinstance(command, UpdateService) and command.rollback
+        if NAMESPACE_LABEL in spec.labels and spec.task_template.container.mounts and not is_rollback:
+            control = self._context.unfiltered_control()
+            state = await control.read_state()
+            missing = await external_volumes.check(control.open_stream, state, spec, restricted_user())
         async with explain_local_networks(self._context):
             result = await self._context.submit(command)
         return result.id, (*result.warnings, *missing)

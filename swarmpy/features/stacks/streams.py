@@ -1,4 +1,4 @@
-"""A deployment's requests: about bind sources, images, routes, and the logs of its failed tasks."""
+"""A deployment's requests: about bind sources, volumes, images, routes, and the logs of its failed tasks."""
 
 from __future__ import annotations
 
@@ -9,18 +9,21 @@ from dataclasses import replace
 from msgspec import structs
 
 from swarmpy.features.images.port import BlobStore
-from swarmpy.features.stacks.plan.deploy import Stack, Step, Survey, hidden_files
+from swarmpy.features.stacks.plan.deploy import Stack, StackError, Step, Survey, hidden_files
 from swarmpy.features.stacks.plan.deploy.binds import paths_to_inspect
 from swarmpy.features.stacks.plan.releases import steps
 from swarmpy.features.stacks.plan.route_check import baseline
 from swarmpy.features.stacks.plan.route_check.sample import Query, Sample
+from swarmpy.model.commands import CreateService, UpdateService
 from swarmpy.model.errors import ClusterError, FailedPrecondition, Unavailable
 from swarmpy.model.lifecycle import NodeState, Role
 from swarmpy.model.objects import Node, Release, RouteCheck
+from swarmpy.model.specs import service_view
 from swarmpy.model.streams import failure_logs, route_health, traffic
 from swarmpy.model.streams.bind_sources import CREATE, INSPECT, Request, Source
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.state.cluster_state import ClusterState
+from swarmpy.streams import external_volumes
 from swarmpy.streams.calls import OpenStream, call_node
 from swarmpy.streams.fan_out import ask_each, ask_nodes
 
@@ -54,6 +57,25 @@ async def create_directory(open_stream: OpenStream, state: ClusterState, node_id
 
     if problems := await ask_each([node], create):
         raise FailedPrecondition(problems[node_id])
+
+
+async def with_external_volumes(
+    open_stream: OpenStream, state: ClusterState, stack: Stack, planned: list[Step]
+) -> list[Step]:
+    """Return the steps with warnings about their external volumes. Raises StackError for a missing one."""
+    specs = [service_view(text) for text, _ in stack.services]
+
+    async def checked(step: Step) -> Step:
+        if not isinstance(step.command, CreateService | UpdateService):
+            return step
+        spec = service_view(step.command.spec)
+        try:
+            warnings = await external_volumes.check(open_stream, state, spec, stack.user, specs)
+        except FailedPrecondition as error:
+            raise StackError(step.kind, step.name, error) from None
+        return replace(step, warnings=(*step.warnings, *warnings))
+
+    return list(await asyncio.gather(*map(checked, planned)))
 
 
 async def with_hidden_files(store: BlobStore | None, state: ClusterState, planned: list[Step]) -> list[Step]:

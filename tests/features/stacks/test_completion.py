@@ -21,18 +21,19 @@ class Seed(StackHarness):
     def __init__(self, folder):
         super().__init__(node("m1"))
         self.file = folder / "compose.yaml"
+        self.others = {}
 
     def follow(self):
         self.put(Put(Follow(id="s", branch="main")))
         return self
 
     def commit(self, **keys):
-        self.file.write_text(json.dumps({"services": {"seed": {"image": "seed"} | keys}}))
+        self.file.write_text(json.dumps({"services": {"seed": {"image": "seed"} | keys} | self.others}))
         found = compose.convert(compose.load([str(self.file)], environ={}), "s")
         stack = Stack(
             "s",
             networks=tuple(map(json.dumps, found.networks)),
-            services=((json.dumps(found.services[0]), ""),),
+            services=tuple((json.dumps(spec), "") for spec in found.services),
             optional=decoding.convert(found.optional, dict[str, OptionalKeys]),
         )
         commands = [step.command for step in self.steps(stack) if step.command]
@@ -78,6 +79,20 @@ def test_otherwise_it_is_restarted_and_the_error_names_the_key(tmp_path, keys):
     h.commit(**keys)
     assert h.run() == 15
     assert 'restart: "no"' in h.verdict.text
+
+
+def test_it_runs_once_in_a_routed_stack_that_is_deployed_by_hand(tmp_path):
+    h = Seed(tmp_path)
+    h.others = {"web": {"image": "web", "x-routes": ["shop.test,port=80"]}}
+    h.commit()
+    assert (h.run(), h.verdict.state, h.commit()) == (1, "succeeded", [])
+
+
+def test_a_service_from_before_the_stack_had_a_route_is_unchanged(tmp_path):
+    h = Seed(tmp_path)
+    h.commit()
+    h.others = {"web": {"image": "web", "x-routes": ["shop.test,port=80"]}}
+    assert (len(h.commit()), h.run()) == (1, 15)
 
 
 def test_a_service_from_before_the_stack_was_followed_is_unchanged(tmp_path):

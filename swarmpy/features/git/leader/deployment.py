@@ -40,6 +40,7 @@ from swarmpy.features.stacks.plan.releases import steps as stored
 from swarmpy.features.stacks.streams import (
     create_directory,
     inspect_sources,
+    with_external_volumes,
     with_hidden_files,
     with_route_check,
 )
@@ -251,6 +252,7 @@ class Deployment:
             self._kept_overrides = manual.surviving(state, stack)
             stack = manual.respected(state, stack, self._build)
             steps = deployment.plan(state, stack, seed, survey, self._site.admit)
+            steps = await with_external_volumes(self._leader.open_stream, state, stack, steps)
             return manual.annotated(state, stack.name, steps, self._kept_overrides)
         except stacks.StackError as error:
             if error.kind == "stack":

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from dataclasses import replace
 from functools import partial
 from typing import Annotated, Any, Literal
@@ -18,14 +17,13 @@ from swarmpy.api.errors import HttpError, http_status, plain_errors
 from swarmpy.api.resources.networks import check_name_free
 from swarmpy.api.resources.secrets_configs import split_data
 from swarmpy.api.router import Route, Target
-from swarmpy.api.volumes.external import external_volume_warnings
 from swarmpy.features.images.port import BlobStore
 from swarmpy.features.stacks.api import nodes
 from swarmpy.features.stacks.api.apply import MAX_MESSAGE_LENGTH, apply, apply_as_release
 from swarmpy.features.stacks.plan import deploy as stacks
 from swarmpy.features.stacks.plan.deploy.model import optional_key_ids, render_step
-from swarmpy.features.stacks.streams import with_hidden_files
-from swarmpy.model.commands import CreateNetwork, CreateService, UpdateService
+from swarmpy.features.stacks.streams import with_external_volumes, with_hidden_files
+from swarmpy.model.commands import CreateNetwork
 from swarmpy.model.objects import Release, User
 from swarmpy.model.specs import (
     NetworkSpec,
@@ -145,7 +143,7 @@ class StacksApi:
         plan = partial(stacks.plan, state.at, state, seed=self._context.new_id(), survey=survey, admit=admit)
         try:
             steps = plan(stack) if user is None else access.checked_plan(state, stack, plan)
-            steps = list(await asyncio.gather(*map(self._with_volume_warnings, steps)))
+            steps = await with_external_volumes(control.open_stream, state, stack, steps)
             steps = await with_hidden_files(self._blobs, state, steps)
             for step in steps:
                 if isinstance(step.command, CreateNetwork) and not step.differences:  # not a recreated one
@@ -194,12 +192,6 @@ class StacksApi:
             optional_keys=_optional_keys(params),
         )
         return await apply_as_release(self._context, state, release, steps, applied)
-
-    async def _with_volume_warnings(self, step: stacks.Step) -> stacks.Step:
-        if not isinstance(step.command, CreateService | UpdateService):
-            return step
-        missing = await external_volume_warnings(self._context.control(), step.command.spec)
-        return replace(step, warnings=(*step.warnings, *missing))
 
 
 def _variables(params: _DeployBody) -> tuple[str, ...] | None:

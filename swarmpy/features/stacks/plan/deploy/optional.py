@@ -137,6 +137,10 @@ def _replaces_tasks(draft: Draft, old: Service) -> bool:
     return (new.view.is_job and new.runs is None) or bool(is_template_dirty(new, *spec_parts(old.spec)))
 
 
+def _has_routes(draft: Draft) -> bool:
+    return any(service_view(text).routes for text, _ in draft.stack.services)
+
+
 def _is_added(draft: Draft, view: ServiceSpec, value: str) -> bool:
     """Return whether the file has gained the name, platform or dependency since its last deployment."""
     known = draft.stack.known_keys
@@ -156,9 +160,8 @@ def _start_order(
     if keys.start_after:
         is_present = old is not None and dependencies.ORDER_LABEL in old.view.labels
         # It also says what is behind a route, and replaces no task. A job would run again, though.
-        has_routes = any(service_view(text).routes for text, _ in draft.stack.services)
         is_added = any(_is_added(draft, view, name) for name in keys.start_after)
-        is_needed = has_routes and is_added and not view.is_job
+        is_needed = is_added and _has_routes(draft) and not view.is_job
         yield _Setting("the start order", edit, is_present or is_needed, is_silent=True)
 
 
@@ -284,18 +287,18 @@ def _set_route_port(address: str, port: int, spec: Spec) -> None:
 def _completion(
     draft: Draft, view: ServiceSpec, old: Service | None, keys: OptionalKeys
 ) -> Iterator[_Setting]:
-    """Let a service that is new in a followed stack complete. Any other keeps the behaviour that it has."""
+    """Let a new service of a followed or routed stack complete. Any other keeps the behaviour that it has."""
 
     def edit(spec: Spec) -> None:
         spec.setdefault("Labels", {})[completion.LABEL] = "true"
 
     if not keys.may_complete or view.routes or view.is_job:
         return
-    if old is None:
-        follow = draft.state.follows.get(draft.stack.name)
-        applies = bool(follow and follow.branch)
+    if before := old or draft.replaced.get(view.name):
+        applies = completion.LABEL in before.requested.view.labels
     else:
-        applies = completion.LABEL in old.view.labels
+        follow = draft.state.follows.get(draft.stack.name)
+        applies = bool(follow and follow.branch) or _has_routes(draft)
     if applies:
         yield _Setting("the default for `restart`", edit, is_urgent=True)
 
