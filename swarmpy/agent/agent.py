@@ -19,6 +19,7 @@ from swarmpy.agent.devices import DeviceGrants
 from swarmpy.agent.health import NodeHealth
 from swarmpy.agent.host_monitor import HostMonitor
 from swarmpy.agent.image_volumes import ImageVolumeStreams
+from swarmpy.agent.layer_databases import DatabaseSearch
 from swarmpy.agent.local_state import LocalState
 from swarmpy.agent.logs import LogSender
 from swarmpy.agent.network.attachments import AttachmentManager
@@ -105,6 +106,7 @@ class Agent:
         context = self._make_context(state, trigger)
         self._parts = [part for create in parts if (part := create(context))]
         self._network.proxy = next(filter(None, (part.task_proxy() for part in self._parts)), None)
+        self._databases = ports.task_access and DatabaseSearch(ports.task_access, ports.mounts)
         self._worker = self._make_worker(state, trigger)
         self._volumes = VolumeStreams(ports.volumes, ports.engine, ports.clock)
         self._streams = StreamServer(ports.transport, self._handlers(ports.task_access, ports.bind_sources))
@@ -168,6 +170,7 @@ class Agent:
             devices=self._devices,
             volumes=ports.volumes,
             hooks=self._parts,
+            find_databases=self._databases.find if self._databases else None,
         )
 
     @property
@@ -367,6 +370,8 @@ class Agent:
             *self._volumes.handlers(),
             handle(PREPARE, self._prepare_image),
         ]
+        if self._databases:
+            handlers += self._databases.handlers(self._worker.container_of)
         if bind_sources:
             handlers += BindSourceStreams(bind_sources).handlers()
         if access:

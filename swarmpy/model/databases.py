@@ -56,6 +56,20 @@ INITIAL_VARIABLES = frozenset(
 """Read only while the data directory is empty. With the suffix _FILE, each names a file with the value."""
 INITIAL_SCRIPTS = "/docker-entrypoint-initdb.d"
 DATA_DIRECTORIES = ("/var/lib/postgresql", "/var/lib/mysql", "/data/db")
+DEFAULT_DIRECTORIES = {
+    "PostgreSQL": "/var/lib/postgresql (before version 18, /var/lib/postgresql/data)",
+    "MongoDB": "/data/db",
+    "MySQL": "/var/lib/mysql",
+    "MariaDB": "/var/lib/mysql",
+    "Redis": "/data",
+    "Valkey": "/data",
+    "RabbitMQ": "/var/lib/rabbitmq",
+    "ClickHouse": "/var/lib/clickhouse",
+    "InfluxDB": "/var/lib/influxdb2",
+}
+"""Where the official images keep their data, for messages."""
+SQLITE_HEADER = b"SQLite format 3\0"
+SQLITE_SUFFIXES = (".db", ".db3", ".s3db", ".sl3", ".sqlite", ".sqlite3", ".sqlitedb")
 
 
 def of_image(repository: str) -> str:

@@ -32,3 +32,6 @@ class TaskAccess(Protocol):
 
     async def connect(self, container_id: str, port: int) -> socket:
         """Connect to a TCP port from inside the container's network namespace."""
+
+    async def layer_databases(self, container_id: str) -> tuple[str, ...]:
+        """Return the paths of SQLite databases that a container has written outside its mounts."""

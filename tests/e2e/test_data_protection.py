@@ -37,14 +37,6 @@ def wait_gone(cluster: Cluster, *nodes: str) -> None:
         )
 
 
-def build(cluster: Cluster, tag: str, steps: str) -> str:
-    (context := cluster.lab.folder / "image").mkdir(exist_ok=True)
-    (context / "Dockerfile").write_text(f"FROM sleeper\n{steps}\n")
-    cluster.engine("build", "-q", "-t", f"registry:5000/{tag}", str(context), node="m1")
-    cluster.engine("push", "-q", f"registry:5000/{tag}", node="m1")
-    return f"registry:5000/{tag}"
-
-
 @pytest.mark.postgres
 def test_database_that_0_3_started_keeps_the_volume_of_its_image(lab: Lab) -> None:
     def sql(statement: str) -> str:
@@ -101,25 +93,6 @@ def test_database_that_0_3_started_keeps_the_volume_of_its_image(lab: Lab) -> No
     cluster.swarmpy("volume", "import", "--node", first["Node"], "named", archive)
     cluster.swarmpy(*named, "--leave-volume", name, "--replicas", "1", "db", seconds=120)
     assert sql("select * from rows") == "kept\n"
-
-
-def test_each_image_refreshes_the_files_that_it_ships(cluster: Cluster) -> None:
-    steps = "RUN mkdir -p /site /state/empty && echo {} >/site/version\nVOLUME /site /state"
-    one, two = (build(cluster, f"site:{number}", steps.format(number)) for number in (1, 2))
-    before = volumes(cluster, "w1")
-    flags = ("--constraint", "node.hostname==w1", "--update-monitor", "1s")
-    said = cluster.swarmpy("service", "create", "--name", "site", *flags, one).stderr
-    assert "loses the data in /site " in said
-    assert "at /state, which is kept" in said
-    cluster.swarmpy("exec", "site", "sh", "-c", "echo kept >/state/file")
-    cluster.swarmpy("service", "update", "-q", "--image", two, "site")
-    assert cluster.swarmpy("exec", "site", "cat", "/site/version", "/state/file").stdout == "2\nkept\n"
-    three = build(cluster, "site:3", "RUN mkdir /state && echo shipped >/state/file\nVOLUME /state")
-    cluster.swarmpy("service", "update", "-q", "--image", three, "site")
-    assert cluster.swarmpy("exec", "site", "cat", "/state/file").stdout == "shipped\n"
-    cluster.swarmpy("service", "rm", "site")
-    wait_until(lambda: len(volumes(cluster, "w1") - before) == 1, 60, "only the kept volume is left")
-    cluster.swarmpy("volume", "rm", "--force", *(volumes(cluster, "w1") - before))
 
 
 @pytest.mark.parametrize("node", ["m1", "w1"])

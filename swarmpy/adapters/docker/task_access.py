@@ -19,11 +19,17 @@ import aiohttp
 from swarmpy.adapters.docker.client import READ_TIMEOUT, DockerClient
 from swarmpy.adapters.docker.decoding import decode_error
 from swarmpy.adapters.linux.netns import run_in_netns
+from swarmpy.model.databases import SQLITE_HEADER
 from swarmpy.model.streams.task_access import Reply
+from swarmpy.plan.agent.tasks.layer_databases import candidates
 from swarmpy.ports import EngineError, EngineUnavailableError, NetworkError
 
 CONNECT_TIMEOUT = 5.0
 """Seconds to connect to one of a container's addresses. Only a full backlog or a firewall takes that long."""
+_DELETED = 2
+"""A kind of change to a container's file system."""
+_CONTENT_OFFSETS = (512, 1536)
+"""Where the first file of a tar archive begins, without and with an extended header."""
 _CONTENT_LENGTH = re.compile(rb"(?mi)^content-length: *(\d+)")
 
 
@@ -43,6 +49,24 @@ class EngineTaskAccess:
         container = await self._client.request("GET", f"/containers/{container_id}/json")
         mounts = () if container["State"]["Running"] else container.get("Mounts") or ()
         return [mount["Source"] for mount in mounts if mount.get("Type") == "bind"]
+
+    async def layer_databases(self, container_id: str) -> tuple[str, ...]:
+        """Return the paths of SQLite databases that a container has written outside its mounts."""
+        container = f"/containers/{container_id}"
+        changes = await self._client.request("GET", f"{container}/changes", read_timeout=None, slow=True)
+        changed = [item["Path"] for item in changes or () if item["Kind"] != _DELETED]
+        mounts = (await self._client.request("GET", f"{container}/json")).get("Mounts") or ()
+        paths = candidates(changed, (mount["Destination"] for mount in mounts))
+        return tuple(sorted([path for path in paths if await self._is_database(container, path)]))
+
+    async def _is_database(self, container: str, path: str) -> bool:
+        archive = b""
+        async with self.request("GET", f"{container}/archive", {"path": path}, None) as (_, chunks):
+            async for chunk in chunks:
+                archive += chunk
+                if len(archive) >= _CONTENT_OFFSETS[-1] + len(SQLITE_HEADER):
+                    break
+        return any(archive.startswith(SQLITE_HEADER, offset) for offset in _CONTENT_OFFSETS)
 
     @asynccontextmanager
     async def request(

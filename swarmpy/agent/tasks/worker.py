@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Protocol
 
@@ -44,6 +44,7 @@ from swarmpy.plan.agent.tasks.model import (
     Container,
     Create,
     EngineAction,
+    FindDatabases,
     Forget,
     Inspected,
     InspectVolumes,
@@ -157,7 +158,9 @@ class Worker:
         devices: DeviceGrants | None = None,
         volumes: Volumes | None = None,
         hooks: Sequence[TaskHooks] = (),
+        find_databases: Callable[[str, str], Awaitable[tuple[str, ...]]] | None = None,
     ) -> None:
+        self._find_databases = find_databases
         self._cluster_id = cluster_id
         self._engine = engine
         self._disk = disk
@@ -519,8 +522,8 @@ class Worker:
     async def _execute(self, action: EngineAction) -> None:
         needs_poll = True
         try:
-            if isinstance(action, InspectVolumes):
-                await self._image_volumes.inspect(action)
+            if isinstance(action, InspectVolumes | FindDatabases):
+                await self._inspect(action)
                 needs_poll = False
                 return
             result = await self._executor.execute(action)
@@ -563,6 +566,12 @@ class Worker:
             else:
                 self._trigger.wake()
 
+    async def _inspect(self, action: InspectVolumes | FindDatabases) -> None:
+        if isinstance(action, InspectVolumes):
+            await self._image_volumes.inspect(action)
+        elif self._find_databases and (paths := await self._find_databases(action.key, action.container_id)):
+            self._dispatch(Report(action.key, replace(self.tasks[action.key].status, layer_databases=paths)))
+
     def _handle_error(self, action: EngineAction, error: EngineError) -> None:
         if isinstance(action, Stop | Remove):
             if not error.missing:
@@ -574,7 +583,7 @@ class Worker:
             return
         if isinstance(action, InspectVolumes):  # that must not stop a task that runs
             self._update_task(action.key, inspected=Inspected((), action.is_final))
-        elif (local := self.tasks.get(action.key)) is not None:
+        elif not isinstance(action, FindDatabases) and (local := self.tasks.get(action.key)) is not None:
             self.tasks[action.key] = p.after_error(
                 local, action, str(error), missing=error.missing, conflict=error.conflict
             )

@@ -21,6 +21,8 @@ class Reply(msgspec.Struct, frozen=True, kw_only=True):
 
 
 LIST = NodeCall("task.image-volumes", Request, Reply, timeout=15.0)
+DATABASES = NodeCall("task.layer-databases", Request, Reply, timeout=10.0)
+"""Asks instead for the SQLite databases that the tasks have written outside their mounts."""
 
 
 class ImageVolumes(msgspec.Struct, frozen=True):

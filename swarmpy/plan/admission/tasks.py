@@ -105,6 +105,9 @@ def _transition(now: int, task: Task, status: TaskStatus) -> Task | None:
     if status.empty_volumes:
         paths = status.empty_volumes[:MAX_KEPT_VOLUMES]
         status = replace(status, empty_volumes=tuple(path for path in paths if len(path) <= MAX_PATH_LENGTH))
+    if status.layer_databases:
+        paths = status.layer_databases[:MAX_IMAGE_VOLUMES]
+        status = replace(status, layer_databases=tuple(path[:MAX_PATH_LENGTH] for path in paths))
     if status.reusable_volumes:
         valid = (item for item in status.reusable_volumes[:MAX_KEPT_VOLUMES] if _can_be_mounted(*item))
         status = replace(status, reusable_volumes=tuple(dict(valid).items()))

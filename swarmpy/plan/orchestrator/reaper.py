@@ -66,6 +66,8 @@ def _deletable(service: Service, slot: Slot, surplus: list[Task]) -> list[Task]:
     last = last_to_run(slot.tasks)
     if last is not None and last.status.listeners:  # its replacement must listen too
         needed.add(last.id)
+    with_databases = [task.id for task in slot.tasks if task.status.layer_databases]
+    needed.update(with_databases[-1:])  # a crash loop must not take the container from which to fetch them
     start = slot.tasks.index(run[0])
     if any(item.spec_version == run[0].spec_version and item not in surplus for item in slot.tasks[:start]):
         # A rollback reused an old version: keep a task that separates its older tasks from this run.

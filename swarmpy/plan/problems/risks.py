@@ -13,7 +13,7 @@ from swarmpy.plan.network.tables import cluster_wide_networks
 from swarmpy.plan.problem_types import Facts, Problem, Severity, Source
 from swarmpy.plan.problems.nodes import managers_of
 from swarmpy.plan.releases.history import stack_of
-from swarmpy.plan.volume_lifecycle import image_volumes
+from swarmpy.plan.volume_lifecycle import image_volumes, unmounted
 from swarmpy.plan.volume_lifecycle.divergence import Divergence, divergences
 from swarmpy.plan.volume_lifecycle.inference import (
     common_volumes,
@@ -66,11 +66,11 @@ def even_managers(facts: Facts) -> Iterator[Problem]:
 
 
 def mixed_versions(facts: Facts) -> Iterator[Problem]:
-    """Yield a risk if the nodes run several versions of swarmpy. Only 0.1.0 may not report its own."""
+    """Yield a risk if the nodes run several versions of swarmpy."""
     names: dict[str, list[str]] = {}
     for node in facts.state.nodes:
-        if node.description.engine_version or node.description.swarmpy_version:
-            names.setdefault(node.description.swarmpy_version or "0.1.0", []).append(node.hostname)
+        if version := node.description.swarmpy_version:
+            names.setdefault(version, []).append(node.hostname)
     if len(names) > 1:
         detail = "; ".join(f"{version} on {listed(names[version])}" for version in sorted(names))
         fix = "run 'swarmpy node upgrade --all' with the newest version"
@@ -121,13 +121,20 @@ def unnamed_volumes(facts: Facts) -> Iterator[Problem]:
     for service in filter(has_one_replica, facts.state.services):
         for task in image_volumes.running_tasks(facts.state, service)[:1]:
             kept = image_volumes.kept_paths(task)
-            lost = {path for path, _ in task.status.reusable_volumes} - kept
+            lost = image_volumes.unkept_paths(task)
             if lost:
                 detail = f"its data in {listed(lost)} is lost whenever its task is replaced"
             else:
                 detail = image_volumes.describe_kept(kept)
             if lost or kept:
                 yield of_service("volume-unnamed", service, "Unnamed volume", detail, image_volumes.NAME_IT)
+
+
+def unmounted_databases(facts: Facts) -> Iterator[Problem]:
+    """Yield the services that keep a database in their containers' own file systems."""
+    for service in facts.state.services:
+        for detail, fix in unmounted.findings(facts.state, service)[:1]:
+            yield of_service("volume-none", service, "Data outside a volume", detail, fix)
 
 
 def unshared_volumes(facts: Facts) -> Iterator[Problem]:
@@ -241,6 +248,7 @@ RISKS: tuple[Source, ...] = (
     replicas_on_one_node,
     unsafe_affinity,
     unnamed_volumes,
+    unmounted_databases,
     unshared_volumes,
     diverged_volumes,
     open_ingress,

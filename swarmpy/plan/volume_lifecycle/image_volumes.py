@@ -8,6 +8,7 @@ from collections.abc import Iterable
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task
 from swarmpy.plan.orchestrator.slots import is_dirty, new_task
+from swarmpy.plan.volume_lifecycle import unmounted
 from swarmpy.plan.volumes.kept import applies_to, mounted_paths
 from swarmpy.plan.volumes.mounts import is_from_image, volume_mounts
 from swarmpy.state.cluster_state import ClusterState
@@ -17,19 +18,26 @@ NAME_IT = "mount a named volume there, or a tmpfs if the data is disposable"
 
 def kept_paths(task: Task) -> set[str]:
     """Return the paths of the task's image volumes that outlast it."""
-    return {mount.target for mount in volume_mounts(task.template) if is_from_image(mount)}
+    return {mount.target for mount in volume_mounts(task.template) if is_from_image(mount)} - _unused(task)
 
 
 def unkept_paths(task: Task) -> set[str]:
-    """Return the paths of the task's image volumes that are deleted with it."""
-    return set(task.status.image_volumes) - mounted_paths(task.template)
+    """Return the paths of the task's image volumes that no later task gets."""
+    return set(task.status.image_volumes) - mounted_paths(task.template) - _unused(task)
+
+
+def _unused(task: Task) -> set[str]:
+    """Return the paths that the task's image may declare in vain. MongoDB has one for config servers."""
+    container = task.view.container
+    is_config_server = any("--configsvr" in word for word in (*container.command, *container.args))
+    return set() if is_config_server else {"/data/configdb"}
 
 
 def describe_kept(paths: Iterable[str]) -> str:
     """Say what becomes of a service's data at these paths."""
     return (
         f"only its image declares a volume at {', '.join(sorted(paths))}, which is kept through updates and "
-        "drains, but is in no snapshot and starts empty if its node is lost"
+        "drains, but is in no snapshot"
     )
 
 
@@ -40,17 +48,18 @@ def running_tasks(state: ClusterState, service: Service) -> list[Task]:
 
 
 def deployment_warnings(state: ClusterState, service: Service) -> list[str]:
-    """Return warnings if tasks of the service's current spec got such volumes from the Engine. A task that
-    has taken them over did not, so for kept ones this is said on the first deployment.
+    """Return warnings about data that the service keeps in image volumes, or in no mount at all.
+
+    A task that takes a kept volume over does not report it, so only the first deployment warns of that.
     """
     running = (task for task in running_tasks(state, service) if task.status.image_volumes)
     lost = set[str]()
     kept = set[str]()
-    warnings = []
+    warnings = [unmounted.as_warning(service, item) for item in unmounted.findings(state, service)]
     for task in (task for task in running if task.spec_version == service.spec_version):
         from_image = kept_paths(task) if applies_to(state, service) else set()
         kept |= from_image.intersection(task.status.image_volumes)
-        lost |= set(task.status.image_volumes) - from_image
+        lost |= set(task.status.image_volumes) - from_image - _unused(task)
     if lost:
         warnings.append(
             f"service {service.name} loses the data in {', '.join(sorted(lost))} whenever a task is "
@@ -80,11 +89,11 @@ def _loss_warning(service: Service, losses: list[tuple[Task, set[str]]]) -> str:
     paths = sorted({path for _, lost in losses for path in lost})
     task = min((task for task, _ in losses), key=lambda item: (item.slot, item.id))
     mounted = {posixpath.normpath(mount.target) for mount in service.view.task_template.container.mounts}
-    unmounted = [path for path in paths if path not in mounted]
+    bare = [path for path in paths if path not in mounted]
     return (
         f"the new tasks start without the data in {', '.join(paths)}, because only the image declared a "
         f"volume there. Until task {task.name} leaves the task history, 'docker cp {task.name}:{paths[0]} "
-        f"DIRECTORY' on its node saves it" + (f". From now on, {_remedy(unmounted[0])}" if unmounted else "")
+        f"DIRECTORY' on its node saves it" + (f". From now on, {_remedy(bare[0])}" if bare else "")
     )
 
 

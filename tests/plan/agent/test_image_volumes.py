@@ -4,7 +4,7 @@ from msgspec.structs import replace
 
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.plan.agent.tasks.image_volumes import RETENTION
-from swarmpy.plan.agent.tasks.model import Inspected, InspectVolumes, Remove
+from swarmpy.plan.agent.tasks.model import FindDatabases, Inspected, InspectVolumes, Remove
 from swarmpy.plan.volumes.kept import with_mounts
 from tests.plan.agent.task_harness import TEMPLATE, assigned, container, decide, local
 
@@ -76,3 +76,14 @@ def test_removal_spares_a_kept_volume_for_good_and_a_written_one_for_a_week():
 def test_container_of_an_unknown_task_leaves_its_image_volumes():
     [removal] = decide(None, container("exited", started_at=1, **VOLUMES))
     assert [item.name for item in removal.kept] == ["one", "three"]
+
+
+def test_container_is_searched_for_databases_only_when_its_task_is_stopped_on_request():
+    def searches(task, slot=1):
+        task = replace(task, assigned=replace(task.assigned, slot=slot))
+        return FindDatabases("t", "c") in decide(task, container("exited", started_at=1))
+
+    assert searches(local(TaskState.RUNNING, TaskState.SHUTDOWN))
+    assert not searches(local(TaskState.RUNNING, TaskState.SHUTDOWN), slot=2)
+    assert not searches(local(TaskState.RUNNING))
+    assert not searches(local(TaskState.SHUTDOWN, TaskState.SHUTDOWN))

@@ -37,10 +37,10 @@ def mounting(target: str) -> str:
 
 
 @pytest.mark.parametrize("paths", [(), (DATA,)])
-def test_deployment_warns_only_of_a_reported_volume(paths: tuple[str, ...]) -> None:
+def test_deployment_names_only_a_reported_volume(paths: tuple[str, ...]) -> None:
     cluster = deployed(*paths)
     warnings = deployment_warnings(cluster.state, next(iter(cluster.state.services)))
-    assert [f"mount a named volume at {DATA}" in text for text in warnings] == [True] * len(paths)
+    assert [f"mount a named volume at {DATA}" in text for text in warnings] == [bool(paths)]
 
 
 def test_only_an_update_that_replaces_tasks_warns() -> None:

@@ -7,6 +7,8 @@ from __future__ import annotations
 
 import posixpath
 
+from swarmpy.model import storage
+from swarmpy.model.images import repository_of
 from swarmpy.model.lifecycle import TERMINAL, TaskState
 from swarmpy.model.objects import VolumeUser
 from swarmpy.model.specs import SECOND, template_view
@@ -87,4 +89,6 @@ def _paths_with_data(local: LocalTask, container: Container) -> set[str]:
     if not container.started_at:
         return set()
     empty = empty_paths(local, container, TaskState.SHUTDOWN)
-    return {path for path, _ in _created_volumes(local, container) if path not in empty}
+    written = (path for path, _ in _created_volumes(local, container) if path not in empty)
+    repository = repository_of(template_view(local.assigned.template).container.image)
+    return {path for path in written if not storage.is_scratch_volume(path, repository)}

@@ -228,6 +228,14 @@ class InspectVolumes:
 
 
 @dataclass(frozen=True, slots=True)
+class FindDatabases:
+    """Search the container of an ended task for SQLite databases, and add them to its status."""
+
+    key: str
+    container_id: str
+
+
+@dataclass(frozen=True, slots=True)
 class Cancel:
     """Cancel the in-flight pull or stalled create of a task that is no longer wanted."""
 
@@ -241,5 +249,5 @@ class Forget:
     key: str
 
 
-EngineAction = Pull | Create | Start | Stop | Remove | InspectVolumes
+EngineAction = Pull | Create | Start | Stop | Remove | InspectVolumes | FindDatabases
 Action = Report | EngineAction | readiness.AwaitPorts | AwaitAnswer | AwaitListeners | Cancel | Forget

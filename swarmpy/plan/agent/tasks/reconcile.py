@@ -22,7 +22,7 @@ from swarmpy.model.objects import PortStatus, TaskStatus
 from swarmpy.model.specs import network_view, template_view
 from swarmpy.model.streams.images import image_copy_key
 from swarmpy.plan.agent.network import private_networks
-from swarmpy.plan.agent.tasks import answers, image_volumes, listeners, readiness
+from swarmpy.plan.agent.tasks import answers, image_volumes, layer_databases, listeners, readiness
 from swarmpy.plan.agent.tasks.container import create_body, grace_period, template_context
 from swarmpy.plan.agent.tasks.model import (
     Action,
@@ -161,7 +161,11 @@ def _plan_task(
     if local.status.state in TERMINAL:
         return _plan_terminal(now, local, container)
     if local.assigned.desired >= TaskState.SHUTDOWN:
-        return _plan_shutdown(now, local, container)
+        actions = _plan_shutdown(now, local, container)
+        is_replaced = local.assigned.desired is TaskState.SHUTDOWN and not node_state.shutting_down
+        if is_replaced and isinstance(actions[0], Report):  # after the report, so that no successor waits
+            actions += layer_databases.search(local, container)
+        return actions
     if node_state.shutting_down and not (container and container.alive):
         return _plan_host_shutdown(now, local, container)
     return _plan_wanted(now, node_state, local, container)

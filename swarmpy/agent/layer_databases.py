@@ -1,0 +1,49 @@
+"""Finds the SQLite databases that a task wrote outside its mounts (plan/agent/tasks/layer_databases.py)."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable
+
+from swarmpy.model.streams.image_volumes import DATABASES, Reply, Request
+from swarmpy.plan.agent.tasks.model import Container
+from swarmpy.ports import EngineError, TaskMounts
+from swarmpy.ports.task_access import TaskAccess
+from swarmpy.streams.calls import Handler, answer
+
+logger = logging.getLogger(__name__)
+
+SEARCH_TIMEOUT = 60.0
+"""Seconds for one container, which cannot be removed meanwhile."""
+
+
+class DatabaseSearch:
+    """Searches containers for the worker, and for a manager that plans a deployment."""
+
+    def __init__(self, access: TaskAccess, mounts: TaskMounts) -> None:
+        self._access = access
+        self._mounts = mounts
+
+    def handlers(self, container_of: Callable[[str], Container | None]) -> list[Handler]:
+        """Return the handlers of the calls that it serves. `container_of` finds a task's container."""
+
+        async def search(request: Request) -> Reply:
+            found = {}
+            for task in request.tasks:
+                if container := container_of(task):
+                    found[task] = await self.find(task, container.id)
+            return Reply(tasks=found)
+
+        return [answer(DATABASES, search)]
+
+    async def find(self, task_id: str, container_id: str) -> tuple[str, ...]:
+        """Return the databases' paths. They serve only for a warning, so a failure is just logged."""
+        try:
+            async with asyncio.timeout(SEARCH_TIMEOUT):
+                sources = await self._access.stopped_bind_sources(container_id)
+                with self._mounts.placeholders(task_id, sources):
+                    return await self._access.layer_databases(container_id)
+        except (EngineError, OSError) as error:
+            logger.info("cannot search a container for databases: task=%s error=%r", task_id, error)
+            return ()

@@ -1,0 +1,43 @@
+"""Chooses the files in a container's writable layer that may be SQLite databases.
+
+The layer is lost with the task. It is searched only when a task is replaced on request, and only in one
+replica of a service, because the Engine compares the whole file system for that.
+"""
+
+from __future__ import annotations
+
+import posixpath
+from collections.abc import Collection, Iterable
+
+from swarmpy.model import databases
+from swarmpy.plan.agent.tasks.model import Container, FindDatabases, LocalTask
+
+MAX_CANDIDATES = 12
+"""Files whose first bytes are read. Each costs a request to the Engine."""
+_IGNORED_TREES = (
+    *("/dev", "/run", "/tmp", "/var/cache", "/var/log", "/var/run", "/var/tmp"),  # noqa: S108  only compared
+    *("/usr/lib", "/usr/share/fonts", "/var/lib/dnf", "/var/lib/rpm"),
+)
+_IGNORED_FOLDERS = frozenset({"__pycache__", "node_modules", ".cache", ".mozilla", ".npm", ".pki"})
+
+
+def search(local: LocalTask, container: Container | None) -> tuple[FindDatabases, ...]:
+    """Return the search, if any, in the container of a task that was just stopped on request."""
+    if container is None or not container.started_at or local.assigned.job or local.assigned.slot > 1:
+        return ()
+    return (FindDatabases(local.id, container.id),)
+
+
+def candidates(changed: Collection[str], mounted: Iterable[str]) -> list[str]:
+    """Return the paths to read, the most likely first. `changed` includes the parents of changed files."""
+    trees = tuple(f"{path.rstrip('/')}/" for path in (*_IGNORED_TREES, *mounted))
+    is_likely: dict[str, bool] = {}
+    for path in set(changed) - set(map(posixpath.dirname, changed)):
+        if f"{path}/".startswith(trees) or _IGNORED_FOLDERS.intersection(path.split("/")):
+            continue
+        stem, _, suffix = path.rpartition("-")
+        if suffix in ("wal", "shm", "journal"):  # the database itself may be unchanged so far
+            is_likely[stem] = True
+        else:
+            is_likely.setdefault(path, path.lower().endswith(databases.SQLITE_SUFFIXES))
+    return sorted(is_likely, key=lambda path: (not is_likely[path], path.count("/"), path))[:MAX_CANDIDATES]
