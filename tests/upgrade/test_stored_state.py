@@ -71,7 +71,7 @@ def check_features_of_0_6(state):
 def check_features_of_0_7(state):
     [route] = state.service_named("broken").view.routes
     assert (route.max_requests, list(route.deny)) == (4, ["192.0.2.0/24"])
-    assert state.follows["blog"].settings.secret_files == {"key": SECRET_FILE}
+    assert state.follows["blog"].settings.env.secret_files == {"key": SECRET_FILE}
     assert state.cluster.health_grace
     assert state.cluster.repairs_paused_until > state.at
 
