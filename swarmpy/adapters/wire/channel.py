@@ -12,8 +12,8 @@ from collections.abc import Callable
 from typing import Any
 
 from swarmpy.adapters.wire import codec
-from swarmpy.adapters.wire.frames import WebSocketProtocol, abort_transport
 from swarmpy.adapters.wire.settings import TransportSettings
+from swarmpy.adapters.wire.websocket import WebSocketProtocol, abort_transport
 from swarmpy.ports import Body, Peer, RemoteError, TransportError
 
 

@@ -6,10 +6,8 @@ The TLS context verifies the server's identity during the handshake.
 from __future__ import annotations
 
 import asyncio
-import base64
 import errno
 import io
-import os
 import socket
 import ssl
 from collections.abc import Callable
@@ -23,23 +21,33 @@ from yarl import URL
 from swarmpy.adapters.wire import codec
 from swarmpy.adapters.wire.channel import parse_credit
 from swarmpy.adapters.wire.errors import dial_error, parse_address
-from swarmpy.adapters.wire.frames import WebSocketProtocol
 from swarmpy.adapters.wire.settings import TransportSettings
+from swarmpy.adapters.wire.websocket import WebSocketProtocol
 from swarmpy.pki import authorization
 from swarmpy.ports import Body, TransportError
 
 _CONNECTION_ERRORS = (aiohttp.ClientError, OSError, ssl.SSLError, TimeoutError, asyncio.IncompleteReadError)
 
-_KEY_HEADER = "Sec-WebSocket-Key"
-_UPGRADE_HEADERS = {
-    "Connection": "Upgrade",
-    "Upgrade": "websocket",
-    "Sec-WebSocket-Version": "13",
-    "User-Agent": "swarmpy",
-}
-
 _STREAM_THRESHOLD = 1 << 20
 """Body size, in bytes, from which aiohttp expects a stream that it can send in chunks."""
+
+
+class _ClientWebSocket(aiohttp.ClientWebSocketResponse):
+    @property
+    def response(self) -> aiohttp.ClientResponse:
+        return self._response
+
+
+async def _require_upgrade(
+    request: aiohttp.ClientRequest, send: aiohttp.ClientHandlerType
+) -> aiohttp.ClientResponse:
+    """Fail a WebSocket request unless its connection was upgraded. `ws_connect` would follow a redirect."""
+    response = await send(request)
+    is_open = response.connection is not None and response.connection.transport is not None
+    if "Upgrade" in request.headers and not (response.status == 101 and is_open):
+        response.close()
+        raise aiohttp.ServerDisconnectedError
+    return response
 
 
 def new_session(settings: TransportSettings, *, pool: bool = True) -> aiohttp.ClientSession:
@@ -54,6 +62,8 @@ def new_session(settings: TransportSettings, *, pool: bool = True) -> aiohttp.Cl
         cookie_jar=aiohttp.DummyCookieJar(),
         auto_decompress=False,
         trust_env=False,
+        middlewares=(_require_upgrade,),
+        ws_response_class=_ClientWebSocket,
     )
 
 
@@ -175,30 +185,21 @@ async def connect(
     The hello is not sent yet. aiohttp and socket errors propagate.
     """
     rule = require_rule(method, "channel")
-    url = build_url(address, "channel", method)
-    key = base64.b64encode(os.urandom(16)).decode()  # required by the server; TLS authenticates it
-    response = await session.get(
-        url,
+    websocket = await session.ws_connect(
+        build_url(address, "channel", method),
         ssl=context,
-        allow_redirects=False,
-        headers=_UPGRADE_HEADERS | {_KEY_HEADER: key},
-        timeout=aiohttp.ClientTimeout(total=None),
+        headers={"User-Agent": "swarmpy"},
+        autoping=False,
+        autoclose=False,
+        max_msg_size=rule.max_reply + codec.FRAME_OVERHEAD + 1,
     )
-    connection = response.connection
-    if response.status != 101 or connection is None or connection.transport is None:
-        response.close()
-        raise aiohttp.ServerDisconnectedError
-    frames = WebSocketProtocol(
-        connection.transport,
-        rule.max_reply + codec.FRAME_OVERHEAD,
-        settings.heartbeat,
-        client=True,
-        max_pings=rule.max_pings,
-    )
+    assert isinstance(websocket, _ClientWebSocket)
+    assert websocket.response.connection is not None
+    transport = websocket.response.connection.transport
+    assert transport is not None
+    frames = WebSocketProtocol(websocket, transport, settings.heartbeat, rule.max_pings)
     frames.max_acknowledged_pings = rule.slow_server
-    assert connection.protocol is not None  # implied by having a transport
-    connection.protocol.set_parser(frames, None)  # a REJECT may have arrived with the response
-    return frames, response.close
+    return frames, websocket.response.close
 
 
 async def send_hello(frames: WebSocketProtocol, hello: Body, window: int) -> int:

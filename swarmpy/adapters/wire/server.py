@@ -11,8 +11,8 @@ from aiohttp import web
 from swarmpy.adapters.wire import codec
 from swarmpy.adapters.wire.authentication import Authenticator
 from swarmpy.adapters.wire.channel import WebSocketChannel, parse_credit
-from swarmpy.adapters.wire.frames import WebSocketProtocol
 from swarmpy.adapters.wire.settings import TransportSettings
+from swarmpy.adapters.wire.websocket import WebSocketProtocol
 from swarmpy.pki import authorization
 from swarmpy.ports import CallHandler, ChannelHandler, Peer, RemoteError, TransportError
 
@@ -132,7 +132,10 @@ class RpcServer:
 
     async def _open_channel(self, request: web.BaseRequest, method: str) -> web.StreamResponse:
         rule = authorization.find_rule(method, "channel")
-        socket = web.WebSocketResponse(compress=False)
+        limit = (rule.max_body if rule else 0) + codec.FRAME_OVERHEAD
+        socket = web.WebSocketResponse(
+            compress=False, autoping=False, autoclose=False, max_msg_size=limit + 1
+        )
         if not socket.can_prepare(request):
             error = codec.rpc_error(authorization.BAD_REQUEST, "a channel requires a WebSocket upgrade")
             return _reply(400, codec.pack_error(error))
@@ -144,14 +147,8 @@ class RpcServer:
             )
         if request.transport is None:
             return socket
-        limit = (rule.max_body if rule else 0) + codec.FRAME_OVERHEAD
-        frames = WebSocketProtocol(
-            request.transport,
-            limit,
-            self._settings.heartbeat,
-            client=False,
-            max_pings=rule.max_pings if rule else 1,
-        )
+        max_pings = rule.max_pings if rule else 1
+        frames = WebSocketProtocol(socket, request.transport, self._settings.heartbeat, max_pings)
         try:
             peer, not_after = self._authenticator.authenticate(request.transport)
             self._authenticator.check_rate_limit(peer)

@@ -16,10 +16,10 @@ from swarmpy.adapters.wire import codec, dialer
 from swarmpy.adapters.wire.authentication import Authenticator, peer_certificate
 from swarmpy.adapters.wire.channel import WebSocketChannel
 from swarmpy.adapters.wire.errors import HttpServerLogger, dial_error
-from swarmpy.adapters.wire.frames import WebSocketProtocol, abort_transport
 from swarmpy.adapters.wire.listener import TlsListener
 from swarmpy.adapters.wire.server import RpcServer
 from swarmpy.adapters.wire.settings import TransportSettings
+from swarmpy.adapters.wire.websocket import WebSocketProtocol, abort_transport
 from swarmpy.pki import authorization
 from swarmpy.pki.certs import NodeCertificate
 from swarmpy.pki.errors import CertificateError

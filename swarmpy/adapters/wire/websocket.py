@@ -1,29 +1,23 @@
-"""WebSocket framing, keepalive and closing, done directly in the event loop's protocol callbacks.
+"""A WebSocket with callbacks, and a keepalive that tells a slow peer from a dead one.
 
-aiohttp performs the upgrade and hands over the connection before any message is sent. Its own reader adds a
-queue, a task and a timer, and its writer a chain of coroutines. Together they accounted for half the
-end-to-end cost of a short message, including TLS and the kernel.
+aiohttp reads and writes the frames. Its own heartbeat would drop a peer after one late pong.
 """
 
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import socket
 import struct
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
+from typing import cast
+
+from aiohttp import ClientWebSocketResponse, WebSocketError, WSMsgType, web
 
 from swarmpy.adapters.wire.codec import FrameError
 from swarmpy.streams.lateness import slowdown
 
-BINARY, CLOSE, PING, PONG = 0x82, 0x88, 0x89, 0x8A
-"""First bytes of frames (FIN plus opcode). Nodes never send fragmented messages."""
-_MASKED = 0x80
-_NO_MASK = bytes(4)
-"""Clients must mask frames to protect proxies. There are none inside TLS, so a zero mask is used."""
-_MAX_SHORT_LENGTH, _LENGTH_16, _LENGTH_64 = 125, 126, 127
 _TIMER_RESOLUTION = 0.001
 """Resolution of uvloop's timers, in seconds."""
 _LAST_ACK_RECEIVED = struct.Struct("=56xI")
@@ -35,28 +29,32 @@ def abort_transport(transport: asyncio.Transport) -> None:
 
     On older Pythons (3.11.2, as in Debian 12), `abort` fails on a transport that was closed twice.
     """
-    with contextlib.suppress(AttributeError):
+    with suppress(AttributeError):
         transport.abort()
 
 
 class WebSocketProtocol(asyncio.Protocol):
-    """Takes over an upgraded connection. Messages are queued until `listen` is called.
+    """Sits between a connection and aiohttp's protocol. Messages are queued until `listen` is called.
 
-    A message over `limit` bytes aborts the connection. The peer is pinged after `heartbeat` seconds of
+    `websocket` must have `autoping` and `autoclose` off. The peer is pinged after `heartbeat` seconds of
     silence. Each ping has half as long to be answered, and the peer is dropped after `max_pings` were not.
     """
 
     def __init__(
-        self, transport: asyncio.Transport, limit: int, heartbeat: float, *, client: bool, max_pings: int = 1
+        self,
+        websocket: ClientWebSocketResponse | web.WebSocketResponse,
+        transport: asyncio.Transport,
+        heartbeat: float,
+        max_pings: int,
     ) -> None:
         self.transport = transport
-        self._limit = limit
+        self._websocket = websocket
         self._heartbeat = heartbeat
         self._max_pings = max_pings
         self.max_acknowledged_pings = 0
         """Applies instead of `max_pings` while the peer's kernel acknowledges them."""
-        self._mask = _NO_MASK if client else b""
-        self._buffer = bytearray()
+        self.arriving = False
+        """Whether data has arrived since the last complete frame."""
         self._pending: deque[bytes] = deque()
         self._on_message: Callable[[bytes], None] = self._pending.append
         self._on_close: Callable[[str], None] = lambda _: None
@@ -71,13 +69,13 @@ class WebSocketProtocol(asyncio.Protocol):
         self._received_at = self._pong_sent_at = self._loop.time()
         """When data last arrived, and when an unsolicited pong was last sent during a partial message."""
         self._pings = 0
-        """Pings sent since data last arrived. After a local pause, counting them forces a ping and a read
-        before the peer is dropped.
-        """
+        """Pings sent since data last arrived. They are counted so that a local pause drops no peer."""
         self._close_sent = self._closing = False
         self._timer = self._loop.call_later(heartbeat, self._check_keepalive)
-        self._http_protocol = transport.get_protocol()
+        self._aiohttp = cast(asyncio.Protocol, transport.get_protocol())
         transport.set_protocol(self)
+        self._reading = asyncio.create_task(self._read(), name="websocket")
+        self._reading.add_done_callback(self._abort_unless_closed)
 
     # ------------------------------------------------------------ channel interface
 
@@ -104,7 +102,7 @@ class WebSocketProtocol(asyncio.Protocol):
         self._on_close = on_close
         self._on_lost = on_lost
         while self._pending:
-            self._abort_on_error(on_message, self._pending.popleft())
+            self._deliver(self._pending.popleft())
         if self._close_reason is not None:
             on_close(self._close_reason)
         if self._disconnected.is_set():
@@ -112,17 +110,12 @@ class WebSocketProtocol(asyncio.Protocol):
 
     def send(self, message: bytes) -> None:
         """Write a message without waiting. Await `drain` afterwards for backpressure."""
-        self._write_frame(BINARY, message)
+        self._write_frame(WSMsgType.BINARY, message)
 
     @property
     def write_paused(self) -> bool:
         """Whether the write buffer is full, so that further messages would pile up in memory."""
         return not self._writable.is_set()
-
-    @property
-    def arriving(self) -> bool:
-        """Whether a message has been partly received."""
-        return bool(self._buffer)
 
     async def drain(self) -> None:
         """Wait until the connection is writable or closed."""
@@ -141,32 +134,18 @@ class WebSocketProtocol(asyncio.Protocol):
             self._timer = self._loop.call_later(seconds, abort_transport, self.transport)
         await self._disconnected.wait()
 
-    # ------------------------------------------------------------ aiohttp parser interface
-
-    def feed_data(self, data: bytes) -> tuple[bool, bytes]:
-        """Consume the data that aiohttp read beyond the upgrade response."""
-        self.data_received(data)
-        return False, b""
-
-    def feed_eof(self) -> None:
-        """Do nothing: `connection_lost` handles the end of the stream."""
-
     # ------------------------------------------------------------ asyncio.Protocol
 
     def data_received(self, data: bytes) -> None:
-        """Buffer `data` and dispatch the complete frames."""
+        """Note that the peer is alive, and pass `data` on."""
         self._received_at = self._loop.time()
         self._pings = 0
-        self._buffer += data
-        self._abort_on_error(self._dispatch_frames)
         # The sender cannot ping in the middle of a long message, so send it unsolicited pongs.
-        if (
-            self.arriving
-            and self._close_reason is None
-            and self._received_at - self._pong_sent_at > self._heartbeat / 4
-        ):
+        if self.arriving and self._received_at - self._pong_sent_at > self._heartbeat / 4:
             self._pong_sent_at = self._received_at
-            self._write_frame(PONG, b"")
+            self._write_frame(WSMsgType.PONG, b"")
+        self.arriving = True
+        self._aiohttp.data_received(data)
 
     def pause_writing(self) -> None:
         """Make `drain` block."""
@@ -177,94 +156,76 @@ class WebSocketProtocol(asyncio.Protocol):
         self._writable.set()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Wake all waiters, and notify the callbacks and aiohttp."""
+        """Notify aiohttp, and the callbacks once they have the messages that had arrived."""
         self._timer.cancel()
+        self._aiohttp.connection_lost(exc)
+        self._reading.add_done_callback(self._finish)
+
+    # ------------------------------------------------------------ internals
+
+    def _abort_unless_closed(self, _reading: object) -> None:
+        if self._close_reason is None:  # the task has failed, or was cancelled
+            self._abort("could not be read from")
+
+    def _finish(self, _reading: object) -> None:
         self._disconnected.set()
         self._writable.set()
         self._mark_closed("closed the channel")
         self._on_lost()
-        self._http_protocol.connection_lost(exc)
 
-    # ------------------------------------------------------------ internals
-
-    def _abort_on_error(self, work: Callable[..., None], *arguments: bytes) -> None:
-        try:
-            work(*arguments)
-        except FrameError as error:
-            self._mark_closed(f"violated the RPC protocol: {error}")
-            abort_transport(self.transport)
-
-    def _dispatch_frames(self) -> None:
-        while self._close_reason is None and (frame := self._parse_frame()) is not None:
-            kind, data = frame
-            if kind == BINARY:
-                self._on_message(data)
-                self._activity.set()
-            elif kind == PING:
+    async def _read(self) -> None:
+        while self._close_reason is None:
+            frame = await self._websocket.receive()
+            self.arriving = False
+            if frame.type is WSMsgType.BINARY:
+                self._deliver(frame.data)
+            elif frame.type is WSMsgType.PING:
                 if not self.write_paused:  # do not buffer pongs for a peer that is not reading
-                    self._write_frame(PONG, data)
-            elif kind == CLOSE:
+                    self._write_frame(WSMsgType.PONG, frame.data)
+            elif frame.type is WSMsgType.TEXT or isinstance(frame.data, WebSocketError):
+                self._abort("violated the RPC protocol: unsupported or oversized WebSocket frame")
+            elif frame.type is not WSMsgType.PONG:
                 self._send_close()
                 self.transport.close()
                 self._mark_closed("closed the channel")
 
-    def _parse_frame(self) -> tuple[int, bytes] | None:
-        """Return the next frame's kind and payload, or None if incomplete. Raise `FrameError` if invalid."""
-        buffer = self._buffer
-        if len(buffer) < 2:
-            return None
-        kind = buffer[0]
-        size = buffer[1] & ~_MASKED
-        start = 2
-        if size > _MAX_SHORT_LENGTH:
-            start = 4 if size == _LENGTH_16 else 10
-            if len(buffer) < start:
-                return None
-            size = int.from_bytes(buffer[2:start], "big")
-        if kind not in (BINARY, CLOSE, PING, PONG) or size > (
-            self._limit if kind == BINARY else _MAX_SHORT_LENGTH
-        ):
-            raise FrameError("unsupported or oversized WebSocket frame")
-        mask = b""
-        if buffer[1] & _MASKED:
-            mask = bytes(buffer[start : start + 4])
-            start = start + 4
-        end = start + size
-        if len(buffer) < end:
-            return None
-        data = bytes(memoryview(buffer)[start:end])
-        del buffer[:end]
-        return kind, data if mask in (b"", _NO_MASK) else _unmask(data, mask)
+    def _deliver(self, message: bytes) -> None:
+        try:
+            self._on_message(message)
+        except FrameError as error:
+            self._abort(f"violated the RPC protocol: {error}")
+        self._activity.set()
 
-    def _write_frame(self, kind: int, data: bytes) -> None:
-        size = len(data)
-        masked = _MASKED if self._mask else 0
-        if size <= _MAX_SHORT_LENGTH:
-            header = bytes((kind, masked | size))
-        elif size < 1 << 16:
-            header = bytes((kind, masked | _LENGTH_16)) + size.to_bytes(2, "big")
-        else:
-            header = bytes((kind, masked | _LENGTH_64)) + size.to_bytes(8, "big")
-        self.transport.write(header + self._mask + data)  # one write, so that TLS makes one record
+    def _abort(self, reason: str) -> None:
+        self._mark_closed(reason)
+        abort_transport(self.transport)  # a TLS shutdown would wait for the peer
+
+    def _write_frame(self, kind: WSMsgType, data: bytes) -> None:
+        """Write at once, so that a busy event loop does not delay Raft's messages.
+
+        aiohttp's coroutine waits only for compression, which is off, and after `pause_writing`, which it is
+        never told of. One step therefore completes it.
+        """
+        with suppress(StopIteration, ConnectionError):
+            self._websocket.send_frame(data, kind).send(None)
 
     def _send_close(self) -> None:
         if not self._close_sent and not self.transport.is_closing():
             self._close_sent = True
-            self._write_frame(CLOSE, b"")
+            self._write_frame(WSMsgType.CLOSE, b"")
 
     def _check_keepalive(self) -> None:
         limit = self._max_pings + int(3 * (slowdown() - 1))  # the first ping takes three intervals
         if self._pings >= limit and not (
             self._pings < self.max_acknowledged_pings and self._kernel_answers()
         ):
-            self._mark_closed("stopped responding")
-            abort_transport(self.transport)  # a TLS shutdown would wait for the dead peer
+            self._abort("stopped responding")
             return
         remaining = self._received_at + self._heartbeat - self._loop.time()
         if remaining < _TIMER_RESOLUTION:
             self._pings += 1
             remaining = self._heartbeat / 2
-            self._write_frame(PING, b"")
+            self._write_frame(WSMsgType.PING, b"")
         self._timer = self._loop.call_later(remaining, self._check_keepalive)
 
     def _kernel_answers(self) -> bool:
@@ -280,10 +241,3 @@ class WebSocketProtocol(asyncio.Protocol):
             self._close_reason = reason
             self._activity.set()
             self._on_close(reason)
-
-
-def _unmask(data: bytes, mask: bytes) -> bytes:
-    """Unmask a payload. Older nodes use aiohttp's client, which sends nonzero masks."""
-    size = len(data)
-    masks = (mask * (size // 4 + 1))[:size]
-    return (int.from_bytes(data, "big") ^ int.from_bytes(masks, "big")).to_bytes(size, "big")
