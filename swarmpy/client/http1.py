@@ -1,7 +1,7 @@
 """A minimal HTTP/1.1 client (RFC 9112) for one request on a connected socket.
 
-http.client imports the email and ssl packages, which take a third of a short command's time. There are no
-redirects or proxies here, and only `tcp://` uses a connection again.
+http.client imports the email and ssl packages, which slows every short command; tests/bench/cli_http.py
+measures that. There are no redirects or proxies here, and only `tcp://` reuses a connection.
 """
 
 from __future__ import annotations

@@ -61,6 +61,7 @@ BENCHES = (
     Bench("users", 2, "the API over TLS, compared with the socket", trial=("--calls", "5", *ONCE)),
     Bench("overhead", 3, "CLI startup, log throughput and a worker's memory, compared with Docker Swarm",
           trial=("--lines", "1000", *ONCE)),
+    Bench("cli_http", 1, "the CLI's HTTP client, compared with http.client"),
     Bench("beside_swarm", 42, "startup, scaling, updates, failover and idle cost, compared with Docker Swarm"),
     Bench("fifty_nodes", 18, "50 nodes, compared with Docker Swarm, and a node's cost by cluster size",
           trial=("--sizes", "5", "--only", "routed")),
