@@ -6,6 +6,7 @@ import os
 import pty
 import re
 import signal
+import subprocess
 import sys
 import time
 from contextlib import closing
@@ -47,8 +48,8 @@ def machines(request, tmp_path, monkeypatch):
 def install(cluster, name):
     package = cluster.lab.folder / wheel.WHEEL_NAME
     package.write_bytes(wheel.build_wheel())
-    words = ["env", "-u", "PYTHONPATH", f"{ROOT}/deploy/install.sh", str(package)]
-    done = labs.run_on_node(cluster.lab, name, words, timeout=300)
+    words = ["ssh", cluster.lab.node(name).address, f"{ROOT}/deploy/install.sh", str(package)]
+    done = subprocess.run(words, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False)
     print(done.stdout, done.stderr)
     return done.returncode, done.stdout + done.stderr
 
