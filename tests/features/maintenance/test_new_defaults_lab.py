@@ -101,7 +101,7 @@ def test_the_settings_are_listed_and_can_be_kept_and_a_down_worker_follows_later
     assert re.search("Upgrade incomplete.*w2", cluster.swarmpy("status", check=False).stdout, re.DOTALL)
 
     previous_unit = machines.unit(lab.node("w2")).read_text()
-    for state in ("Ready", "Down"):  # the second time, it returns after the upgrade is complete
+    for state in ("Ready", "Too old"):  # the second time, it returns after the upgrade is complete
         machines.unit(lab.node("w2")).write_text(previous_unit)
         machines.restart(lab.node("w2"))
         expected = (PREVIOUS_RELEASE, state, "Drain")
