@@ -88,7 +88,7 @@ def from_summary(summary: Json) -> Cluster:
         for key, row in summary["nodes"].items()
     }
     services = {
-        key: Service(key, row["name"], row["running"], row["total"], row.get("volume_wait", ""))
+        key: Service(key, row["name"], row["running"], row["total"], row["volume_wait"])
         for key, row in summary["services"].items()
         if not row["job"]
     }
