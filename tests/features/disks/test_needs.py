@@ -18,8 +18,8 @@ D = "d" * 64
 
 @pytest.fixture
 def stage() -> Cluster:
-    made = Cluster(feature_level=2)
-    made.put(Put(replace(made.state.cluster, disk_threshold=85, feature_level=2)))
+    made = Cluster()
+    made.put(Put(replace(made.state.cluster, disk_threshold=85)))
     return made
 
 

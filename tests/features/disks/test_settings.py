@@ -32,7 +32,7 @@ def update(stage: Cluster, **fields: object) -> tuple[int, bool]:
 
 
 def test_a_spec_without_labels_changes_neither_setting() -> None:
-    stage = Cluster(feature_level=2, role=Role.MANAGER)
+    stage = Cluster(role=Role.MANAGER)
     assert update(stage) == (0, False)
     assert update(stage, Labels={THRESHOLD_LABEL: "70%", ROTATION_LABEL: "on"}) == update(stage) == (70, True)
     assert (
@@ -51,11 +51,11 @@ def test_a_spec_without_labels_changes_neither_setting() -> None:
 )
 def test_bad_settings_are_refused(fields: dict) -> None:
     with pytest.raises(InvalidArgument):
-        update(Cluster(feature_level=2), **fields)
+        update(Cluster(), **fields)
 
 
 def with_log_drivers(*names: str, state: NodeState = NodeState.READY) -> Cluster:
-    stage = Cluster(feature_level=2)
+    stage = Cluster()
     [node] = stage.state.nodes
     description = replace(node.description, plugins=tuple(("Log", name) for name in names))
     stage.put(Put(replace(node, description=description, status=replace(node.status, state=state))))
@@ -84,14 +84,14 @@ def test_a_default_driver_that_no_running_node_lacks_is_accepted(name: str, stat
 
 
 def test_only_admins_see_the_default_drivers_options() -> None:
-    stage = Cluster(feature_level=2)
+    stage = Cluster()
     update(stage, TaskDefaults=SYSLOG)
     seen = View(User(id="u", name="u", role="viewer")).of(stage.state)
     assert disk_settings.default_log_driver(seen).options == {"tag": ""}
 
 
 def test_the_default_driver_applies_to_services_without_one() -> None:
-    stage = Cluster(feature_level=2)
+    stage = Cluster()
     update(stage, TaskDefaults=SYSLOG)
     configs = []
     for name, template in (("plain", {}), ("own", {"LogDriver": {"Name": "none"}})):

@@ -44,14 +44,14 @@ def test_a_spec_without_labels_keeps_the_setting():
 
 
 def test_a_purge_replaces_those_that_it_covers():
-    stage = Cluster(feature_level=4, role=Role.MANAGER)
+    stage = Cluster(role=Role.MANAGER)
     for at, name in enumerate(["a", "", "b", "b"]):
         stage.submit(c.PurgeHistory(purge=HistoryPurge(name=name, before=at)))
     assert [(one.name, one.before) for one in settings.purges(stage.state)] == [("", 1), ("b", 3)]
 
 
 def test_the_time_at_which_a_user_gets_a_stack_is_recorded():
-    stage = Cluster(feature_level=4, role=Role.MANAGER)
+    stage = Cluster(role=Role.MANAGER)
     update(stage, "on")
     stage.submit(c.CreateUser(user=User(id="u", name="ci", role="deployer", stacks=("blog",))))
     stage.submit(c.UpdateUser(id="u", add_stacks=("shop", "blog")))

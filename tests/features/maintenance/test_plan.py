@@ -94,3 +94,13 @@ def test_the_label_is_read_back_and_an_invalid_one_is_ignored():
     for planned in (Reboot("0a", 5), Reboot("0a", 5, "pause")):
         assert reboot.parse(str(planned)) == planned
     assert [reboot.parse(text) for text in ("", "yes", "0a,5,drain", "0a,-1")] == [None] * 4
+
+
+@pytest.mark.parametrize(
+    ("role", "state", "is_upgraded"),
+    [("", "down", True), ("", "ready", False), ("unreachable", "down", False)],
+)
+def test_only_a_worker_that_is_down_cannot_keep_a_new_version_from_being_used(role, state, is_upgraded):
+    cluster = cluster_of("leader", version="0.8.0")
+    cluster.nodes["old"] = Node("old", "old", manager=role, state=state, version="0.7.0")
+    assert cluster.is_upgraded_to("0.8.0") is is_upgraded

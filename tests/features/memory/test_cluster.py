@@ -35,7 +35,7 @@ def set_guard(stage: Cluster, value: str | None) -> bool:
 
 
 def test_a_spec_without_the_label_changes_nothing():
-    stage = Cluster(feature_level=5, role=Role.MANAGER)
+    stage = Cluster(role=Role.MANAGER)
     assert [set_guard(stage, value) for value in (None, "on", None, "off")] == [False, True, True, False]
     with pytest.raises(InvalidArgument, match="use on or off"):
         set_guard(stage, "yes")

@@ -25,7 +25,7 @@ class Request:
 
     @property
     def run(self) -> str:
-        """The ID of its run. Without options it is the one that 0.4.0 uses."""
+        """The ID of its run, which machines and node labels store."""
         text = " ".join(sorted(self.node_ids))
         if self.command or self.if_required:
             text += f"\n{self.if_required}\n{self.command}"
