@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-
 _BY_PORT = {
     1433: "SQL Server",
     1521: "Oracle",
@@ -37,7 +35,7 @@ _BY_IMAGE = {
     "clickhouse-server": "ClickHouse",
     "influxdb": "InfluxDB",
 }
-_OTHER_STORES = frozenset({
+OTHER_STORES = frozenset({
     "arangodb", "cassandra", "clickhouse", "cockroach", "consul", "couchbase", "couchdb", "cp-kafka",
     "cp-zookeeper", "dragonfly", "elasticsearch", "emqx", "etcd", "garage", "kafka", "keydb", "loki",
     "mariadb-galera", "meilisearch", "milvus", "minio", "mysql-server", "nats", "neo4j", "opensearch",
@@ -75,17 +73,6 @@ SQLITE_SUFFIXES = (".db", ".db3", ".s3db", ".sl3", ".sqlite", ".sqlite3", ".sqli
 def of_image(repository: str) -> str:
     """Return the database or queue that an image is named after, or ""."""
     return _BY_IMAGE.get(repository.rpartition("/")[2], "")
-
-
-def is_store(repository: str, mount_targets: Iterable[str]) -> bool:
-    """Return whether a container is a database or a clustered store, whose replicas each need a directory.
-
-    A project's own image of one is recognized by where it mounts its data.
-    """
-    if of_image(repository) or repository.rpartition("/")[2] in _OTHER_STORES:
-        return True
-    directories = tuple(f"{path}/" for path in DATA_DIRECTORIES)
-    return any(f"{target}/".startswith(directories) for target in mount_targets)
 
 
 def listening_on(port: int, repository: str) -> str:

@@ -53,5 +53,15 @@ def is_database(repository: str) -> bool:
     return databases.of_image(repository) not in ("", *_CACHES)
 
 
+def needs_own_copies(repository: str, mount_targets: Iterable[str]) -> bool:
+    """Return whether each replica needs its own directory, as in a database, cache or clustered store.
+
+    A project's own image of a database is recognized by where it mounts its data.
+    """
+    if databases.of_image(repository) or repository.rpartition("/")[2] in databases.OTHER_STORES:
+        return True
+    return any(_is_under(target, databases.DATA_DIRECTORIES) for target in mount_targets)
+
+
 def _is_under(path: str, trees: Iterable[str]) -> bool:
     return any(f"{posixpath.normpath(path)}/".startswith(f"{tree}/") for tree in trees)

@@ -11,7 +11,7 @@ from collections.abc import Collection, Iterable, Iterator
 
 from msgspec.structs import replace
 
-from swarmpy.model import databases
+from swarmpy.model import storage
 from swarmpy.model.images import repository_of
 from swarmpy.model.labels.volumes import AUTO, LABEL, PREFERRED, SHARED
 from swarmpy.model.lifecycle import TaskState
@@ -183,7 +183,7 @@ def is_application_behind_route(state: ClusterState, service: Service) -> bool:
     A held update of the routed service counts, because it may be waiting for this service's first tasks.
     """
     container = service.view.task_template.container
-    if databases.is_store(repository_of(container.image), (mount.target for mount in container.mounts)):
+    if storage.needs_own_copies(repository_of(container.image), (mount.target for mount in container.mounts)):
         return False
     behind = (other for front in state.services for other in declared_behind(state, front.requested))
     return any(other.id == service.id for other in behind)
