@@ -19,6 +19,7 @@ from swarmpy.api.server import ApiServer
 from swarmpy.model.streams.task_access import Reply
 from swarmpy.plan.access.roles import actions_of
 from swarmpy.plan.diagnostics.explain import explain
+from swarmpy.plan.volumes import survey
 from swarmpy.ports import RaftRole, RaftStatus
 from swarmpy.ports.metrics import LeaderCounters, ManagerMetrics, NodeMetrics
 from swarmpy.state.changes import Put
@@ -275,6 +276,8 @@ async def test_exec(team: Team) -> None:
 
     accepted(await create(team.ci, "shop_web", container(Mounts=[{"Target": "/cache"}])))
     accepted(await create(team.admin, "shop_agent", BIND))
+    answer = replace(survey.next_survey(team.state), volumes={node.id: () for node in team.state.nodes})
+    await team.admin.control.submit(answer)  # the task with a volume waits for it
     refused(await start(team.ci, "shop_web"), "--grant-add exec")
     assert "--grant-add exec" in (await team.run("swarmpy", team.ci, "exec", "shop_web", "id"))[1]
     refused(await start(team.dev, "shop_web", Privileged=False), "this cluster has no agents", 503)

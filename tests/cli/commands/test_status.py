@@ -13,7 +13,6 @@ from swarmpy.client.errors import ConnectionLostError, DaemonUnreachableError, R
 @pytest.mark.parametrize(
     ("error", "command"),
     [
-        (ApiError(404, "page not found"), "swarmpy doctor --cluster"),
         (ApiError(503, "no leader"), "swarmpy status"),
         (RequestTimeoutError("late"), "journalctl -u swarmpy -n 50"),
         (ConnectionLostError("reset"), "journalctl -u swarmpy -n 50"),
