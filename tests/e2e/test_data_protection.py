@@ -7,7 +7,6 @@ from collections.abc import Iterator
 
 import pytest
 
-from swarmpy import __version__
 from swarmpy.lab import lab as labs
 from swarmpy.lab.layout import Lab
 from tests import postgres
@@ -52,16 +51,7 @@ def test_database_that_0_3_started_keeps_the_volume_of_its_image(lab: Lab) -> No
     cluster.create("db", *flags, image=image)
     [first] = cluster.wait_running("db", 1, seconds=90)
     sql("create table rows as select 'kept'")
-    with cluster.long_heartbeat_period():
-        for node in ("m1", "w1", "w2"):
-            cluster.kill(node, "daemon")
-            cluster.start(node, "daemon")
-            shown = ("node", "inspect", node, "--format", "{{.Description.SwarmpyVersion}} {{.Status.State}}")
-            wait_until(
-                lambda words=shown: cluster.swarmpy(*words, check=False).stdout == f"{__version__} ready\n",
-                60,
-                node,
-            )
+    release.upgrade_at_once(cluster)
     [name] = volumes(cluster, first["Node"])
     wait_until(lambda: name in cluster.docker("inspect", first["ID"]).stdout, 30, "the volume is kept")
     assert [task["ID"] for task in cluster.tasks("db")] == [first["ID"]]

@@ -9,7 +9,6 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from swarmpy import __version__
 from swarmpy.adapters.linux.netns import run_in_netns
 from swarmpy.lab import nodes
 from tests import restic_servers as servers
@@ -93,13 +92,6 @@ def start_services(cluster):
     return {node: shell(cluster, node, DESCRIBE) for node in WORKERS}
 
 
-def upgrade(cluster, node):
-    cluster.kill(node, "daemon")
-    cluster.start(node, "daemon")
-    shown = ("node", "inspect", node, "--format", "{{.Description.SwarmpyVersion}} {{.Status.State}}")
-    wait_until(lambda: cluster.swarmpy(*shown, check=False).stdout == f"{__version__} ready\n", 60, node)
-
-
 def recover(storage, directory, expected, *flags):
     """Only the manager can reach the storage."""
     with new_lab("recovery", workers=2, with_cluster=False) as cluster:
@@ -142,8 +134,7 @@ def test_from_snapshots_of_0_3(storage, tmp_path):
             cluster.swarmpy("snapshot", "configure", "--schedule=none", "--repo", *repository, seconds=200)
             cluster.swarmpy("snapshot", "create", seconds=240)
             started = json.loads(restic(storage, "dump", "--tag=manifest", "latest", "/manifest.json"))
-            for node in ("w1", "m1"):
-                upgrade(cluster, node)
+            release.upgrade_at_once(cluster)
             for node in WORKERS:
                 wait_until(
                     lambda n=node: not cluster.swarmpy("exec", f"on-{n}", "true", check=False).returncode,
@@ -152,6 +143,5 @@ def test_from_snapshots_of_0_3(storage, tmp_path):
                 )
                 shell(cluster, node, "echo later >/data/file")
             cluster.swarmpy("snapshot", "create", seconds=240)
-            mixed = {node: bool(volume["directory"]) for node, volume in latest_volumes(storage).items()}
-            assert mixed == {"w1": True, "w2": False}
+            assert [bool(volume["directory"]) for volume in latest_volumes(storage).values()] == [True, True]
     recover(storage, tmp_path, expected, f"--at={started['started_at'] // 10**9}")

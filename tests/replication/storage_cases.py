@@ -6,6 +6,7 @@ The cases build on each other. The worker n2 has Btrfs and begins with 0.4.0, an
 from __future__ import annotations
 
 import subprocess
+from pathlib import Path
 
 import pytest
 
@@ -31,10 +32,10 @@ STATUS = "swarmpy status || true"
 REPLICATED = "x-replicated: {size: 256M}"
 
 
-def deploy(node: Node, options: str, labels: str = "") -> str:
+def deploy(node: Node, options: str, labels: str = "", directory: Path | str = ".") -> str:
     stack = STACK.format(image=IMAGE, password=PASSWORD, data=postgres.DATA, options=options)
     stack = stack.replace("  db:", f"  db:\n    deploy: {{labels: [{labels}]}}")
-    command = "swarmpy stack deploy --resolve-image never -c /run/stack.yml site 2>&1"
+    command = f"cd {directory} && swarmpy stack deploy --resolve-image never -c /run/stack.yml site 2>&1"
     return node.run(f"cat >/run/stack.yml <<'END'{stack}END\n{command}", 300)
 
 
@@ -56,14 +57,17 @@ def cluster(tmp_path_factory):
         subprocess.run(["mkfs.xfs", "-qf", xfs.directory / "disk"], check=True)
         older = tmp_path_factory.mktemp("release")
         release.check_out(older, "0.4.0")
-        btrfs.use_release(older)
+        for node in (manager, btrfs):  # later versions put no copy on btrfs
+            node.use_release(older)
         on_each(made.nodes, Node.boot)
         made.load(postgres.archive(IMAGE))
         manager.run(f"swarmpy init --advertise-addr {manager.address}")
         join(btrfs, manager)
         manager.run(f"swarmpy node update --availability pause {manager}")
-        deploy(manager, "")
+        deploy(manager, "", directory=older)
         manager.run(f"swarmpy node update --availability active {manager}")
+        manager.run(f"cd {older} && swarmpy volume replicate {VOLUME} --size 256M", 300)
+        wait_for("two current copies", lambda: copies(manager) == {"n1": "current", "n2": "current"})
         yield made
 
 
@@ -77,22 +81,10 @@ def writers(cluster):
         clients.stop()
 
 
-def test_deployment_announces_the_stop_and_ends_with_two_current_copies(cluster, writers):
-    manager, btrfs, _ = cluster.nodes
-    before = btrfs.run("docker ps -q")
-    output = deploy(manager, REPLICATED)
-    print(output)
-    assert copies(manager) == {"n1": "current", "n2": "current"}
-    assert btrfs.run("docker ps -q") not in ("", before)
-    assert "will stop service site_db" in output
-    writers.check()
-    assert "Unknown file system" in manager.run(DOCTOR)
-
-
 def test_upgrade_reports_the_copy_and_keeps_it_in_service(cluster, writers):
     manager, btrfs, _ = cluster.nodes
     container = btrfs.run("docker ps -q")
-    btrfs.upgrade()
+    on_each((manager, btrfs), Node.upgrade)
     wait_for("the report", lambda: "unsafe on btrfs" in manager.run("swarmpy volume ls"))
     assert "Unsafe file system" in manager.run(DOCTOR)
     writers.check()
@@ -142,7 +134,7 @@ def test_intact_data_gets_a_new_file_system(cluster, writers):
     writers.check()
     deploy(manager, "")
     manager.run(f"swarmpy volume replicate --off {VOLUME}", 300)
-    deploy(manager, REPLICATED)
+    assert "will stop service site_db" in deploy(manager, REPLICATED)
     writers.check()
     assert copies(manager) == {"n1": "current", "n3": "current"}
     assert "Damaged file system" not in manager.run(STATUS)

@@ -13,6 +13,7 @@ import time
 from contextlib import ExitStack
 from pathlib import Path
 
+from swarmpy import __version__
 from swarmpy.lab import cluster as lab_cluster
 from swarmpy.lab import lab as labs
 from swarmpy.lab.layout import CLIENT, Lab
@@ -233,6 +234,18 @@ def wait_version(cluster, name, version):
     wait_until(
         lambda: cluster.swarmpy(*shown, node=asked, check=False).stdout == f"{version} ready\n", 60, name
     )
+
+
+def upgrade_at_once(cluster):
+    """Restart all daemons with this version, as a cluster before the previous release must."""
+    names = cluster.workers + cluster.managers
+    for name in names:
+        cluster.kill(name, "daemon")
+    for name in names:
+        cluster.start(name, "daemon")
+    listed = ("node", "ls", "--format", "{{.Status}} {{.SwarmpyVersion}}")
+    expected = f"Ready {__version__}\n" * len(names)
+    wait_until(lambda: cluster.swarmpy(*listed, check=False).stdout == expected, 60, "the nodes are back")
 
 
 def main(version: str) -> None:

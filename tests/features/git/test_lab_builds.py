@@ -6,7 +6,6 @@ import os
 
 import pytest
 
-from swarmpy import __version__
 from swarmpy.lab import lab as labs
 from swarmpy.lab.layout import REGISTRY
 from tests import engines
@@ -74,21 +73,6 @@ def _publish(cluster, image):
     cluster.engine("push", "-q", BASE, node="m1")
 
 
-def _upgrade(cluster, *names):
-    for name in names:
-        cluster.kill(name, "daemon")
-    for name in names:
-        cluster.start(name, "daemon")
-
-    def is_upgraded():
-        listed = cluster.swarmpy(
-            "node", "ls", "--format", "{{.Hostname}} {{.Status}} {{.SwarmpyVersion}}", check=False
-        )
-        return all(f"{name} Ready {__version__}" in listed.stdout for name in names)
-
-    wait_until(is_upgraded, 60, "the nodes are back")
-
-
 def test_images_are_replaced_only_when_their_inputs_change(site, subtests, tmp_path):
     def push(files, state="succeeded"):
         return site.ended("shop", site.project.push("A commit", files), state)
@@ -100,7 +84,7 @@ def test_images_are_replaced_only_when_their_inputs_change(site, subtests, tmp_p
     site.run("swarm", "update", "--dispatcher-heartbeat", "30s")
     site.follow("shop", "--env-file", str(tmp_path / "prod.env"))
     site.cluster = cluster
-    _upgrade(cluster, "m1", "w1", "w2")
+    release.upgrade_at_once(cluster)
     database = [task["ID"] for task in cluster.tasks("shop_db")]
     modern = {"compose.yaml": COMPOSE % ", secrets: [token]", "Dockerfile": MODERN, "page": "one "}
 
