@@ -33,7 +33,7 @@ def update(stage: Cluster, **fields: object) -> tuple[int, bool]:
 
 def test_a_spec_without_labels_changes_neither_setting() -> None:
     stage = Cluster(role=Role.MANAGER)
-    assert update(stage) == (0, False)
+    assert update(stage) == (85, True)
     assert update(stage, Labels={THRESHOLD_LABEL: "70%", ROTATION_LABEL: "on"}) == update(stage) == (70, True)
     assert (
         update(stage, Labels={THRESHOLD_LABEL: "off", ROTATION_LABEL: "off"}) == update(stage) == (0, False)

@@ -37,7 +37,7 @@ def update(stage: Cluster, value: str | None = None) -> int:
 
 def test_a_spec_without_labels_keeps_the_setting():
     stage = Cluster(role=Role.MANAGER)
-    assert (update(stage), update(stage, "2GiB"), update(stage)) == (0, 2 << 30, 2 << 30)
+    assert (update(stage), update(stage, "2GiB"), update(stage)) == (1 << 30, 2 << 30, 2 << 30)
     assert update(stage, "off") == 0
     with pytest.raises(InvalidArgument, match="at least 16MiB"):
         update(stage, "7")

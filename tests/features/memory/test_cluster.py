@@ -36,7 +36,7 @@ def set_guard(stage: Cluster, value: str | None) -> bool:
 
 def test_a_spec_without_the_label_changes_nothing():
     stage = Cluster(role=Role.MANAGER)
-    assert [set_guard(stage, value) for value in (None, "on", None, "off")] == [False, True, True, False]
+    assert [set_guard(stage, value) for value in (None, "off", None, "on")] == [True, False, False, True]
     with pytest.raises(InvalidArgument, match="use on or off"):
         set_guard(stage, "yes")
 
