@@ -99,5 +99,5 @@ def swarmpy_failure(address: SshAddress, status: int) -> CommandError:
         )
     return CommandError(
         f"logged in to {address.host}, but swarmpy did not answer there (exit status {status}). Access over "
-        "ssh needs swarmpy 0.2.0 or newer on that machine, and an account that may run commands."
+        "ssh needs swarmpy on that machine, and an account that may run commands."
     )

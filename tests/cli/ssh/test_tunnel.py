@@ -154,7 +154,7 @@ def test_an_unknown_host_key_is_refused(ssh: Ssh, swarmpy: Run, daemon: FakeDaem
     ("remote", "message"),
     [
         (None, "swarmpy is not installed there"),
-        ("echo 'unknown command' >&2; exit 1", "needs swarmpy 0.2.0 or newer"),
+        ("echo 'unknown command' >&2; exit 1", "needs swarmpy on that machine"),
         ("echo swarmpy ssh-relay 2; cat", "another version of the ssh relay protocol"),
     ],
 )
