@@ -26,6 +26,7 @@ from swarmpy.manager.membership.roles import RoleManager
 from swarmpy.manager.parts import ManagerContext, ManagerPart
 from swarmpy.manager.store import Store
 from swarmpy.manager.streams import StreamBroker
+from swarmpy.manager.volumes import bind_surveyor
 from swarmpy.manager.volumes.mover import VolumeMover
 from swarmpy.manager.volumes.surveyor import VolumeSurveyor
 from swarmpy.manager.writer import Writer
@@ -325,6 +326,7 @@ class Manager:
             LeaderLoop("autoscaler", lambda leader: Autoscaler(leader).run()),
             LeaderLoop("volume-mover", lambda leader: VolumeMover(leader).run()),
             LeaderLoop("volume-surveyor", lambda leader: VolumeSurveyor(leader).run()),
+            LeaderLoop("bind-surveyor", bind_surveyor.run),
             LeaderLoop("canaries", _drive_canaries),
             LeaderLoop("update-judge", _judge_updates),
             LeaderLoop("reachability", lambda _: self._reachability.run()),

@@ -48,6 +48,7 @@ from swarmpy.model.objects import (
     VolumeMove,
     VolumeRestore,
 )
+from swarmpy.model.streams.bind_sources import Source
 from swarmpy.model.streams.checkpoints import Step
 from swarmpy.model.streams.replicas import NodeReport
 from swarmpy.model.streams.volumes import LocalVolume
@@ -597,6 +598,14 @@ class ReportSurvey(Command, frozen=True, kw_only=True, tag="report-survey"):
     volumes: dict[str, tuple[LocalVolume, ...]]
 
 
+class ReportBindSources(Command, frozen=True, kw_only=True, tag="report-bind-sources"):
+    """Record what the nodes have at `paths`, asked on behalf of `tasks`. `sources` is by node ID and path."""
+
+    paths: tuple[str, ...]
+    tasks: tuple[str, ...]
+    sources: dict[str, dict[str, Source]]
+
+
 class RecordImage(Command, frozen=True, kw_only=True, tag="record-image"):
     """Record an image that the managers have stored, and make `name` refer to it. Without a name, only the
     layers of a known image are replaced.
@@ -954,7 +963,14 @@ MoveCommand = MoveVolume | CancelMove | ReportMove
 RestoreCommand = RestoreVolumes | CancelRestore | AdvanceRestores | ReportRestore
 
 VolumeCommand = (
-    HoldVolume | ReleaseVolume | RecordVolume | ForgetVolume | ReportSurvey | MoveCommand | RestoreCommand
+    HoldVolume
+    | ReleaseVolume
+    | RecordVolume
+    | ForgetVolume
+    | ReportSurvey
+    | ReportBindSources
+    | MoveCommand
+    | RestoreCommand
 )
 
 NetworkCommand = CreateNetwork | RemoveNetwork | AttachContainer | DetachContainer

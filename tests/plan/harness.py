@@ -13,6 +13,7 @@ from swarmpy.model.lifecycle import NodeState, Role, TaskState
 from swarmpy.model.network.keys import KeyRing
 from swarmpy.model.objects import Cluster, Node, NodeDescription, NodeStatus, Service, Task
 from swarmpy.model.specs import service_view
+from swarmpy.model.streams.bind_sources import Source
 from swarmpy.model.streams.volumes import LocalVolume
 from swarmpy.plan.admission import network as networks
 from swarmpy.plan.admission.admit import admit
@@ -22,7 +23,7 @@ from swarmpy.plan.nodes.sickness import problem_since
 from swarmpy.plan.orchestrator.slots import spec_parts
 from swarmpy.plan.pipeline import reconcile
 from swarmpy.plan.types import Plan
-from swarmpy.plan.volumes import survey
+from swarmpy.plan.volumes import binds, survey
 from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.cluster_state import ClusterState
 
@@ -74,6 +75,8 @@ class PlanHarness:
         self.causes: list[str] = []
         self.disks: dict[str, list[LocalVolume]] = {}
         """What nodes report in surveys besides the volumes on record, by hostname."""
+        self.sources: dict[str, dict[str, Source]] = {}
+        """What nodes have at bind sources, by hostname and path."""
 
     # ---- core
 
@@ -171,7 +174,16 @@ class PlanHarness:
         return self.plan()
 
     def survey(self) -> None:
-        """Answer the volume survey that is due, if any."""
+        """Answer the surveys of bind sources and volumes that are due, if any."""
+        if (asked := binds.next_survey(self.state)) is not None:
+            sources = {
+                node.id: {
+                    path: self.sources.get(node.hostname, {}).get(path, Source()) for path in asked.paths
+                }
+                for node in filter(survey.must_answer, self.state.nodes)
+            }
+            self.put(*binds.admit(self.state, msgspec.structs.replace(asked, sources=sources)))
+            self.plan()
         if (request := survey.next_survey(self.state)) is None:
             return
         volumes = {}

@@ -18,7 +18,7 @@ from swarmpy.plan.orchestrator import moves
 from swarmpy.plan.orchestrator.drain_delay import ACK_TIMEOUT, drain_delay
 from swarmpy.plan.orchestrator.slots import Slot, is_stopped
 from swarmpy.plan.types import Plan, earliest
-from swarmpy.plan.volumes import data
+from swarmpy.plan.volumes import data, writers
 from swarmpy.plan.volumes.affinity import exclusive_volumes
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.cluster_state import ClusterState
@@ -51,12 +51,14 @@ def promote_ready_tasks(now: int, state: ClusterState, service: Service, slot: S
 
 def start_time(state: ClusterState, slot: Slot, task: Task) -> tuple[int | None, str]:
     """Return the time at which the task may start if nothing else changes, or None, and the reason."""
+    service = state.services.get(task.service_id)
     stopping = stopping_tasks(state, slot, task)
+    is_guarded = stopping and (exclusive_volumes(state, service, task) or data.guarded(state, service, task))
+    if is_guarded or any(writers.remote_writers(state, service, task)):
+        return None, "only one task may write to its volume"
     if not stopping:
         reason = "the restart delay elapsed" if task.not_before else "the old task stopped"
         return task.not_before, reason
-    if exclusive_volumes(state, state.services.get(task.service_id), task):
-        return None, "only one task may write to its volume"
     start_at = max(task.not_before, task.created_at) + stop_timeout(state, stopping)
     if all(_is_stuck_without_data(state, old) for old in stopping):
         overdue_at = max(sickness.deadline(state.nodes[old.node_id]) for old in stopping)

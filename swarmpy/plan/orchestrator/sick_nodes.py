@@ -11,6 +11,7 @@ from swarmpy.plan.orchestrator.enforcer import evict, is_evicted
 from swarmpy.plan.orchestrator.slots import new_task
 from swarmpy.plan.scheduler import capacity
 from swarmpy.plan.types import Plan, earliest
+from swarmpy.plan.volumes import binds
 from swarmpy.plan.volumes.homes import home_node_id
 from swarmpy.plan.volumes.mounts import volume_mounts
 from swarmpy.state.changes import Change
@@ -29,7 +30,7 @@ def evict_unstarted(now: int, state: ClusterState) -> Plan:
             continue
         reason = sickness.describe(node)
         for task in state.tasks_on(node.id):
-            if is_unstarted(task) and _may_leave(task) and _fits_a_healthy_node(state, task):
+            if is_unstarted(task) and _may_leave(state, task) and _fits_a_healthy_node(state, task):
                 eviction = evict(task, reason, error=f"not started, because {reason}")
                 changes += pause.unless_paused(state, task, reason, eviction)
     return Plan(tuple(changes), earliest(deadlines))
@@ -40,9 +41,11 @@ def is_unstarted(task: Task) -> bool:
     return task.desired <= TaskState.RUNNING and TaskState.ASSIGNED <= task.status.state < TaskState.RUNNING
 
 
-def _may_leave(task: Task) -> bool:
+def _may_leave(state: ClusterState, task: Task) -> bool:
     """Return whether the task would be replaced, without leaving data behind or running a job twice."""
     if isinstance(task.slot_key, str) or task.one_off or is_evicted(task) or volume_mounts(task.template):
+        return False
+    if binds.sites(state, state.services.get(task.service_id), task):
         return False
     if task.job and task.status.state is TaskState.STARTING:
         return False

@@ -22,7 +22,6 @@ from swarmpy.plan import constraints
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.orchestrator import completion
 from swarmpy.plan.volumes import anonymous, kept
-from swarmpy.plan.volumes.affinity import is_automatic
 from swarmpy.state.cluster_state import ClusterState
 
 MESSAGE_CREATED = "created"
@@ -158,10 +157,7 @@ def new_task(
     )
     template, endpoint = spec_parts(service.spec)
     job = service.view.mode.api_name if service.view.is_job else ""
-    if '"Mounts"' in template and not job and is_automatic(state, service):
-        template = anonymous.with_names(template, service.name)
-    if isinstance(slot_key, int):
-        template = kept.with_kept_volumes(state, service, slot_key, template)
+    template = kept.with_kept_volumes(state, service, slot_key, template)
     task_id = ""
     count = 0
     while not task_id or task_id in state.tasks:
@@ -210,8 +206,8 @@ def new_tasks(
     now: int, state: ClusterState, service: Service, numbers: Sequence[int], *, origin: str
 ) -> list[Task]:
     """Create tasks for unused slots, like `new_task` but in bulk. They differ only in ID and slot."""
-    if not numbers:
-        return []
+    if not numbers or service.name in kept.kept_by_service(state):  # kept volumes differ by slot
+        return [new_task(now, state, service, number, origin=origin) for number in numbers]
     first, *rest = numbers
     prototype = new_task(now, state, service, first, origin=origin)
     if not rest:

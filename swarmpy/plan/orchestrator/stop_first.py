@@ -17,7 +17,7 @@ from swarmpy.plan.orchestrator.update_pull import PullTasks
 from swarmpy.plan.scheduler import capacity
 from swarmpy.plan.scheduler.pending import pending_reason
 from swarmpy.plan.types import Plan
-from swarmpy.plan.volumes.affinity import contested_volumes
+from swarmpy.plan.volumes import data
 from swarmpy.plan.volumes.homes import home_node_id
 from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.cluster_state import ClusterState
@@ -81,7 +81,7 @@ def end_overlaps(now: int, state: ClusterState, service: Service, slot_index: Sl
         changes += [
             Put(retire(old, now), f"only one task may write to volume {min(names)}")
             for old in older
-            if (names := contested_volumes(state, service, old, newest))
+            if (names := data.contested(state, service, old, newest))
         ]
     return Plan(tuple(changes))
 

@@ -31,7 +31,7 @@ from swarmpy.plan.pipeline.work_queue import Timers, WorkQueue
 from swarmpy.plan.scheduler.node_set import NodeSet
 from swarmpy.plan.scheduler.pending import PendingTasks
 from swarmpy.plan.types import TaskChange, TaskChanges, earliest
-from swarmpy.plan.volume_lifecycle.records import is_unrecorded
+from swarmpy.plan.volume_lifecycle.records import has_unrecorded_binds, is_unrecorded
 from swarmpy.plan.volumes import checkpoints
 from swarmpy.plan.volumes.kept import unmounted_volumes
 from swarmpy.plan.volumes.mounts import is_moving
@@ -76,7 +76,7 @@ class PlannerCache:
         """IDs of the nodes to process."""
         self.node_set = NodeSet(self._failed_tasks)
         self.unrecorded: dict[str, Task] = {}
-        """Tasks that ran and whose volumes, or those of their image, are not on record, by ID."""
+        """Tasks that ran and whose volumes or bind sources are not on record, by ID."""
         self._state = ClusterState()
         self._ingress_key: object = None
         self._usable_nodes: set[str] = set()
@@ -248,6 +248,8 @@ class PlannerCache:
             # The history that the reaper keeps depends on both.
             history_affected = spec_changed or before.update != after.update
             self._mark_dirty(key, cached, tuple(cached.slot_index.unwanted) if history_affected else ())
+            if spec_changed:  # another affinity may end their wait
+                self._mark_dirty(key, cached, tuple(cached.slot_index.preparing))
             if spec_changed or (before.update is not None and after.update is None):
                 cached.slot_index.update_pending = None
                 if cached.per_node or after.view.task_template.placement.constraints:
@@ -296,7 +298,9 @@ class PlannerCache:
             task = after or before
             if task is None or before is after:
                 continue
-            if after is not None and (is_unrecorded(after) or unmounted_volumes(after)):
+            if after is not None and (
+                is_unrecorded(after) or has_unrecorded_binds(after) or unmounted_volumes(after)
+            ):
                 self.unrecorded[key] = after
             elif self.unrecorded:
                 self.unrecorded.pop(key, None)

@@ -295,6 +295,7 @@ STEPS = (
     Step(cluster=standalone.plan),
     Step(unrecorded=kept.plan),
     Step(unrecorded=records.record),
+    Step(unrecorded=records.record_binds),
     Step(cluster=records.drop_lost),
     Step(cluster=held_services.plan),
     Step(cluster=inference.plan),

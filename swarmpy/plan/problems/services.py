@@ -29,7 +29,8 @@ from swarmpy.plan.problem_types import EVENT_LIFETIME, MINUTE, Facts, Problem, S
 from swarmpy.plan.problems.nodes import services_lost_with
 from swarmpy.plan.releases import history
 from swarmpy.plan.volumes.mounts import node_name
-from swarmpy.plan.volumes.waits import is_blocked, listed
+from swarmpy.plan.volumes.waits import is_blocked, listed, with_last_resort
+from swarmpy.plan.volumes.writers import for_remote_writer
 from swarmpy.state.cluster_state import ClusterState
 
 START_LIMIT = 5 * MINUTE
@@ -79,7 +80,8 @@ class ServiceHealth:
                 "warn",
                 "Unsupervised",
                 f"it was left running on {listed(self.unsupervised)}, where only the daemon does not answer; "
-                "nothing restarts or updates it there until the daemon is back",
+                "nothing restarts or updates it there until the daemon is back"
+                + (f". Its replacement is {self.volume_wait}" if self.volume_wait else ""),
             )
         if self.volume_wait:
             return Status(tone, "Waiting for a volume", self.volume_wait)
@@ -161,11 +163,19 @@ def assess(now: int, state: ClusterState, service: Service) -> ServiceHealth:
         failing=failing.summary if failing else "",
         unhealthy=unhealthy.summary(state, service),
         pending=next((task.status.err for task in live if task.status.state < TaskState.ASSIGNED), ""),
-        volume_wait=next((task.status.err for task in tasks if is_blocked(task)), ""),
+        volume_wait=next(filter(None, (_volume_wait(state, service, task) for task in live)), ""),
         stopped=_why_stopped(now, tasks, live, counts.total - finished) if is_short else "",
         held=hold_status(now, state, service),
         unsupervised={node_name(state, task.node_id) for task in left_running} if is_short else set(),
     )
+
+
+def _volume_wait(state: ClusterState, service: Service, task: Task) -> str:
+    """Return the task's wait for its data, if that needs a person. A prepared task has no error for it."""
+    if is_blocked(task):
+        return task.status.err
+    wait = for_remote_writer(state, service, task) if task.desired is TaskState.READY else None
+    return with_last_resort(state, task, wait).reason if wait and wait.remedy else ""
 
 
 def _why_stopped(now: int, tasks: Sequence[Task], live: Sequence[Task], wanted: int) -> str:

@@ -12,9 +12,8 @@ from swarmpy.plan.allocator import attachments
 from swarmpy.plan.allocator.address_queue import AddressQueue
 from swarmpy.plan.scheduler.filters import Requirements, placement_requirements
 from swarmpy.plan.scheduler.queue import SchedulingQueues
-from swarmpy.plan.scheduler.volume_queue import VolumeQueue
+from swarmpy.plan.scheduler.volume_queue import VolumeQueue, may_have_data
 from swarmpy.plan.types import TaskChanges
-from swarmpy.plan.volumes.mounts import volume_mounts
 
 MESSAGE_PENDING = "pending task scheduling"
 
@@ -163,14 +162,13 @@ class PendingTasks:
         for group, members in groupby(tasks, group_key):
             network_ids = attachments.task_network_ids(group[2], group[3], self.networks.ingress)
             ready: dict[str, Task] = {}
-            has_volumes = bool(volume_mounts(group[2]))
             for task in members:
                 if task.desired > TaskState.COMPLETE:
                     continue
                 if not attachments.is_allocated(task, network_ids):
                     self.unallocated.add(task)
                     continue
-                if has_volumes:
+                if may_have_data(task):
                     self.with_volumes.add(task)
                 if task.node_id:
                     self.preassigned[task.id] = task

@@ -135,7 +135,7 @@ class SchedulingPass:
             if count % YIELD_EVERY == 0:
                 yield
 
-    # ---- tasks with named volumes
+    # ---- tasks that may have data
 
     def follow_volumes(self, task_id: str) -> list[Put]:
         """Assign a task to the node with its data, make it wait, or leave it to the rest of the pass."""

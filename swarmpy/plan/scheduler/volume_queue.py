@@ -1,4 +1,4 @@
-"""The pending tasks that mount named volumes, each queued again only when something it depends on changes."""
+"""The pending tasks that may have data, each queued again only when something it depends on changes."""
 
 from __future__ import annotations
 
@@ -6,6 +6,8 @@ from collections.abc import Iterable
 
 from swarmpy.model.objects import Task, Volume
 from swarmpy.plan.scheduler.queue import PriorityQueue
+from swarmpy.plan.volumes.binds import recorded_paths
+from swarmpy.plan.volumes.mounts import volume_mounts
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.state.table import changed_ids
 
@@ -13,6 +15,13 @@ Dependency = tuple[str, str]
 """("node", ID), ("service", ID), ("volume", name) or ("user", SERVICE.SLOT)."""
 ANY = "*"
 """In place of a node's ID: all nodes."""
+
+
+def may_have_data(task: Task) -> bool:
+    """Return whether the task's mounts are looked at before it is scheduled. A single replica's predecessor
+    may have data in a volume that is not in the template.
+    """
+    return bool(volume_mounts(task.template) or recorded_paths(task) or (task.slot == 1 and task.replaces))
 
 
 class VolumeQueue:
@@ -66,7 +75,7 @@ class VolumeQueue:
         self.untried.add_all(self.tasks.keys())
 
     def sync(self, old: ClusterState, new: ClusterState) -> None:
-        """Queue the tasks that are affected by changes to services, volumes, snapshots and the cluster."""
+        """Queue the tasks that are affected by changes to services, records of data and the cluster."""
         if not self.tasks:
             return
         services = changed_ids(old.services, new.services)
@@ -82,6 +91,7 @@ class VolumeQueue:
             self.retry("user", (user.name for user in volume.users))
         has_changed = old.cluster is not new.cluster or old.snapshots is not new.snapshots
         has_changed = has_changed or old.replicated_volumes is not new.replicated_volumes
+        has_changed = has_changed or old.bind_sources is not new.bind_sources
         if has_changed or any(_is_held(one) != _is_held(other) for one, other in pairs):
             self.retry_all()
 

@@ -1,4 +1,4 @@
-"""Scheduling of a task that mounts named volumes: on the node with its data, on any node, or not yet.
+"""Scheduling of a task that may have data: on the node with its data, on any node, or not yet.
 
 A task that does not get its node is left with a decision that further assignments cannot change, so planning
 again changes nothing.
@@ -7,7 +7,8 @@ again changes nothing.
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from functools import cached_property
 
 from swarmpy.model.labels.volumes import AUTO, NONE
 from swarmpy.model.lifecycle import NodeState, TaskState, holds_resources
@@ -33,8 +34,20 @@ from swarmpy.plan.scheduler.filters import (
     passes_static_filters,
     placement_requirements,
 )
-from swarmpy.plan.scheduler.volume_queue import ANY, Dependency
-from swarmpy.plan.volumes import missing, replica_notes, replicas, restores, shared, sharing, survey, waits
+from swarmpy.plan.scheduler.volume_queue import ANY, Dependency, may_have_data
+from swarmpy.plan.volumes import (
+    binds,
+    data,
+    missing,
+    replica_notes,
+    replicas,
+    restores,
+    shared,
+    sharing,
+    survey,
+    waits,
+    writers,
+)
 from swarmpy.plan.volumes.affinity import affinity_of, contested_volumes, exclusive_volumes
 from swarmpy.plan.volumes.homes import allows, find_home, home_node_id, is_pinned
 from swarmpy.plan.volumes.mounts import (
@@ -92,8 +105,17 @@ class VolumePlacement:
 
     def decide(self, task: Task, required: Requirements) -> Decision:
         """Return the node for the task, the nodes to choose from, or what it must wait for. None means that
-        its volumes leave it free.
+        its mounts leave it free.
         """
+        state = self._state
+        decision = self._decide(task, required)
+        if replicas.mounted_by(state, task):  # no affinity lets it start without them
+            return decision
+        if isinstance(decision, Choice) and decision.wait is not None:
+            return replace(decision, wait=waits.with_last_resort(state, task, decision.wait))
+        return waits.with_last_resort(state, task, decision) if isinstance(decision, Wait) else decision
+
+    def _decide(self, task: Task, required: Requirements) -> Decision:
         state = self._state
         service = self._state.services.get(task.service_id)
         holds = {
@@ -107,6 +129,10 @@ class VolumePlacement:
         if (restoring := restores.awaited_volume(state, task)) is not None:
             return waits.for_restore(restoring)
         is_free = affinity_of(state, service) == NONE and not replicas.mounted_by(state, task)
+        if wait := self._predecessor(task, service):
+            return wait
+        if paths := binds.awaited_paths(state, task):
+            return waits.for_survey(state, paths[0], all_nodes=False)
         if awaited := survey.awaited_names(state, task):
             return self._survey_wait(task, service, awaited[0])
         if wait := replica_notes.wait_of(state, service, task):
@@ -114,7 +140,10 @@ class VolumePlacement:
         if task.node_id:
             return holds.get(task.node_id) or (None if is_free else self._unusable(task).get(task.node_id))
         follows = not is_free or task.after_hold or self._awaits_reboot(task)
-        if follows and (decision := self._follow(task, required, service, holds)):
+        decision = self._follow(task, required, service, holds) if follows else None
+        if not holds and (sites := self._sites(task, service)):
+            return self._at_sites(task, required, sites, decision)
+        if decision:
             return decision
         if holds or is_free:  # the held volume may be the target of an import or a move
             return next(iter(holds.values()), None)
@@ -141,13 +170,16 @@ class VolumePlacement:
         is_shared = service is not None and any(sharing.partners(state, service))
         is_shared = is_shared or bool(shared.followed_volumes(state, service, task))
         reads_all = is_shared or isinstance(decision, Choice) or survey.awaited_names(state, task)
+        follows_others = binds.recorded_paths(task) or data.guarded(state, service, task)
+        predecessors = (state.tasks.get(task.replaces), self._left_running.get(user))
         return {
+            *(("node", old.node_id) for old in predecessors if old is not None),
             ("service", task.service_id),
             ("user", user.name),
             *(("volume", name) for name in (*names, *(volume.name for volume in volumes))),
             *(("node", volume.node_id) for volume in volumes),
             *(("node", node_id) for name in names for node_id in replicas.copy_nodes(state, name)),
-            *([("node", ANY)] if reads_all else []),
+            *([("node", ANY)] if reads_all or follows_others else []),
         }
 
     def _survey_wait(self, task: Task, service: Service | None, name: str) -> Wait:
@@ -156,6 +188,59 @@ class VolumePlacement:
         restored = any(item.restored_from for item in self._state.volumes_named(name))
         external = is_external(service, task_volumes(self._state, task, "")[name])
         return waits.for_survey(self._state, name, all_nodes=restored or external)
+
+    @cached_property
+    def _left_running(self) -> dict[VolumeUser, Task]:
+        return writers.left_running(self._state)
+
+    def _predecessor(self, task: Task, service: Service | None) -> Wait | None:
+        """Return the wait for the slot's previous task. A replicated volume's failover fences it."""
+        if service is None or replicas.mounted_by(self._state, task):
+            return None
+        old = self._left_running.get(user_of(task))
+        wait = writers.for_left_running(self._state, service, old) if old else None
+        return wait or writers.for_remote_writer(self._state, service, task)
+
+    # ---- tasks with data in bind sources
+
+    def _sites(self, task: Task, service: Service | None) -> binds.Sites | None:
+        sites = binds.sites(self._state, service, task)
+        if service is None or (sites is not None and sites.last) or not binds.recorded_paths(task):
+            return sites
+        return binds.beside_stack(self._state, service, task, self._placed_of) or sites
+
+    def _at_sites(
+        self, task: Task, required: Requirements, sites: binds.Sites, for_volumes: NodeInfo | Wait | None
+    ) -> Decision:
+        """Decide on a task whose bind sources have data. `for_volumes` is the decision for its volumes alone,
+        which outranks sources that the slot has never used.
+        """
+        state = self._state
+        paths = list(sites.paths)
+        if isinstance(for_volumes, Wait) and not for_volumes.remedy:
+            return for_volumes
+        is_at_site = isinstance(for_volumes, NodeInfo) and for_volumes.node.id in sites.node_ids
+        if is_at_site or (for_volumes and not sites.last):
+            return for_volumes
+        nodes = waits.listed(node_name(state, key) for key in sites.node_ids)
+        where = f"volume {', '.join(paths)} on node {nodes}"
+        if sites.differ:
+            return Wait(f"{where}, whose copies differ", "choose one with the constraint node.hostname==NODE")
+        decision = None
+        if len(sites.node_ids) == 1:
+            decision = self._at_home(task, required, min(sites.node_ids), paths, pinned=True)
+        elif sites.last in sites.node_ids:
+            decision = self._at_home(task, required, sites.last, paths, pinned=False)
+        if isinstance(decision, Wait):
+            return decision
+        if isinstance(for_volumes, Wait):
+            return for_volumes
+        if for_volumes and is_pinned(state, state.services.get(task.service_id), task):
+            text = f"{where} and its other volumes on node {for_volumes.node.hostname} to be on one node"
+            return Wait(text, waits.relocation_advice(paths[0]))
+        allowed = (state.nodes.rows.keys() & sites.node_ids) - self._unusable(task).keys()
+        wait = Wait(f"{where}, where the task cannot run", "see 'swarmpy explain' for each node's reason")
+        return decision or Choice(frozenset(allowed), frozenset(allowed), wait)
 
     # ---- tasks that belong on one node
 
@@ -216,7 +301,7 @@ class VolumePlacement:
         state = self._state
         info = self._info_of(node_id)
         where = waits.located(state, names, node_id)
-        move = f"move the volume with 'swarmpy volume move {names[0]} --to NODE'"
+        move = waits.relocation_advice(names[0])
         if info is None or not is_reachable(info.node):
             wait = waits.for_lost_node(state, names, node_id)
         elif passes_static_filters(required, info) and is_usable(info.node):
@@ -233,11 +318,9 @@ class VolumePlacement:
             failed = volume is not None and volume.move is not None and volume.move.error
             return Wait(f"{where}, which is being moved", "see 'swarmpy volume ls'" if failed else "")
         elif passes_static_filters(required, info):
-            wait = Wait(f"{where}, which is drained", f"set the node to active, {move}")
+            wait = Wait(f"{where}, which is drained", f"set the node to active, or {move}")
         else:
             wait = Wait(f"{where}, which {_UNSUITABLE}", move)
-        if not wait.is_complete:
-            wait = Wait(wait.text, f"{wait.remedy}, or {waits.GIVE_UP}")
         return wait if pinned else None
 
     def _on_usable_node(
@@ -266,8 +349,7 @@ class VolumePlacement:
             return Wait(f"{where}, where stopping tasks still hold resources or ports")
         if user in occupants.slots:
             return Wait(
-                f"{where}, which has no room for the new task beside the old one",
-                f"free resources there, or set --volume-affinity none {waits.ELSEWHERE}",
+                f"{where}, which has no room for the new task beside the old one", "free resources there"
             )
         return NO_ROOM
 
@@ -300,7 +382,11 @@ class VolumePlacement:
         group = sharing.sharing_group(state, service)[1:] if service is not None else []
         from_image = (name for name, item in task_volumes(state, task, "").items() if item.image_path)
         outdated = {item.node_id for name in from_image for item in state.volumes_named(name)}
-        if not (unusable or group or outdated or shared.followed_volumes(state, service, task)):
+        # The tasks that share data with this one must see where it goes in this pass.
+        is_followed = shared.followed_volumes(state, service, task) or binds.pinned_paths(
+            state, service, task
+        )
+        if not (unusable or group or outdated or is_followed):
             return None
         allowed = frozenset(state.nodes.rows.keys() - unusable.keys())
         favoured = allowed - outdated or allowed
@@ -360,7 +446,7 @@ class VolumePlacement:
             for volume in (*copies, *named)
             if volume.missing
             and (requested := task_volumes(state, task, volume.node_id).get(volume.name))
-            and missing.is_needed(state, service, requested, volume)
+            and missing.is_needed(state, service, task, requested, volume)
         }
 
     def _placed_of(self, service_id: str) -> list[Task]:
@@ -411,7 +497,7 @@ def needs_stop_first(state: ClusterState, service: Service, old: Task, new: Task
     """Return whether a start-first update must stop `old` first, because `new` belongs on the same node and
     only fits there in its place, or because both would write to a single-writer volume.
     """
-    if contested_volumes(state, service, old, new):
+    if data.contested(state, service, old, new):
         return True
     node = state.nodes.get(old.node_id)
     if node is None or new.node_id or home_node_id(state, service, new) != node.id or not is_active(node):
@@ -453,7 +539,7 @@ def with_volume_waits(
         node = state.nodes.get(node_id)
         return build_node_info(node, 0, state.tasks_on(node_id)) if node is not None else None
 
-    if task.id not in state.tasks or not volume_mounts(task.template):
+    if task.id not in state.tasks or not may_have_data(task):
         return verdicts, ""
     wait = VolumePlacement(state, info_of).decide(task, _requirements(state, task))
     if isinstance(wait, Choice) and wait.wait is not None and task.status.err == wait.wait.reason:

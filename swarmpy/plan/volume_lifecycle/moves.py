@@ -15,12 +15,12 @@ from swarmpy.plan.nodes.status import is_last_resort, is_reachable
 from swarmpy.plan.orchestrator.slots import new_task
 from swarmpy.plan.scheduler.explain import evaluate_node
 from swarmpy.plan.scheduler.filters import NodeInfo, build_node_info, placement_requirements
-from swarmpy.plan.volumes import replicas
+from swarmpy.plan.volumes import binds, replicas
 from swarmpy.plan.volumes.affinity import affinity_of
 from swarmpy.plan.volumes.copies import is_occupied
 from swarmpy.plan.volumes.mounts import is_local, node_name, task_volumes, tasks_using, user_of
 from swarmpy.plan.volumes.shared import followed_volumes
-from swarmpy.plan.volumes.waits import partial_restore_advice
+from swarmpy.plan.volumes.waits import partial_restore_advice, relocation_advice
 from swarmpy.state.cluster_state import ClusterState
 
 
@@ -183,6 +183,10 @@ def _obstacle(state: ClusterState, names: Collection[str], source: str, info: No
             return f"the global service {user.name} uses it, and its tasks do not move; export and import it"
         if task_volumes(state, task, source).keys() != task_volumes(state, task, target.id).keys():
             return f"{user.name} mounts volumes with other names there; export and import it"
+        sites = binds.sites(state, state.services.get(task.service_id), task)
+        if sites is not None and sites.last and target.id not in sites.node_ids:
+            advice = relocation_advice(sites.paths[0])
+            return f"{user.name} also keeps data in {sites.paths[0]}, which does not move; {advice}"
         if _needs_room(state, task) and (reason := misfit(state, task, info)):
             return reason
     return ""

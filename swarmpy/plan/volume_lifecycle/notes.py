@@ -11,7 +11,7 @@ from swarmpy.model.objects import Node, Task, Volume, VolumeUser
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.volume_lifecycle.moves import choose_target, volumes_moving_with
 from swarmpy.plan.volume_lifecycle.relocation import must_leave
-from swarmpy.plan.volumes import replica_notes, replicas
+from swarmpy.plan.volumes import binds, replica_notes, replicas
 from swarmpy.plan.volumes.affinity import affinity_of
 from swarmpy.plan.volumes.copies import is_old_copy, start_elsewhere
 from swarmpy.plan.volumes.homes import is_pinned, keeps_data_of
@@ -99,6 +99,9 @@ def departure_warnings(state: ClusterState, node: Node, tasks: Iterable[Task]) -
     for task in sorted(tasks, key=user_of):
         user = user_of(task)
         service = state.services.get(task.service_id)
+        if (sites := binds.sites(state, service, task)) and sites.node_ids == {node.id}:
+            stays = f"the data in {', '.join(sites.paths)} stays on node {node.hostname}"
+            warnings[f"{stays}: {user.name} waits until it can run there again"] = None
         for name, requested in task_volumes(state, task, node.id).items():
             if (replicated := replicas.active(state, name)) is not None:
                 warnings[replica_notes.drain_warning(state, replicated, node)] = None

@@ -1,5 +1,5 @@
-"""Keeps the `Volume` objects current: records the volumes of tasks that ran, and drops those of removed
-nodes.
+"""Keeps the `Volume` and `BindSource` objects current: records those of tasks that ran, and drops those of
+removed nodes.
 
 Each task is recorded once and then marked, so that task history cannot undo a move or a removal. Tasks that
 a version without these records started are unmarked, so they are recorded after the upgrade.
@@ -16,10 +16,11 @@ from msgspec.structs import replace
 
 from swarmpy.model.labels.volumes import AUTO
 from swarmpy.model.lifecycle import TaskState
-from swarmpy.model.objects import ImageVolume, Task, Volume, VolumeUser
+from swarmpy.model.objects import BindSource, ImageVolume, Task, Volume, VolumeUser
+from swarmpy.plan import levels
 from swarmpy.plan.orchestrator.slots import new_task
 from swarmpy.plan.types import EMPTY_PLAN, Plan
-from swarmpy.plan.volumes import replicas
+from swarmpy.plan.volumes import binds, data, replicas
 from swarmpy.plan.volumes.affinity import affinity_of, has_one_replica, shared_by
 from swarmpy.plan.volumes.copies import is_old_copy
 from swarmpy.plan.volumes.homes import is_pinned
@@ -69,6 +70,54 @@ def record(now: int, state: ClusterState, unrecorded: Mapping[str, Task], limit:
     ]
     changes += [Put(replace(task, volumes_recorded=True), "its volumes were recorded") for task in tasks]
     return Plan(tuple(changes), now if len(due) > limit else None)
+
+
+def has_unrecorded_binds(task: Task) -> bool:
+    """Like `is_unrecorded`, for bind sources."""
+    return (
+        not task.binds_recorded and has_run(task) and bool(binds.recorded_paths(task)) and not task.is_canary
+    )
+
+
+def record_binds(now: int, state: ClusterState, unrecorded: Mapping[str, Task], limit: int) -> Plan:
+    """Make the slots of up to `limit` unrecorded tasks the users of their bind sources, and mark the tasks.
+    Only a slot's current run counts, which is its live task or else the newest.
+    """
+    if not levels.gate_is_open(state) or not (due := list(filter(has_unrecorded_binds, unrecorded.values()))):
+        return EMPTY_PLAN
+    tasks = nsmallest(limit, due, key=attrgetter("created_at", "id"))
+    current: dict[tuple[str, int], Task] = {}
+    for service_id in {task.service_id for task in tasks if task.service_id in state.services}:
+        runs = sorted(filter(has_run, state.tasks_of(service_id)), key=_recency)
+        current |= {(service_id, task.slot): task for task in runs}
+    changed: dict[str, BindSource] = {}
+    for task in tasks:
+        if current.get((task.service_id, task.slot)) is task:
+            changed |= _claim_binds(state, task, changed)
+    changes = [Put(item, f"a task ran with {item.path}") for item in changed.values()]
+    changes += [Put(replace(task, binds_recorded=True), "its binds were recorded") for task in tasks]
+    return Plan(tuple(changes), now if len(due) > limit else None)
+
+
+def _recency(task: Task) -> tuple[bool, int, str]:
+    return task.desired <= TaskState.RUNNING, task.created_at, task.id
+
+
+def _claim_binds(state: ClusterState, task: Task, changed: Mapping[str, BindSource]) -> dict[str, BindSource]:
+    """Return the records that change when the task's slot uses the sources on its node, and no others."""
+    user = user_of(task)
+    result = {}
+    for path in binds.recorded_paths(task):
+        blank = binds.new_record(state, path, task.node_id)
+        for stored in {item.id: item for item in (blank, *state.bind_sources_at(path))}.values():
+            item = changed.get(stored.id, stored)
+            if item.id != blank.id:
+                users = _without(item.users, user)
+            else:
+                users = _with(_make_room(state, item.users, user), user)
+            if users != item.users:
+                result[item.id] = replace(item, users=users)
+    return result
 
 
 class _Recorder:
@@ -132,12 +181,7 @@ class _Recorder:
             return True
         runs = self._ran[task.service_id, user] if user.slot else []
         mounted = (item for item in runs if name in task_volumes(state, item, item.node_id))
-        current = max(
-            mounted,
-            key=lambda item: (item.desired <= TaskState.RUNNING, item.created_at, item.id),
-            default=task,
-        )
-        return current.node_id != task.node_id
+        return max(mounted, key=_recency, default=task).node_id != task.node_id
 
     def _claim(self, task: Task, volume: Volume, *, old_copy: bool) -> Volume:
         user = user_of(task)
@@ -214,16 +258,20 @@ def _without(users: tuple[VolumeUser, ...], user: VolumeUser) -> tuple[VolumeUse
 
 
 def drop_lost(_now: int, state: ClusterState) -> Plan:
-    """Delete the volumes of removed nodes, except those that a slot or a restore would wait for."""
-    return Plan(
-        tuple(
-            Delete("volume", volume.id, "its node was removed")
-            for node_id in state.removed_nodes_with_volumes()
-            for volume in state.volumes_on(node_id)
-            if volume.restore is None
-            and not any(_is_required_by(state, volume, user) for user in volume.users)
-        )
+    """Delete the records of removed nodes, except those that a slot or a restore would wait for."""
+    volumes = (
+        Delete("volume", volume.id, "its node was removed")
+        for node_id in state.removed_nodes_with_volumes()
+        for volume in state.volumes_on(node_id)
+        if volume.restore is None and not any(_is_required_by(state, volume, user) for user in volume.users)
     )
+    lost = sorted(key for key, item in state.bind_sources.rows.items() if item.node_id not in state.nodes)
+    sources = (
+        Delete("bind-source", key, "its node was removed")
+        for key in lost
+        if not any(state.service_named(user.service) for user in state.bind_sources[key].users)
+    )
+    return Plan((*volumes, *sources))
 
 
 def _is_required_by(state: ClusterState, volume: Volume, user: VolumeUser) -> bool:
@@ -236,7 +284,9 @@ def _is_required_by(state: ClusterState, volume: Volume, user: VolumeUser) -> bo
         return True
     if service is None or not user.slot:
         return bool(user.slot) and not volume.kept_for and affinity_of(state, None) == AUTO
-    mounts = service.view.task_template.container.mounts
-    if volume.kept_for and all(mount.source != volume.name for mount in mounts):
-        return False
-    return is_pinned(state, service, new_task(state.at, state, service, user.slot, origin="volume"))
+    task = new_task(state.at, state, service, user.slot, origin="volume")
+    if volume.kept_for:
+        mounts = data.classify(state, task)
+        if not any(item.source == volume.name and item.holds_data for item in mounts):
+            return False
+    return is_pinned(state, service, task)

@@ -18,7 +18,7 @@ from swarmpy.model.labels.volumes import REQUIRED
 from swarmpy.model.lifecycle import Availability, TaskState
 from swarmpy.model.objects import Node, Task, Volume, VolumeMove
 from swarmpy.model.specs import SECOND
-from swarmpy.plan import constraints
+from swarmpy.plan import constraints, levels
 from swarmpy.plan.nodes.status import availability, is_reachable
 from swarmpy.plan.orchestrator.enforcer import evict, is_evicted
 from swarmpy.plan.orchestrator.slots import new_task
@@ -123,6 +123,8 @@ def _gather_readers(state: ClusterState) -> Iterator[Change]:
     for volume in (item for name in names for item in state.volumes_named(name)):
         if not any(item.users for item in state.volumes_named(volume.name) if item is not volume):
             continue
+        if _is_as_before_upgrade(state, volume.name):
+            continue
         for task in tasks_using(state, volume.name, volume.node_id):
             service = state.services.get(task.service_id)
             mounted = task_volumes(state, task, task.node_id)
@@ -146,10 +148,24 @@ def _gather_sharers(state: ClusterState) -> Iterator[Change]:
         if not node_id:
             continue
         for task in shared.placed_tasks(state, name):
-            if task.node_id == node_id or is_evicted(task):
+            if task.node_id == node_id or is_evicted(task) or _is_as_before_upgrade(state, name):
                 continue
             if shared.writes_to(state, task, name) or _can_join(state, task, name, node_id):
                 yield evict(task, f"the shared volume {name} is on another node")
+
+
+def _is_as_before_upgrade(state: ClusterState, name: str) -> bool:
+    """Return whether all tasks that mount the volume are from before the end of the last upgrade. The new
+    defaults must not move them, so they are brought together only once one is replaced.
+    """
+    if state.cluster is None or not levels.gate_is_open(state):
+        return True
+    if not state.cluster.upgraded_at:
+        return False
+    services = (service for service, _ in sharers(state.services).get(name, ()))
+    tasks = (task for service in services for task in state.tasks_of(service.id))
+    started = (task for task in tasks if task.status.state > TaskState.ASSIGNED and task.node_id)
+    return all(task.created_at < state.cluster.upgraded_at for task in started)
 
 
 def _can_join(state: ClusterState, task: Task, name: str, node_id: str) -> bool:

@@ -6,6 +6,7 @@ Only a task's copy of the template has them, so the service's spec stays as it w
 from __future__ import annotations
 
 import json
+import posixpath
 import re
 from functools import lru_cache
 from zlib import crc32
@@ -21,8 +22,10 @@ MAX_PATH_LENGTH = 40
 
 
 @lru_cache(maxsize=20_000)
-def with_names(template: str, service_name: str) -> str:
-    """Return the task template (JSON) with SERVICE.SLOT.PATH-HASH as the name of each anonymous volume."""
+def with_names(template: str, service_name: str, kept: tuple[tuple[str, str], ...] = ()) -> str:
+    """Return the task template (JSON) with SERVICE.SLOT.PATH-HASH as the name of each anonymous volume.
+    `kept` has (path, name) for those that the Engine has named already.
+    """
     mounts = template_view(template).container.mounts
     if not any(map(needs_name, mounts)):
         return template
@@ -31,7 +34,8 @@ def with_names(template: str, service_name: str) -> str:
         if needs_name(mount):
             path = re.sub(r"[^a-zA-Z0-9_]+", "-", mount.target).strip("-")[-MAX_PATH_LENGTH:]
             digest = crc32(mount.target.rstrip("/").encode(errors="replace"))
-            fields["Source"] = f"{service_name}.{{{{.Task.Slot}}}}.{path}-{digest:08x}"
+            name = f"{service_name}.{{{{.Task.Slot}}}}.{path}-{digest:08x}"
+            fields["Source"] = dict(kept).get(posixpath.normpath(mount.target), name)
             options = fields["VolumeOptions"] = fields.get("VolumeOptions") or {}
             options["Labels"] = {**(options.get("Labels") or {}), ANONYMOUS_LABEL: ""}
     return compact_json(raw)

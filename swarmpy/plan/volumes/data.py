@@ -33,6 +33,7 @@ from swarmpy.plan.volumes.affinity import (
 )
 from swarmpy.plan.volumes.mounts import (
     ANONYMOUS_LABEL,
+    NamedVolume,
     is_disposable,
     is_local,
     requested_volume,
@@ -206,6 +207,11 @@ def is_scratch_volume(state: ClusterState, task: Task, path: str) -> bool:
         started = (item for item in earlier if item.node_id and item.status.state >= TaskState.STARTING)
         last = max(started, key=attrgetter("created_at", "id"), default=task)
     return path in last.status.empty_volumes
+
+
+def is_dispensable(state: ClusterState, task: Task, volume: NamedVolume) -> bool:
+    """Return whether the task mounts the volume for its image, and `is_scratch_volume` holds."""
+    return bool(volume.image_path) and is_scratch_volume(state, task, volume.image_path)
 
 
 def _is_data_mount(mount: Mount) -> bool:

@@ -10,7 +10,7 @@ from swarmpy.model.labels.volumes import NONE, REQUIRED
 from swarmpy.model.objects import Service, Task, Volume
 from swarmpy.plan import constraints
 from swarmpy.plan.nodes.status import is_reachable, is_rebooting
-from swarmpy.plan.volumes import replicas
+from swarmpy.plan.volumes import binds, data, replicas
 from swarmpy.plan.volumes.affinity import (
     affinity_of,
     exclusive_volumes,
@@ -55,7 +55,7 @@ def find_home(state: ClusterState, task: Task, service: Service | None = None) -
         shared = _owners_copies(state, service, task, requested)
         if copies := shared or sources.get(name) or _inherited(state, service, task, name):
             sources[name] = copies
-    optional = _take_image_volumes(state, task, service, sources)
+    optional = _take_scratch_volumes(state, task, service, sources)
     if not sources:
         sources = optional
         optional = {}
@@ -82,15 +82,15 @@ def find_home(state: ClusterState, task: Task, service: Service | None = None) -
     return Home(best, (*by_node[best], *beside), tuple(absent), tuple(next(undecided, ())))
 
 
-def _take_image_volumes(
+def _take_scratch_volumes(
     state: ClusterState, task: Task, service: Service | None, sources: dict[str, list[Volume]]
 ) -> dict[str, list[Volume]]:
-    """Remove from `sources` the volumes that only the image declares, and return those whose node is not
-    lost. Nobody asked for them, so they never outweigh other volumes, and no task waits for a lost one.
+    """Remove from `sources` the image's volumes that hold no data, and return those whose node is not lost.
+    They never outweigh other volumes, and no task waits for a lost one.
     """
     taken = {}
     for name, requested in task_volumes(state, task, "", service).items():
-        copies = sources.pop(name, []) if requested.image_path else []
+        copies = sources.pop(name, []) if data.is_dispensable(state, task, requested) else []
         nodes = ((item, state.nodes.get(item.node_id)) for item in copies)
         if reachable := [item for item, node in nodes if is_reachable(node) or is_rebooting(node)]:
             taken[name] = reachable
@@ -98,7 +98,9 @@ def _take_image_volumes(
 
 
 def home_node_id(state: ClusterState, service: Service, task: Task) -> str:
-    """Return the ID of the node that a replicated task's volumes tie it to, or ""."""
+    """Return the ID of the node that a replicated task's data ties it to, or ""."""
+    if (sites := binds.sites(state, service, task)) and sites.last in sites.node_ids:
+        return sites.last
     if not volume_mounts(task.template) or affinity_of(state, service) == NONE:
         return ""
     home = find_home(state, task)

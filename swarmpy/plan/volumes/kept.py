@@ -2,6 +2,7 @@
 
 The Engine makes such a volume up for the first task. Once the node has reported its name, that task and its
 successors have a mount of it in their copy of the template, so everything else treats it as a named volume.
+The same goes for the anonymous volumes of a task that started before its affinity gave them names.
 """
 
 from __future__ import annotations
@@ -22,7 +23,9 @@ from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import ImageVolume, Service, Task, Volume, VolumeUser
 from swarmpy.model.specs import compact_json, template_view
 from swarmpy.plan.types import Plan
-from swarmpy.plan.volumes.affinity import protects_data
+from swarmpy.plan.volumes import anonymous
+from swarmpy.plan.volumes.affinity import is_automatic, protects_data
+from swarmpy.plan.volumes.data import needs_name
 from swarmpy.plan.volumes.lineage import as_old_copy
 from swarmpy.plan.volumes.mounts import new_volume, user_of
 from swarmpy.state.changes import Change, Put
@@ -30,25 +33,40 @@ from swarmpy.state.cluster_state import ClusterState
 from swarmpy.state.table import Table, TableChange
 
 
-def applies_to(state: ClusterState, service: Service) -> bool:
-    """Return whether the service's image volumes are kept. It must not ask for two tasks at a time."""
+def runs_one_task(service: Service) -> bool:
+    """Return whether the service never asks for two tasks at a time."""
     spec = service.view
-    if spec.mode.api_name != "replicated" or spec.replicas > 1 or not protects_data(state, service):
+    if spec.mode.api_name != "replicated" or spec.replicas > 1:
         return False
     overlaps = spec.update_config is not None and spec.update_config.order == "start-first"
     return not (overlaps or autoscale.LABEL in spec.labels or canary.LABEL in spec.labels)
 
 
-def with_kept_volumes(state: ClusterState, service: Service, slot: int, template: str) -> str:
-    """Return a new task's template (JSON) with mounts of the slot's kept volumes. The first slot takes over
-    those of a higher one that was the last to remain.
+def applies_to(state: ClusterState, service: Service) -> bool:
+    """Return whether the service's image volumes are kept."""
+    return runs_one_task(service) and protects_data(state, service)
+
+
+def with_kept_volumes(state: ClusterState, service: Service, slot: int | str, template: str) -> str:
+    """Return a new task's template (JSON) with names for its anonymous volumes, and mounts of its image's.
+    The first slot takes over those of a higher one that was the last to remain.
     """
-    volumes = kept_by_service(state).get(service.name)
-    if not volumes or not applies_to(state, service):
-        return template
-    user = VolumeUser(service.name, slot)
-    own = (volume for volume in volumes if slot == 1 or user in volume.users)
-    return with_mounts(template, {item.kept_for.path: item.name for item in own if item.kept_for})
+    names = {}
+    for volume in kept_by_service(state).get(service.name, ()):
+        is_own = isinstance(slot, int) and VolumeUser(service.name, slot) in volume.users
+        if volume.kept_for and (is_own or (slot == 1 and applies_to(state, service))):
+            names[volume.kept_for.path] = volume.name
+    return _with_volumes(state, service, template, names)
+
+
+def _with_volumes(state: ClusterState, service: Service, template: str, names: Mapping[str, str]) -> str:
+    if '"Mounts"' in template and _names_anonymous(state, service):
+        template = anonymous.with_names(template, service.name, tuple(sorted(names.items())))
+    return with_mounts(template, names) if names and applies_to(state, service) else template
+
+
+def _names_anonymous(state: ClusterState, service: Service) -> bool:
+    return not service.view.is_job and is_automatic(state, service)
 
 
 def with_mounts(template: str, names: Mapping[str, str]) -> str:
@@ -74,47 +92,62 @@ def unmounted_volumes(task: Task) -> dict[str, str]:
     """Return the names of the volumes that a running task could keep but has no mount of, by path."""
     if not task.status.reusable_volumes or not task.desired is task.status.state is TaskState.RUNNING:
         return {}
-    mounted = mounted_paths(task.template)
-    return {path: name for path, name in task.status.reusable_volumes if path not in mounted}
+    named = mounted_paths(task.template) - _anonymous_paths(task)
+    return {path: name for path, name in task.status.reusable_volumes if path not in named}
+
+
+def _anonymous_paths(task: Task) -> set[str]:
+    return {posixpath.normpath(mount.target) for mount in task.view.container.mounts if needs_name(mount)}
 
 
 def plan(_now: int, state: ClusterState, unrecorded: Mapping[str, Task], _limit: int) -> Plan:
     """Give running tasks mounts of the volumes that they are to keep, and have those recorded."""
-    tasks = [task for task in unrecorded.values() if _is_due(state, task)]
     changes: list[Change] = []
-    for task in sorted(tasks, key=attrgetter("id")):
-        changes += _keep(state, task)
+    for _, task in sorted(unrecorded.items()):
+        service = state.services.get(task.service_id)
+        if service is not None and (names := _due_volumes(state, service, task)):
+            changes += _keep(state, service, task, names)
     return Plan(tuple(changes))
 
 
-def _is_due(state: ClusterState, task: Task) -> bool:
-    """Return whether the image volumes that this task reports should now be kept for its service.
+def _due_volumes(state: ClusterState, service: Service, task: Task) -> dict[str, str]:
+    """Return the reported volumes that should now be kept for the task's slot, by path.
 
-    They are not if another node or slot has one of the names, since the report is not trusted. Nor are they
-    if the task has a successor, which has its own volumes.
+    None is if another node or slot has one of the names, since the report is not trusted. Nor is any if the
+    task has a successor, which has its own volumes.
     """
-    service = state.services.get(task.service_id)
-    names = unmounted_volumes(task).values()
-    if service is None or not names or task.is_canary or not applies_to(state, service):
-        return False
-    copies = (item for name in names for item in state.volumes_named(name))
-    if any(item.node_id != task.node_id or set(item.users) - {user_of(task)} for item in copies):
-        return False
+    reported = unmounted_volumes(task)
+    declared = _anonymous_paths(task)
+    if not reported or task.is_canary or not task.slot:
+        return {}
+    paths = reported.keys() - declared if applies_to(state, service) else set()
+    if _names_anonymous(state, service):
+        if not declared <= reported.keys():
+            return {}
+        paths |= declared
+    copies = (item for path in paths for item in state.volumes_named(reported[path]))
+    if not paths or any(item.node_id != task.node_id or set(item.users) - {user_of(task)} for item in copies):
+        return {}
     live = (item for item in state.tasks_of(service.id) if item.desired <= TaskState.RUNNING)
-    return max((item for item in live if not item.only_pulls), key=attrgetter("created_at", "id")) is task
+    rivals = (
+        item for item in live if not item.only_pulls and (item.slot == task.slot or runs_one_task(service))
+    )
+    is_newest = max(rivals, key=attrgetter("created_at", "id")) is task
+    return {path: reported[path] for path in sorted(paths)} if is_newest else {}
 
 
-def _keep(state: ClusterState, task: Task) -> Iterator[Change]:
-    names = unmounted_volumes(task)
-    cause = f"task {task.name} keeps the volumes of its image"
+def _keep(state: ClusterState, service: Service, task: Task, names: Mapping[str, str]) -> Iterator[Change]:
+    cause = f"task {task.name} keeps its unnamed volumes"
     for old in kept_by_service(state).get(task.service_name, ()):
-        if old.kept_for and names.get(old.kept_for.path, old.name) != old.name:  # as after scaling back
+        is_own = user_of(task) in old.users or runs_one_task(service)
+        if is_own and old.kept_for and names.get(old.kept_for.path, old.name) != old.name:  # as after scaling
             yield Put(as_old_copy(state, replace(old, users=(), left_by=old.users)), cause)
     for path, name in names.items():
         volume = state.volume_on(name, task.node_id) or new_volume(state, name, task.node_id)
         purpose = ImageVolume(task.service_name, path)
         yield Put(replace(volume, kept_for=purpose, users=(user_of(task),), provisional=False), cause)
-    yield Put(replace(task, template=with_mounts(task.template, names), volumes_recorded=False), cause)
+    template = _with_volumes(state, service, task.template, names)
+    yield Put(replace(task, template=template, volumes_recorded=False), cause)
 
 
 def kept_volumes(state: ClusterState) -> list[Volume]:

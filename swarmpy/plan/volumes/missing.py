@@ -13,16 +13,19 @@ from msgspec.structs import replace
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task, Volume
 from swarmpy.plan.volumes.affinity import protects_data
+from swarmpy.plan.volumes.data import is_dispensable
 from swarmpy.plan.volumes.mounts import NamedVolume, is_plain, task_volumes, volume_mounts
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.cluster_state import ClusterState
 
 
-def is_needed(state: ClusterState, service: Service | None, requested: NamedVolume, volume: Volume) -> bool:
+def is_needed(
+    state: ClusterState, service: Service | None, task: Task, requested: NamedVolume, volume: Volume
+) -> bool:
     """Return whether a task would lack data if its mount created the volume again. With a device or a plugin
     the data is elsewhere, and only the definition can be lost.
     """
-    if requested.image_path or volume.provisional or not protects_data(state, service):
+    if is_dispensable(state, task, requested) or volume.provisional or not protects_data(state, service):
         return False
     if volume.driver != "local" or "device" in volume.options:
         return is_plain(requested)
@@ -40,7 +43,8 @@ def _needed(state: ClusterState, service: Service | None, task: Task) -> list[Vo
     return [
         volume
         for name, requested in sorted(task_volumes(state, task, task.node_id).items())
-        if (volume := state.volume_on(name, task.node_id)) and is_needed(state, service, requested, volume)
+        if (volume := state.volume_on(name, task.node_id))
+        and is_needed(state, service, task, requested, volume)
     ]
 
 

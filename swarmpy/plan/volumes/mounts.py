@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from functools import lru_cache
+from itertools import chain
 
 from swarmpy.gotemplate.errors import TemplateError
 from swarmpy.model import storage
@@ -153,10 +154,11 @@ def is_quiesced(state: ClusterState, name: str, node_id: str) -> bool:
 
 
 def node_name(state: ClusterState, node_id: str) -> str:
-    """Return a node's hostname. That of a removed node is known only from its volumes."""
+    """Return a node's hostname. That of a removed node is known only from the records of its data."""
     if (node := state.nodes.get(node_id)) is not None:
         return node.hostname
-    return next((volume.node_name for volume in state.volumes_on(node_id)), node_id)
+    names = (item.node_name for item in state.bind_sources.rows.values() if item.node_id == node_id)
+    return next(chain((volume.node_name for volume in state.volumes_on(node_id)), names), node_id)
 
 
 def new_volume(state: ClusterState, name: str, node_id: str) -> Volume:

@@ -2,19 +2,21 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
 from swarmpy.model import status_text
+from swarmpy.model.labels.volumes import NONE
 from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.objects import Task, Volume
-from swarmpy.plan.nodes.status import lacks_only_daemon
-from swarmpy.plan.volumes import recovery, restores
+from swarmpy.plan import constraints
+from swarmpy.plan.nodes.status import is_active, is_usable, lacks_only_daemon
+from swarmpy.plan.volumes import recovery, replicas, restores
 from swarmpy.plan.volumes.mounts import node_name, user_of
 from swarmpy.state.cluster_state import ClusterState
 
-ELSEWHERE = "to start elsewhere, on an empty volume or an older copy"
-GIVE_UP = "set --volume-affinity none if the data is disposable"
+START_DAEMON = "start the daemon there, or shut the machine down if it is lost"
 MAX_LISTED = 5
 """Nodes or services named in one message."""
 
@@ -27,12 +29,30 @@ class Wait:
     """Begins with "volume", and has no colon."""
     remedy: str = ""
     is_complete: bool = False
-    """Whether the remedy saves data, so that giving up on the volume is not suggested besides."""
+    """Whether the remedy includes the command that ends the wait without the data."""
 
     @property
     def reason(self) -> str:
         """The task's pending reason."""
         return status_text.volume_wait_error(self.text, self.remedy)
+
+
+def with_last_resort(state: ClusterState, task: Task, wait: Wait) -> Wait:
+    """Add the command that lets the task start without its data, if the wait needs a person.
+
+    The command also removes the constraints that no usable node meets, such as `stack deploy` adds.
+    """
+    if wait.is_complete or not wait.remedy or task.service_id not in state.services:
+        return wait
+    nodes = [node for node in state.nodes.rows.values() if is_usable(node) and is_active(node)]
+    flags = ["--volume-affinity", NONE]
+    for text in task.view.placement.constraints:
+        if nodes and not any(constraints.node_matches((text,), node) for node in nodes):
+            flags += ["--constraint-rm", shlex.quote(text).replace("'", '"')]
+    command = f"swarmpy service update {' '.join(flags)} {task.service_name}"
+    return Wait(
+        wait.text, f"{wait.remedy}; or let it start regardless of the data with '{command}'", is_complete=True
+    )
 
 
 def is_blocked(task: Task) -> bool:
@@ -49,27 +69,38 @@ def listed(names: Iterable[str]) -> str:
 
 
 def located(state: ClusterState, names: Iterable[str], node_id: str) -> str:
-    """Name volumes and their node."""
-    return f"volume {', '.join(sorted(names))} on node {node_name(state, node_id)}"
+    """Name volumes and their node. A name that the Engine made up is shortened, and its path is added."""
+    shown = []
+    for name in sorted(names):
+        volume = state.volume_on(name, node_id)
+        shown.append(f"{name[:12]} ({volume.kept_for.path})" if volume and volume.kept_for else name)
+    return f"volume {', '.join(shown)} on node {node_name(state, node_id)}"
 
 
 def for_lost_node(state: ClusterState, names: Sequence[str], node_id: str) -> Wait:
-    """Return the wait for volumes on a node that is down or was removed."""
+    """Return the wait for volumes or bind sources on a node that is down or was removed."""
+    where = located(state, names, node_id)
+    if lacks_only_daemon(state.nodes.get(node_id)):  # a task still runs there, so nothing is to be removed
+        return Wait(f"{where}, whose daemon does not answer", START_DAEMON)
     exists = node_id in state.nodes
-    node = node_name(state, node_id)
-    if lacks_only_daemon(state.nodes.get(node_id)):  # a task may still be writing to them
-        text = f"{located(state, names, node_id)}, whose daemon does not answer"
-        return Wait(text, "start the daemon there, or shut the machine down if it is lost", is_complete=True)
-    text = f"{located(state, names, node_id)}, which {'is down' if exists else 'was removed'}"
+    text = f"{where}, which {'is down' if exists else 'was removed'}"
+    start = "start the node, or " if exists else ""
+    if names[0].startswith("/"):
+        return Wait(text, start + relocation_advice(names[0]))
     lost = state.volume_on(names[0], node_id)
-    if lost is not None and (advice := recovery.advice(state, lost)):
-        return Wait(text, advice, is_complete=True)
-    remedies = [
-        *(["start the node"] if exists else []),
-        "import a backup on another node with 'swarmpy volume import'",
-        f"start empty with 'swarmpy volume rm --force --node {node} {' '.join(names)}'",
-    ]
-    return Wait(text, ", ".join(remedies))
+    remedy = recovery.advice(state, lost) if lost else ""
+    remedy = remedy or f"{start}import a backup on another node with 'swarmpy volume import'"
+    if lost is None or replicas.active(state, lost.name):
+        return Wait(text, remedy)
+    forget = f"swarmpy volume rm --force --node {node_name(state, node_id)} {' '.join(names)}"
+    return Wait(text, f"{remedy}; or start empty with '{forget}'", is_complete=True)
+
+
+def relocation_advice(name: str) -> str:
+    """Say how to bring a volume or a bind source to another node."""
+    if name.startswith("/"):
+        return f"put a copy of {name} on another node, and then add the constraint node.hostname==NODE"
+    return f"move the volume with 'swarmpy volume move {name} --to NODE'"
 
 
 def for_missing(state: ClusterState, volume: Volume) -> Wait:
@@ -98,6 +129,7 @@ def for_restore(volume: Volume) -> Wait:
         f"volume {volume.name}, which could not be restored from its snapshot yet",
         f"{volume.restore.error}; or give up with "
         f"'swarmpy snapshot restore --cancel --from {volume.node_name} {volume.name}'",
+        is_complete=True,
     )
 
 
@@ -138,7 +170,7 @@ def for_reunion(
     return Wait(
         f"{where} and {located(state, [name], other_node_id)} to be on one node",
         partial_restore_advice(state, task)
-        or f"run 'swarmpy volume move --node {source} {name} --to {target}', or {GIVE_UP}",
+        or f"run 'swarmpy volume move --node {source} {name} --to {target}'",
     )
 
 

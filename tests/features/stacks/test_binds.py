@@ -165,6 +165,7 @@ def reject_until_running(stage, name, having, attempts):
                 else:
                     stage.report(task, TaskState.REJECTED, f"invalid mount config: {MISSING_SOURCE}: {PATH}")
         stage.advance(6)
+        stage.survey()
 
 
 @pytest.mark.parametrize("mounts", [[], [{"Type": "volume", "Source": "data", "Target": "/data"}]])

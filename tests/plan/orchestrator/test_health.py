@@ -74,7 +74,7 @@ class Site(PlanHarness):
                 if TaskState.ASSIGNED <= task.status.state <= TaskState.RUNNING:
                     self._node(task)
                 elif task.status.state is TaskState.PENDING and not task.volumes_surveyed:
-                    self.put(Put(replace(task, volumes_surveyed=True)))
+                    self.put(Put(replace(task, volumes_surveyed=True, binds_surveyed=True)))
             self.now += SECOND
             if self.state is not self.planned or self.now >= self.wake_at:
                 self.plan()

@@ -147,7 +147,7 @@ def test_it_loses_its_traffic_at_once_if_its_machine_dies_meanwhile():
     "text",
     [
         spec("db", 2),
-        spec("db", template=mounting(Type="bind", Source="/srv")),
+        spec("db", template=mounting(Type="bind", Source="/var/log/db")),
         spec("db", template=mounting(Type="volume", Source="data"), Labels={AFFINITY_LABEL: "none"}),
         spec("db", Mode={"ReplicatedJob": {}}),
     ],
@@ -274,7 +274,7 @@ def test_its_problem_says_that_it_serves_and_offers_nothing_that_deletes_data():
     problem = h.problems()["service"]
     assert (problem.severity, problem.label, problem.outage) == ("warning", "Unsupervised", "")
     told = [*h.problems().values(), *(one.status.err for one in h.slots())]
-    assert not re.search("volume (rm|use|import)|node rm|snapshot restore|affinity none", str(told))
+    assert not re.search("volume (rm|use|import)|node rm|snapshot restore", str(told))
     h.submit(c.ObserveHostAlive(node=task.node_id, answered=False))
     problem = h.problems()["service"]
     assert (problem.severity, problem.outage) == ("critical", "nothing serves db.test")

@@ -12,8 +12,13 @@ def cache(version=1, replicas=1, **extra) -> str:
     return spec("db", replicas, image=f"redis:{version}", **extra)
 
 
-def report(cluster, name=NAME, path="/data", *, slot=0, shipped=False) -> None:
-    """Report what the Engine has made for a task, as its node does."""
+def report(cluster, name=NAME, path="/data", *, slot=0, shipped=False, empty=False, declared=False) -> None:
+    """Report the volume that the Engine has made for a task. `declared` is for an anonymous mount."""
     task = cluster.slots()[slot]
-    status = replace(task.status, image_volumes=(path,), reusable_volumes=() if shipped else ((path, name),))
+    status = replace(
+        task.status,
+        image_volumes=() if declared else (path,),
+        empty_volumes=(path,) if empty else (),
+        reusable_volumes=() if shipped else ((path, name),),
+    )
     cluster.submit(c.ReportTasks(node=task.node_id, statuses=((task.id, status),)))

@@ -121,7 +121,7 @@ def test_required_waits_for_the_node_and_for_the_old_task_on_it(cluster):
     cluster.set_node(home, state=NodeState.DOWN)
     cluster.settle()
     assert f"volume data on node {home}, which is down" in cluster.slots()[0].status.err
-    assert "--volume-affinity none" in explain(cluster.state, "db").smallest_change
+    assert "volume rm --force" in explain(cluster.state, "db").smallest_change
     cluster.set_node(home, state=NodeState.READY)
     assert not cluster.slots()[0].node_id
     cluster.settle()

@@ -100,9 +100,9 @@ def test_lost_node_holds_nothing_back_and_that_notifies(cluster):
     assert [bool(item.occurred_at) for item in left] == [True, True]
 
 
-def test_named_volume_still_waits_and_outweighs_the_kept_one():
+def test_named_volume_still_waits_and_outweighs_a_scratch_one():
     cluster = SharingHarness()
-    cluster.deploy(stateful())
+    cluster.deploy(stateful(image="redis"))
     report(cluster)
     [home] = cluster.where()
     cluster.set_node(home, state=NodeState.DOWN)

@@ -59,5 +59,5 @@ def test_task_waits_until_a_remedy(replicas, remedy):
 def test_no_task_waits_for_a_volume_that_held_nothing_or_that_it_can_do_without(text):
     cluster = SharingHarness()
     cluster.deploy(text)
-    report(cluster)
+    report(cluster, empty="redis" not in text)
     assert expected_by_successor(cluster)[1] == ()

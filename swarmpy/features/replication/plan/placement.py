@@ -29,6 +29,7 @@ from swarmpy.plan.volume_lifecycle.moves import misfit, next_tasks, node_info
 from swarmpy.plan.volumes import durability, replicas
 from swarmpy.plan.volumes.affinity import sharers
 from swarmpy.plan.volumes.copies import is_occupied, is_superseded
+from swarmpy.plan.volumes.data import is_dispensable
 from swarmpy.plan.volumes.durability import Safety, safety
 from swarmpy.plan.volumes.mounts import is_local, task_volumes, tasks_using
 from swarmpy.plan.volumes.shared import current_copies
@@ -59,7 +60,7 @@ def companions(state: ClusterState, name: str) -> list[str]:
     while queue:
         for task in tasks_of(state, queue.pop()):
             for other, requested in task_volumes(state, task, "").items():
-                if other not in found and is_local(requested) and not requested.image_path:
+                if other not in found and is_local(requested) and not is_dispensable(state, task, requested):
                     found.add(other)
                     queue.append(other)
     return sorted(found - {name})

@@ -9,6 +9,7 @@ from swarmpy.model.commands import (
     HoldVolume,
     RecordVolume,
     ReleaseVolume,
+    ReportBindSources,
     ReportSurvey,
     Result,
 )
@@ -20,7 +21,7 @@ from swarmpy.plan.declaration import ROUTINE, Admitted, Declaration, Permission
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.volume_lifecycle.holds import end_hold
 from swarmpy.plan.volume_lifecycle.moves import check_move, volumes_moving_with
-from swarmpy.plan.volumes import replicas, survey
+from swarmpy.plan.volumes import binds, replicas, survey
 from swarmpy.plan.volumes.affinity import has_one_replica, shared_by
 from swarmpy.plan.volumes.lineage import as_old_copy, as_successor
 from swarmpy.plan.volumes.mounts import is_local, is_quiesced, new_volume, node_name, tasks_using, user_of
@@ -52,6 +53,10 @@ def _admit_forget(now: int, state: ClusterState, command: ForgetVolume) -> Admit
 
 def _admit_survey(_now: int, state: ClusterState, command: ReportSurvey) -> Admitted:
     return survey.admit(state, command), Result()
+
+
+def _admit_bind_survey(_now: int, state: ClusterState, command: ReportBindSources) -> Admitted:
+    return binds.admit(state, command), Result()
 
 
 def _hold(now: int, state: ClusterState, command: HoldVolume) -> list[Change]:
@@ -249,4 +254,5 @@ COMMANDS = (
     Declaration(RecordVolume, _admit_record, Permission.OWN_VOLUME, audit=ROUTINE),
     Declaration(ForgetVolume, _admit_forget, Permission.OWN_VOLUME, audit=ROUTINE),
     Declaration(ReportSurvey, _admit_survey, audit=ROUTINE),
+    Declaration(ReportBindSources, _admit_bind_survey, gated="records of bind sources", audit=ROUTINE),
 )

@@ -1,0 +1,88 @@
+"""Waits for a slot's previous task, where no record of a node-local volume keeps its successor back."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from swarmpy.model.labels.volumes import LABEL, NONE
+from swarmpy.model.lifecycle import TaskState, holds_resources
+from swarmpy.model.objects import Service, Task, VolumeUser
+from swarmpy.plan import levels
+from swarmpy.plan.nodes.status import is_reachable, lacks_only_daemon
+from swarmpy.plan.volumes import data, kept, waits
+from swarmpy.plan.volumes.affinity import has_one_replica, is_automatic
+from swarmpy.plan.volumes.mounts import node_name, user_of
+from swarmpy.plan.volumes.waits import Wait
+from swarmpy.state.cluster_state import ClusterState
+
+
+def left_running(state: ClusterState) -> dict[VolumeUser, Task]:
+    """Return the tasks on down nodes that nothing has replaced yet, by slot."""
+    down = (node for node in state.nodes.rows.values() if not is_reachable(node))
+    tasks = (task for node in down for task in (state.task_map_on(node.id) or {}).values())
+    return {user_of(task): task for task in tasks if task.is_resumable and task.slot and not task.job}
+
+
+def for_left_running(state: ClusterState, service: Service, old: Task) -> Wait | None:
+    """Return the wait for a task of `left_running`, if its node is too old or its data has no name yet."""
+    if service.view.labels.get(LABEL) == NONE:
+        return None
+    node = state.nodes[old.node_id]
+    mounts = data.classify(state, old)
+    own = [item for item in mounts if item.holds_data and _would_be_kept(service, item)]
+    if levels.is_too_old(state, node.description):
+        names = [item.source or item.target for item in own]
+        if not mounts and data.is_database(old) and has_one_replica(service):
+            names = ["of its image"]  # the earliest versions report none
+        where = waits.located(state, names, node.id)
+        remedy = f"run 'swarmpy node upgrade {node.hostname}'"
+        return Wait(f"{where}, whose swarmpy is too old", remedy) if names else None
+    unnamed = [item.target for item in own if not item.source and item.kind != "remote"]
+    if unnamed and is_automatic(state, service):
+        return Wait(f"{waits.located(state, unnamed, node.id)}, which is down", "start the node")
+    return None
+
+
+def _would_be_kept(service: Service, item: data.Storage) -> bool:
+    """Return whether the data is the slot's own. With several tasks at a time, an image's volume is not."""
+    if item.kind == "image":
+        return kept.runs_one_task(service)
+    return item.kind != "remote" or item.is_only_writer
+
+
+def remote_writers(state: ClusterState, service: Service | None, task: Task) -> Iterator[tuple[str, Task]]:
+    """Yield (source, task) for the slot's retired tasks that may still write to its remote data. Those of a
+    removed service of the same name count, and those on a machine that does not answer do not.
+    """
+    predecessor = state.tasks.get(task.replaces)
+    for item in data.guarded(state, service, task):
+        if item.kind != "remote":
+            continue
+        copies = state.bind_sources_at(item.source) if item.is_path else state.volumes_named(item.source)
+        node_ids = {copy.node_id for copy in copies} | {predecessor.node_id if predecessor else ""}
+        for node in filter(None, map(state.nodes.get, sorted(node_ids))):
+            if not (is_reachable(node) or lacks_only_daemon(node)):
+                continue
+            for old in state.tasks_on(node.id):
+                is_stopping = old.desired > TaskState.RUNNING and holds_resources(old.status.state)
+                if is_stopping and user_of(old) == user_of(task) and _writes_to(state, old, item.source):
+                    yield item.source, old
+
+
+def _writes_to(state: ClusterState, task: Task, source: str) -> bool:
+    return any(item.source == source and item.is_written for item in data.classify(state, task))
+
+
+def for_remote_writer(state: ClusterState, service: Service | None, task: Task) -> Wait | None:
+    """Return the wait for a task of `remote_writers`.
+
+    A task that is only to be prepared need not wait for one that is stopping, because promotion does that.
+    """
+    for source, old in remote_writers(state, service, task):
+        where = f"volume {source}, to which {user_of(old).name} on node {node_name(state, old.node_id)}"
+        if not is_reachable(state.nodes[old.node_id]):
+            return Wait(f"{where} may still write, because its machine answers", waits.START_DAEMON)
+        is_due = task.desired > TaskState.READY or old.service_id != task.service_id
+        if is_due and service is not None and not data.overlaps_on_request(service, task):
+            return Wait(f"{where} writes until it has stopped")
+    return None
