@@ -12,13 +12,15 @@ import re
 
 import msgspec
 
-from swarmpy.model.objects import Repository, VolumeUser
+from swarmpy.model.objects import Repository, SnapshotScope, VolumeUser
 from swarmpy.model.specs import SECOND
 from swarmpy.model.streams.volumes import Mark
 
 TAG = "swarmpy"
 MANIFEST, VOLUME, CLUSTER, PROBE = "manifest", "volume", "cluster", "probe"
 """The roles of restic snapshots. Each has one as a tag."""
+REPLACED = "reason=replaced"
+"""The tag of a manifest of data that a command replaced. It never counts as the latest."""
 DATA_DIRECTORY = "_data"
 """The one directory in the restic snapshot of a volume."""
 MANIFEST_FILE = "manifest.json"
@@ -126,6 +128,7 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True):
     volumes: tuple[SavedVolume, ...] = ()
     errors: tuple[str, ...] = ()
     """What this snapshot should have stored and did not. It is complete if there are none."""
+    scope: SnapshotScope | None = None
 
     @property
     def restic_ids(self) -> tuple[str, ...]:
@@ -138,4 +141,5 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True):
         uses = (f"uses={key[:SHORT_ID_LENGTH]}" for key in self.restic_ids)
         sizes = [one.size for one in self.volumes if one.snapshot_id == self.id]
         summary = "partial" if self.errors else "complete", f"volumes={len(sizes)}", f"size={sum(sizes)}"
-        return (*tags_of(MANIFEST, self.id), *summary, f"started={self.started_at // SECOND}", *uses)
+        scope = self.scope.tags if self.scope else ()
+        return (*tags_of(MANIFEST, self.id), *summary, f"started={self.started_at // SECOND}", *scope, *uses)

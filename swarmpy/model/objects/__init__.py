@@ -79,6 +79,7 @@ from swarmpy.model.objects.services import (
 from swarmpy.model.objects.snapshots import (
     Repository,
     Snapshot,
+    SnapshotScope,
     SnapshotSettings,
     SnapshotState,
     VolumeSnapshot,
@@ -205,6 +206,7 @@ __all__ = [
     "SharedVolume",
     "SharingReason",
     "Snapshot",
+    "SnapshotScope",
     "SnapshotSettings",
     "SnapshotState",
     "StackGrants",

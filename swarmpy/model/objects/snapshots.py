@@ -80,6 +80,27 @@ class VolumeSnapshot(StrictStruct, frozen=True, kw_only=True, gc=False):
     """Where the snapshot is, as in `SavedVolume`."""
 
 
+class SnapshotScope(StrictStruct, frozen=True, kw_only=True):
+    """Why a snapshot reads only some volumes, and which. Such a snapshot stores no cluster state."""
+
+    reason: Literal["request", "release", "replaced", "removed"]
+    """A user's request, a release that is about to begin, or a command that replaces or removes the data."""
+    stack: str = ""
+    volumes: tuple[tuple[str, str], ...] = ()
+    """Each volume's name and its node's ID."""
+    release: int = 0
+    """The number of the stack's release that it precedes."""
+    user_id: str = ""
+    """Who asked for it, unless that was an admin."""
+
+    @property
+    def tags(self) -> tuple[str, ...]:
+        """The tags of its manifest. `of` names each volume."""
+        values = {"reason": self.reason, "stack": self.stack, "release": self.release, "by": self.user_id}
+        names = sorted({f"of={name}" for name, _ in self.volumes})
+        return (*(f"{key}={value}" for key, value in values.items() if value), *names)
+
+
 SnapshotState = Literal["queued", "running", "complete", "partial", "failed"]
 
 
@@ -107,8 +128,17 @@ class Snapshot(Object, frozen=True, kw_only=True, tag="snapshot"):
     retention: Literal["", "pending", "done", "pruned", "failed"] = ""
     """The removal of expired snapshots, which follows each one that has a manifest."""
     retention_error: str = ""
+    scope: SnapshotScope | None = None
+    """None if it is of the whole cluster."""
+    copied_at: int = 0
+    """Before a release, when the nodes had local copies of all its volumes."""
 
     @property
     def ended(self) -> bool:
         """Whether its outcome is known."""
         return self.state not in ("queued", "running")
+
+    @property
+    def is_of_replaced_data(self) -> bool:
+        """Whether it stands apart from the others: it repeats no entries, and none repeats its own."""
+        return self.scope is not None and self.scope.reason == "replaced"

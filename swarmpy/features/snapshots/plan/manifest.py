@@ -80,6 +80,7 @@ def conclude(
         cluster=cluster,
         volumes=tuple(entry for _, entry in sorted(entries.items())),
         errors=tuple(messages),
+        scope=run.scope,
     )
     keys = sorted(entries.keys() | errors.keys() | results.selection.excluded)
     return manifest, replace(
