@@ -36,6 +36,7 @@ def to_container(container: ObservedContainer) -> Container:
         oom_killed=container.oom_killed,
         health=container.health,
         health_log=container.health_log if container.health == "unhealthy" else "",
+        health_grace=container.health_grace,
         started_at=container.started_at,
         ports=container.ports,
         image_volumes=container.image_volumes,

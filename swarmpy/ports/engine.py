@@ -59,6 +59,8 @@ class ObservedContainer:
     oom_killed: bool = False
     health: str = ""
     health_log: str = ""
+    health_grace: int = 0
+    """How long after its start (ns) a health check that has never passed first makes it unhealthy."""
     started_at: Instant = 0
     finished_at: Instant = 0
     ports: tuple[tuple[str, int, int], ...] = ()

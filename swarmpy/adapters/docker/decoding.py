@@ -17,6 +17,7 @@ from swarmpy.ports import ContainerPorts, EngineError, EngineUnavailableError, L
 _EXITED = re.compile(r"Exited \((\d+)\)")
 _HEALTH = re.compile(r"\((?:health: )?(starting|healthy|unhealthy)\)")
 _DEFAULT_HEALTH_RETRIES = 3
+_DEFAULT_HEALTH_INTERVAL = 30 * 10**9
 """Docker's default number of consecutive failed probes before a container is unhealthy."""
 _STREAMS = {1: "stdout", 2: "stderr"}
 _SYSTEM_ERR_STREAM = 3
@@ -86,6 +87,7 @@ def container_from_inspect(inspected: Mapping[str, Any]) -> ObservedContainer:
         oom_killed=bool(state.get("OOMKilled")),
         health=_health_status(health, check.get("Retries") or _DEFAULT_HEALTH_RETRIES) if alive else "",
         health_log=str(log[-1].get("Output") or "") if log and alive else "",
+        health_grace=_health_grace(check),
         started_at=parse_timestamp(str(state.get("StartedAt") or "")),
         finished_at=parse_timestamp(str(state.get("FinishedAt") or "")),
         ports=_published_ports((inspected.get("NetworkSettings") or {}).get("Ports") or {}),
@@ -171,6 +173,13 @@ def _network_fields(settings: Mapping[str, Any]) -> dict[str, Any]:
             (name, str((connected[name] or {}).get("EndpointID") or "")) for name in sorted(connected)
         ),
     }
+
+
+def _health_grace(check: Mapping[str, int]) -> int:
+    if not check.get("StartPeriod"):
+        return 0
+    retries = check.get("Retries") or _DEFAULT_HEALTH_RETRIES
+    return check["StartPeriod"] + (retries - 1) * (check.get("Interval") or _DEFAULT_HEALTH_INTERVAL)
 
 
 def _health_status(health: Mapping[str, Any], retries: int = _DEFAULT_HEALTH_RETRIES) -> str:

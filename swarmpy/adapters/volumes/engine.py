@@ -19,7 +19,7 @@ from typing import Any
 from urllib.parse import quote
 
 from swarmpy.adapters.docker.client import DockerClient
-from swarmpy.adapters.volumes import files, folders, marks, rsync, shipped
+from swarmpy.adapters.volumes import copies, files, folders, marks, rsync, shipped
 from swarmpy.adapters.volumes.image_files import ImageFiles
 from swarmpy.model.streams.volumes import ImportParams, LocalVolume, Mark, Pass, VolumeContainer
 from swarmpy.plan.agent.tasks.container import TASK_LABEL
@@ -56,9 +56,12 @@ def volume_errors(action: str) -> Iterator[None]:
         raise VolumeError(f"cannot {action}: its directories are nested too deeply") from None
 
 
-def _check_room(directory: Path, size: int) -> None:
+async def _make_room(directory: Path, size: int) -> None:
+    """Free the space for `size` more bytes in a staging volume's directory. Raises VolumeError."""
     with volume_errors("access the Engine's volume directory"):
         free = shutil.disk_usage(directory).free
+        if free < size + RESERVED_BYTES:
+            free = await asyncio.to_thread(copies.free_space, directory.parent.parent, size + RESERVED_BYTES)
     if free < size + RESERVED_BYTES:
         raise VolumeError(
             f"the disk has {free >> 20:,} MiB free, too little for another {-(-size >> 20):,} MiB of the "
@@ -95,7 +98,7 @@ class _Staging:
     async def extract(self, archive: AsyncIterator[bytes]) -> None:
         async def while_there_is_room() -> AsyncIterator[bytes]:
             async for data in archive:
-                _check_room(self._directory, len(data))
+                await _make_room(self._directory, len(data))
                 yield data
 
         await files.extract(while_there_is_room(), self._directory)
@@ -263,7 +266,7 @@ class EngineVolumes:
         self._staging.add(name)
         try:
             directory = await create_volume(self._client, name, {STAGING_LABEL: ""}, {})
-            _check_room(directory, size)
+            await _make_room(directory, size)
             yield _Staging(self._client, directory, self.replacers)
         finally:
             self._staging.discard(name)

@@ -19,6 +19,9 @@ class HostResources(Protocol):
     async def measure(self) -> NodeUsage:
         """Return the current use. A directory that cannot be read is left out."""
 
+    async def free_copies(self, percent: int) -> None:
+        """Remove snapshots' unused local copies until less than `percent` of the Engine's disk is used."""
+
     async def log_bytes(self, container_ids: list[str]) -> int:
         """Return the size of these containers' log files."""
 

@@ -58,6 +58,8 @@ class SaveParams(msgspec.Struct, frozen=True, kw_only=True):
     """The volumes of tasks that have a command and should be running. Without it, they hold an old result."""
     changing: tuple[str, ...] = ()
     """The volumes that changed during an earlier attempt, and are therefore copied."""
+    backs_off: bool = False
+    """Whether to fail at once if a freeze of these volumes has timed out lately."""
 
 
 class Parent(msgspec.Struct, frozen=True):

@@ -68,6 +68,9 @@ class Host:
         used = 10 * len(self.present)
         return NodeUsage(disks=(DiskUsage(owner=ENGINE, path="/d", used_bytes=used, free_bytes=100 - used),))
 
+    async def free_copies(self, _percent: int) -> None:
+        pass
+
     async def log_bytes(self, _ids: list[str]) -> int:
         return 0
 

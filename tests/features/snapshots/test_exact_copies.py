@@ -4,7 +4,7 @@ import os
 import random
 import stat
 import subprocess
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 
 import pytest
 
@@ -16,6 +16,7 @@ from swarmpy.model.streams.volumes import Pass
 from tests.adapters.file_trees import ACL, CAP_NET_BIND_SERVICE
 from tests.adapters.rsync_copy import Copy
 from tests.features.snapshots.repositories import OURS, repository, restic  # noqa: F401  fixtures
+from tests.features.snapshots.small_disk import small_disk
 
 pytestmark = pytest.mark.root
 
@@ -200,16 +201,6 @@ def test_the_local_copy_also_of_holes_that_were_made_later(source, tmp_path, see
     subprocess.run(["fallocate", "--punch-hole", "-o", "4KiB", "-l", "2MiB", source / "image"], check=True)
     mirror.Mirror(source, copy, final=True).run()
     assert differences(source, copy) == []
-
-
-@contextmanager
-def small_disk(path, size):
-    path.mkdir()
-    subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={size}", "tmpfs", path], check=True)
-    try:
-        yield path
-    finally:
-        subprocess.run(["umount", path], check=True)
 
 
 @pytest.mark.restic

@@ -60,6 +60,10 @@ class Node:
     def directory(self, volume, *, copy):
         return volume.name
 
+    @asynccontextmanager
+    async def reserving(self, _volumes):
+        yield
+
     async def update_copy(self, _volume, _progress):
         await asyncio.sleep(self.test.copy_seconds[self.machine.name])
 

@@ -163,6 +163,16 @@ def test_unhealthy_is_reported_once_if_the_leader_decides(state: TaskState) -> N
     assert (gone.status.state, gone.status.unhealthy) == (TaskState.FAILED, False)
 
 
+def test_a_pause_does_not_shorten_the_start_period() -> None:
+    def is_stopped(state: TaskState, age: int) -> bool:
+        sick = container("running", health="unhealthy", started_at=7 - age, health_grace=6)
+        return any(isinstance(action, n.Stop) for action in decide(local(state), sick))
+
+    assert not is_stopped(TaskState.STARTING, 5)
+    assert is_stopped(TaskState.STARTING, 6)
+    assert is_stopped(TaskState.RUNNING, 5)
+
+
 def test_unhealthy_is_stopped_and_then_failed() -> None:
     task = local(TaskState.RUNNING)
     said, stop = decide(task, container("running", health="unhealthy"))

@@ -14,7 +14,7 @@ from pathlib import Path
 import msgspec
 
 from swarmpy.adapters.docker.client import DockerClient
-from swarmpy.adapters.volumes import files, rsync
+from swarmpy.adapters.volumes import copies, files, rsync
 from swarmpy.adapters.volumes.engine import RESERVED_BYTES, Replacer, create_volume, volume_errors
 from swarmpy.adapters.volumes.process import run
 from swarmpy.features.checkpoints.port import CopyRecord
@@ -78,9 +78,11 @@ class DirectoryCopies:
                     needed += size  # the data that a restore replaces is copied to this disk too
                     if shutil.disk_usage(data).free < size:
                         raise VolumeError("a replicated volume must be half empty to take a copy back")
-            disk = shutil.disk_usage(Path(volumes[0].mountpoint).parent)
-        room = min((disk.used + disk.free) * threshold // 100 - disk.used, disk.free - RESERVED_BYTES)
-        if needed > room:
+            root = Path(volumes[0].mountpoint).parent.parent
+            disk = shutil.disk_usage(root)
+            needed += max((disk.used + disk.free) * (100 - threshold) // 100, RESERVED_BYTES)
+            free = await asyncio.to_thread(copies.free_space, root, needed)
+        if free < needed:
             raise VolumeError(f"the node's disk has no room for it below its threshold of {threshold}%")
 
     async def update(self, volume: LocalVolume, kind: Pass) -> None:

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from swarmpy.adapters.linux.meminfo import read_memory
+from swarmpy.adapters.volumes import copies
 from swarmpy.model.streams.disks import CONTAINERD, ENGINE, STATE, DiskUsage, NodeUsage
 
 CONTAINERD_ROOT = "/var/lib/containerd"
@@ -65,6 +66,15 @@ class ProcResources:
             self._ticks = (total, idle)
             self._ticks_at = now
         return self._cpu_percent
+
+    async def free_copies(self, percent: int) -> None:
+        """Remove local copies, one at a time."""
+        root = Path(self._engine_dirs[ENGINE], "volumes")
+
+        def has_room() -> bool:
+            return all(disk.percent < percent for disk in _read_disks({ENGINE: str(root)}))
+
+        await asyncio.to_thread(copies.give_way, root, has_room)
 
     async def log_bytes(self, container_ids: list[str]) -> int:
         """Return the size of the files of the drivers json-file and local."""

@@ -17,13 +17,12 @@ from swarmpy.model.disks import FILLING, DiskPressure
 from swarmpy.model.images import id_in_tag
 from swarmpy.model.lifecycle import TERMINAL
 from swarmpy.model.specs import template_view
-from swarmpy.model.streams.disks import NodeUsage
+from swarmpy.model.streams.disks import ENGINE, NodeUsage
 from swarmpy.ports import Clock, Disk, EngineError
 from swarmpy.streams.timers import coalesced
 
 logger = logging.getLogger(__name__)
 
-POLL_INTERVAL = 5.0
 RELEASE_TIMEOUT = 4.0
 """Seconds to wait for BuildKit to release a build's cache, which it does after its client has ended."""
 NO_SPACE = "no space left on device"
@@ -86,13 +85,17 @@ class DiskMonitor:
             self._wake.clear()
             await self.poll()
             with suppress(TimeoutError):
-                async with asyncio.timeout(coalesced(POLL_INTERVAL)):
+                async with asyncio.timeout(coalesced(pressure.poll_interval(self.usage.disks))):
                     await self._wake.wait()
 
     async def poll(self) -> NodeUsage:
         """Measure now, report and save what has changed, and return the figures."""
         async with self._lock:
             self.usage = await self.host.measure()
+            mark = pressure.low_mark(self._threshold)
+            if any(disk.owner == ENGINE and disk.percent >= mark for disk in self.usage.disks):
+                await self.host.free_copies(mark)
+                self.usage = await self.host.measure()
             self._assess()
             if (wanted := self.wanted_images()) != self._in_use:
                 self.ledger = ledger.with_uses(self.ledger, self._clock.now(), wanted | self._in_use)

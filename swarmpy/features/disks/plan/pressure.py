@@ -11,6 +11,15 @@ from swarmpy.model.streams.disks import STATE, DiskUsage
 FULL_FROM, FULL_UNTIL = 95, 92
 MARGIN = 5
 """Percentage points below the threshold at which `FILLING`, and so a cleanup, ends."""
+MIN_POLL_INTERVAL, MAX_POLL_INTERVAL = 0.25, 5.0
+FAST_WRITES = 400 << 20
+"""Bytes a second that an application can write."""
+
+
+def poll_interval(disks: Iterable[DiskUsage]) -> float:
+    """Return the seconds until the next measurement, which must come before a disk can be full."""
+    seconds = min((disk.free_bytes / FAST_WRITES for disk in disks), default=MAX_POLL_INTERVAL)
+    return min(max(seconds, MIN_POLL_INTERVAL), MAX_POLL_INTERVAL)
 
 
 def low_mark(threshold: int) -> int:

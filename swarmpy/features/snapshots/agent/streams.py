@@ -11,8 +11,8 @@ import asyncio
 import dataclasses
 import logging
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Coroutine
-from contextlib import AsyncExitStack, suppress
+from collections.abc import Awaitable, Callable, Coroutine, Hashable, Iterator
+from contextlib import AsyncExitStack, contextmanager, suppress
 from functools import partial
 from itertools import count
 from pathlib import PurePath
@@ -20,7 +20,12 @@ from typing import Any, NoReturn
 
 from msgspec.structs import replace
 
-from swarmpy.features.snapshots.port.live_volumes import DisturbedError, LiveVolumes, Writer
+from swarmpy.features.snapshots.port.live_volumes import (
+    DisturbedError,
+    FreezeTimeoutError,
+    LiveVolumes,
+    Writer,
+)
 from swarmpy.features.snapshots.port.restic import Restic, ResticError
 from swarmpy.features.snapshots.streams.repository import write_file
 from swarmpy.model import decoding
@@ -41,8 +46,19 @@ QUIET_TIME_WITH_COPY = 24 * 3600.0
 MAX_PASSES = 3
 SHORT_PASS = 3.0
 """Passes before the freeze are repeated while one takes more than this many seconds."""
+FIRST_BACKOFF, MAX_BACKOFF = 1.5 * 3600, 23 * 3600.0
+"""Seconds without a scheduled freeze after one has timed out. They double each time."""
 
 Receive = Callable[[], Awaitable[Body]]
+
+
+@dataclasses.dataclass(frozen=True, slots=True)
+class _Timeout:
+    """A freeze that timed out. `at` is the event loop's time."""
+
+    error: str
+    at: float
+    backoff: float
 
 
 class SnapshotStreams:
@@ -54,6 +70,8 @@ class SnapshotStreams:
         self._restic = restic
         self._copies = defaultdict[str, asyncio.Lock](asyncio.Lock)
         """By volume, held while its copy is in use. A former leader's request may still be ending."""
+        self._timeouts: dict[Hashable, _Timeout] = {}
+        """By the volumes and the settings that their freeze depends on, until a snapshot of them succeeds."""
 
     async def probe(self, channel: Channel, params: ss.ProbeParams) -> None:
         """Serve `PROBE`."""
@@ -94,10 +112,30 @@ class SnapshotStreams:
             if odd := [one.name for one in volumes if PurePath(one.mountpoint).name != DATA_DIRECTORY]:
                 raise Unavailable(f"volume {odd[0]} is not in a directory named {DATA_DIRECTORY}")
             try:
-                outcomes = await _Save(self._live, self._restic, params, channel, receive).run(volumes)
+                with self._backing_off(params):
+                    async with self._live.reserving(volumes):
+                        outcomes = await _Save(self._live, self._restic, params, channel, receive).run(
+                            volumes
+                        )
             except DisturbedError as error:
                 outcomes = [ss.Outcome(name=one.name, error=str(error), disturbed=True) for one in volumes]
             return ss.SaveReply(outcomes)
+
+    @contextmanager
+    def _backing_off(self, params: ss.SaveParams) -> Iterator[None]:
+        """Repeat the error of a freeze that has timed out lately, in place of a scheduled attempt."""
+        now = asyncio.get_running_loop().time()
+        key = params.volumes, params.freeze_timeout, tuple(params.commands)
+        last = self._timeouts.get(key)
+        if last is not None and params.backs_off and now < last.at + last.backoff:
+            raise VolumeError(last.error)
+        try:
+            yield
+        except FreezeTimeoutError as error:
+            backoff = min(2 * last.backoff, MAX_BACKOFF) if last else FIRST_BACKOFF
+            self._timeouts[key] = _Timeout(str(error), now, backoff)
+            raise
+        self._timeouts.pop(key, None)
 
 
 async def _serve(

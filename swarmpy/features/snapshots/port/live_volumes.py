@@ -15,6 +15,10 @@ class DisturbedError(VolumeError):
     """A volume or its writers changed at the wrong moment. Another attempt may succeed."""
 
 
+class FreezeTimeoutError(VolumeError):
+    """The last changes could not be copied within the freeze's time limit."""
+
+
 @dataclass(frozen=True, slots=True)
 class Writer:
     """A running container and the volumes that it mounts read-write. Only a task has a `service_id`."""
@@ -62,6 +66,12 @@ class LiveVolumes(Protocol):
 
     def directory(self, volume: LocalVolume, *, copy: bool) -> str:
         """Return the directory whose entry `DATA_DIRECTORY` is the volume, or its copy."""
+
+    def reserving(self, volumes: Sequence[LocalVolume]) -> AbstractAsyncContextManager[None]:
+        """Keep the volumes' copies during the block. At other times, whatever needs their space removes them.
+
+        If the disk is about to fill, the block is cancelled, the copies are removed, and this raises.
+        """
 
     async def update_copy(self, volume: LocalVolume, progress: Callable[[int], None]) -> None:
         """Bring the volume's copy close to the volume, reporting the bytes done. It goes with the volume."""

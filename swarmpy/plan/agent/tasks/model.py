@@ -69,6 +69,7 @@ class Container(msgspec.Struct, frozen=True):
     oom_killed: bool = False
     health: str = ""
     health_log: str = ""
+    health_grace: int = 0
     ports: tuple[tuple[str, int, int], ...] = ()
     networks: tuple[str, ...] = ()
     """Names of the connected networks."""

@@ -109,7 +109,7 @@ def without_volumes(local: LocalTask, names: tuple[str, ...]) -> LocalTask:
 def plan(now: int, node_state: WorkerState) -> tuple[Action, ...]:
     """Return the next actions, with at most one Engine action per task, or () if converged.
 
-    `now` (nanoseconds since the epoch) only timestamps statuses. Waits are expressed as actions.
+    `now` (ns since the epoch) timestamps statuses and ends start periods. Waits are expressed as actions.
     """
     by_task: dict[str, list[Container]] = {}
     for container in node_state.containers:
@@ -454,6 +454,11 @@ def _is_leaving(node_state: WorkerState, container: Container, volumes: tuple[st
 
 
 def _plan_alive(now: int, local: LocalTask, container: Container, violation: str) -> tuple[Action, ...]:
+    is_excused = (
+        local.status.state < TaskState.RUNNING and now < container.started_at + container.health_grace
+    )
+    if is_excused and container.health == "unhealthy":  # a pause ends the Engine's own start period
+        container = msgspec.structs.replace(container, health="starting")
     must_stop = container.health == "unhealthy" and not local.assigned.keeps_unhealthy
     reason = _unhealthy_reason(container) if must_stop else container.link_error
     reason = violation or reason

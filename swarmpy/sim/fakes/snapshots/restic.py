@@ -149,6 +149,11 @@ class SimLiveVolumes:
         """Return the path of the copy."""
         return f"/{self._machine}/{volume.name}"
 
+    @asynccontextmanager
+    async def reserving(self, _volumes: Sequence[LocalVolume]) -> AsyncIterator[None]:
+        """Do nothing: copies take no space."""
+        yield
+
     async def update_copy(self, volume: LocalVolume, _progress: Callable[[int], None] | None = None) -> None:
         """See `LiveVolumes.update_copy`."""
         self._copies[self.directory(volume, copy=True)] = self._storage.content.get(volume.name, b"")

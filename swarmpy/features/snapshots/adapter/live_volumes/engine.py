@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import fcntl
 import json
 import logging
 import os
@@ -15,23 +16,24 @@ import re
 import shutil
 import sys
 from collections.abc import AsyncIterator, Callable, Collection, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, suppress
 from pathlib import Path
 
 from swarmpy.adapters.docker.client import DockerClient
 from swarmpy.adapters.linux import children
-from swarmpy.adapters.volumes import files
+from swarmpy.adapters.volumes import copies, files
+from swarmpy.adapters.volumes.engine import volume_errors
 from swarmpy.features.snapshots.adapter.live_volumes import FROZEN_FILE, freezer, mirror
-from swarmpy.features.snapshots.port.live_volumes import DisturbedError, Freeze, Writer
+from swarmpy.features.snapshots.port.live_volumes import DisturbedError, Freeze, FreezeTimeoutError, Writer
 from swarmpy.model.snapshots import DATA_DIRECTORY
 from swarmpy.model.streams.volumes import LocalVolume
 from swarmpy.ports import EngineError, VolumeError
 
 logger = logging.getLogger(__name__)
 
-COPY_DIRECTORY = "swarmpy-copy"
 SERVICE_LABEL = "com.docker.swarm.service.id"
 EXEC_POLL_INTERVAL = 0.2
+ROOM_POLL_INTERVAL = 0.1
 MAX_OUTPUT_BYTES = 300
 """How much of the end of a failed command's error output is reported."""
 _FRAME_HEADER = re.compile(rb"[\x01\x02]\0\0\0.{4}", re.DOTALL)
@@ -163,7 +165,7 @@ class _Freeze:
         await self._owner.thaw_abandoned()
 
     def _timeout_error(self) -> VolumeError:
-        return VolumeError(
+        return FreezeTimeoutError(
             f"the last changes were not copied within the freeze's limit of {self._limit:g}s: raise it with "
             f"'swarmpy snapshot configure --freeze-timeout', {_INSTEAD}"
         )
@@ -176,6 +178,8 @@ class EngineLiveVolumes:
         self._client = client
         self.socket = socket
         self.record = state_dir / FROZEN_FILE
+        self._sizes: dict[str, int] = {}
+        """The most bytes that each volume's copy has had."""
 
     async def writers(self, names: Collection[str]) -> list[Writer]:
         """Return the running containers that mount any of the volumes read-write."""
@@ -245,16 +249,56 @@ class EngineLiveVolumes:
     def directory(self, volume: LocalVolume, *, copy: bool) -> str:
         """Return the Engine's directory for the volume, or that of the copy."""
         parent = Path(volume.mountpoint).parent
-        return str(parent / COPY_DIRECTORY if copy else parent)
+        return str(parent / copies.DIRECTORY if copy else parent)
+
+    @asynccontextmanager
+    async def reserving(self, volumes: Sequence[LocalVolume]) -> AsyncIterator[None]:
+        """Lock the copies, and watch the disk."""
+        with ExitStack() as stack:
+            for volume in volumes:
+                with volume_errors(f"lock the copy of volume {volume.name}"):
+                    descriptor = stack.enter_context(
+                        copies.lock_file(Path(self.directory(volume, copy=True)))
+                    )
+                    await asyncio.to_thread(fcntl.flock, descriptor, fcntl.LOCK_SH)
+            try:
+                async with asyncio.timeout(None) as block:
+                    stack.callback(asyncio.create_task(self._watch_room(volumes, block)).cancel)
+                    yield
+            except TimeoutError:
+                if not block.expired():
+                    raise
+                for volume in volumes:
+                    await self.remove_copy(volume)
+                raise _copy_error("the disk ran short of space") from None
+
+    async def _watch_room(self, volumes: Sequence[LocalVolume], block: asyncio.Timeout) -> None:
+        """End the block once a copy of one of the volumes leaves too little of its disk."""
+        while True:
+            await asyncio.sleep(ROOM_POLL_INTERVAL)
+            for volume in volumes:
+                if volume.name in self._sizes and await self.has_copy(volume):
+                    try:
+                        await asyncio.to_thread(self._make_room, volume, 0, self._sizes[volume.name])
+                    except OSError:
+                        block.reschedule(0)
+                        return
+
+    def _make_room(self, volume: LocalVolume, size: int, written: int) -> None:
+        """Remove unused copies if `mirror.check_room` needs that, and call it. Blocks, and raises OSError."""
+        directory = Path(self.directory(volume, copy=True)).parent
+        copies.free_space(directory.parent, mirror.needed_space(directory, size, written))
+        mirror.check_room(directory, size, written)
 
     async def update_copy(self, volume: LocalVolume, progress: Callable[[int], None]) -> None:
         """Make one pass. A copy that fails is removed, since it may have filled the disk."""
         try:
             if not await self.has_copy(volume):
-                size = await files.disk_usage(Path(volume.mountpoint))
-                await asyncio.to_thread(mirror.check_room, volume.mountpoint, size)
+                size = self._sizes[volume.name] = await files.disk_usage(Path(volume.mountpoint))
+                await asyncio.to_thread(self._make_room, volume, size, 0)
             async with _mirror("update", *self._paths([volume])) as process:
                 while (line := await _read_line(process)).isdigit():
+                    self._sizes[volume.name] = max(self._sizes.get(volume.name, 0), int(line))
                     progress(int(line))
                 await _result(process)
         except OSError as error:

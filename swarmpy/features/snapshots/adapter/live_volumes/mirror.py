@@ -50,13 +50,18 @@ _libc = ctypes.CDLL(None, use_errno=True)
 Signature = tuple[int, int, int, int]
 
 
+def needed_space(directory: str | Path, size: int, written: int) -> int:
+    """Return `size`, plus what a copy must leave free: a tenth of the disk, or as much as it takes."""
+    return size + max(MIN_RESERVE, min(shutil.disk_usage(directory).total // 10, written + size))
+
+
 def check_room(directory: str | Path, size: int, written: int = 0) -> None:
-    """Raise OSError unless `size` more bytes leave free a tenth of the disk, or as much as the copy takes."""
-    usage = shutil.disk_usage(directory)
-    needed = size + max(MIN_RESERVE, min(usage.total // 10, written + size))
-    if usage.free < needed:
+    """Raise OSError unless there is room for `size` more bytes of a copy that has `written` bytes."""
+    needed = needed_space(directory, size, written)
+    free = shutil.disk_usage(directory).free
+    if free < needed:
         raise OSError(
-            errno.ENOSPC, f"it needs {needed >> 20:,} MiB of free disk space and has {usage.free >> 20:,}"
+            errno.ENOSPC, f"it needs {needed >> 20:,} MiB of free disk space and has {free >> 20:,}"
         )
 
 
@@ -251,6 +256,7 @@ class Mirror:
             self._directory(source, target, "")
         if not self._final:  # the volume may have grown until it needs the space itself
             check_room(self._target, 0, self._size)
+            print(self._size, flush=True)  # noqa: T201  read by the daemon
 
     def save(self) -> None:
         """Store the signatures for the next pass."""
