@@ -33,6 +33,7 @@ class Target(Enum):
     """
 
     STACK = auto()
+    STACK_OR_PREVIEW = auto()
     VOLUME = auto()
     IMAGE_NAME = auto()
     IMAGE_REFERENCE = auto()

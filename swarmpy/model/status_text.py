@@ -30,6 +30,11 @@ _DUPLICATE = "a copy of this node at "
 OUT_OF_MEMORY = "out of memory"
 """The cause of an exit after a kill by the kernel."""
 _GUARD_KILL = "killed before its node ran out of memory: "
+PHRASES = (
+    *(UNHEALTHY, f"{MESSAGE_ROLLED_BACK} because ", MESSAGE_MAY_HAVE_MIGRATED, MISSING_SOURCE),
+    *(OUT_OF_MEMORY, _GUARD_KILL, "task: non-zero exit", f"{_WAITING} volume "),
+)
+"""What masking must leave as it is, even if a password is one of these words."""
 _EXIT = re.compile(r"^task: non-zero exit \(-?\d+\): ")
 
 PendingReason = Literal[

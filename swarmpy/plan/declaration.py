@@ -46,6 +46,7 @@ class Permission(Enum):
     OWN_VOLUME = auto()
     OWN_IMAGE_NAME = auto()
     OWN_STACK = auto()
+    OWN_FOLLOW = auto()
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,6 +10,7 @@ from swarmpy.api.task_access.docker import task_of_exec
 from swarmpy.model.errors import NotFound, PermissionDenied
 from swarmpy.model.objects import Task, User
 from swarmpy.plan.access import commands, specs
+from swarmpy.plan.access.ownership import with_previews
 from swarmpy.plan.admission.image_references import checked_name
 from swarmpy.plan.admission.validate import check_image
 from swarmpy.plan.lookup import task_targets
@@ -22,6 +23,12 @@ async def stack(_context: ApiContext, request: web.Request, user: User) -> None:
             f"stack {name[:100]} is not a stack of user {user.name} ({', '.join(user.stacks)}): an admin "
             f"adds it with 'swarmpy user update --stack-add STACK {user.name}'"
         )
+
+
+async def stack_or_preview(context: ApiContext, request: web.Request, user: User) -> None:
+    """Check the stack in the path, which may also be a preview of one of the user's."""
+    if request.match_info["name"] not in with_previews(await context.unfiltered_control().read_state(), user):
+        await stack(context, request, user)
 
 
 async def volume(context: ApiContext, request: web.Request, user: User) -> None:

@@ -21,6 +21,7 @@ Check = Callable[[ApiContext, web.Request, User], Awaitable[None]]
 
 CHECKS: dict[Target, Check] = {
     Target.STACK: checks.stack,
+    Target.STACK_OR_PREVIEW: checks.stack_or_preview,
     Target.VOLUME: checks.volume,
     Target.IMAGE_NAME: checks.image_name,
     Target.IMAGE_REFERENCE: checks.image_reference,

@@ -67,20 +67,22 @@ _FILTERS = frozenset({*_OBJECT_FILTERS, "event", "type", "scope", "label", "imag
 
 
 class StackEvent(dict[str, Any]):
-    """An event that knows the stack of its object, which may be gone by the time that it is read."""
+    """An event that knows the stack of its object and, for a preview, the parent. Both may soon be gone."""
 
-    def __init__(self, event: Event, stack: str) -> None:
+    def __init__(self, event: Event, stacks: set[str]) -> None:
         super().__init__(event)
-        self.stack = stack
+        self.stacks = stacks
 
 
-def _stack_of(event: Event, state: ClusterState) -> str:
+def _stacks_of(event: Event, state: ClusterState) -> set[str]:
     actor = event["Actor"]
     item: Any = state.object(event["Type"], actor["ID"]) if event["Type"] in REGISTRY else None
     if name := actor["Attributes"].get("service"):  # of a task or a volume
         item = state.service_named(name)
     is_labelled = isinstance(item, Service | Network | StoredFile)
-    return str(item.view.labels.get(NAMESPACE_LABEL, "")) if is_labelled else ""
+    stack = item.view.labels.get(NAMESPACE_LABEL, "") if is_labelled else ""
+    follow = state.follows.get(stack)
+    return {stack, follow.parent if follow else ""} - {""}
 
 
 class EventHub:
@@ -152,7 +154,7 @@ class EventHub:
                     continue
                 try:
                     for event in (*diff_events(old, new), *diff_task_events(old, new)):
-                        self._publish(StackEvent(event, _stack_of(event, new) or _stack_of(event, old)))
+                        self._publish(StackEvent(event, _stacks_of(event, new) or _stacks_of(event, old)))
                 except Exception:  # otherwise all events would be lost, silently, until the next API request
                     log.exception("cannot publish cluster events: version=%d", new.version)
                 old = new
@@ -293,7 +295,7 @@ def _is_wanted(selector: filters.Filters, all_tasks: bool, stacks: tuple[str, ..
 
     Task events other than failures are many and unknown to Docker's clients, so they must be asked for.
     """
-    if stacks and event["Type"] != NODE.name and getattr(event, "stack", "") not in stacks:
+    if stacks and event["Type"] != NODE.name and getattr(event, "stacks", set()).isdisjoint(stacks):
         return False
     hidden = event["Type"] == TASK and event["Action"] != FAIL and not all_tasks
     return not hidden and matches(selector, event)

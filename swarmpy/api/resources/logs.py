@@ -60,7 +60,7 @@ class LogsApi:
         return [
             Route("GET", "/services/{id}/logs", self.service_logs, LOGS),
             Route("GET", "/tasks/{id}/logs", self.task_logs, LOGS),
-            Route("GET", "/swarmpy/v1/stacks/{name}/logs", self.stack_logs, LOGS, Target.STACK),
+            Route("GET", "/swarmpy/v1/stacks/{name}/logs", self.stack_logs, LOGS, Target.STACK_OR_PREVIEW),
         ]
 
     async def service_logs(self, request: web.Request) -> web.StreamResponse:

@@ -16,6 +16,7 @@ from swarmpy.model.limits import LAST_LOG_LINE_LENGTH, LAST_LOG_LINES
 from swarmpy.model.objects import Release, Task
 from swarmpy.model.streams.failure_logs import FailureLogs, TaskLog
 from swarmpy.model.streams.route_health import MAX_PROBE_TIMEOUT
+from swarmpy.plan.access.masking import mask_for
 from swarmpy.plan.diagnostics import release_outcome
 from swarmpy.plan.releases import history
 from swarmpy.ports import LogQuery, TaskLogFrame
@@ -104,11 +105,12 @@ class ReleaseDriver:
         tasks = tasks[:MAX_LOGGED_SERVICES]
         if not tasks:
             return
-        logs = FailureLogs(release=release.id, tasks=tuple(await asyncio.gather(*map(self._tail, tasks))))
+        tails = await asyncio.gather(*(self._tail(release.stack, task) for task in tasks))
+        logs = FailureLogs(release=release.id, tasks=tuple(tails))
         for problem in (await keep_logs(self._leader.open_stream, state, logs)).values():
             logger.warning("logs of failed release not stored: stack=%r error=%r", release.stack, problem)
 
-    async def _tail(self, task: Task) -> TaskLog:
+    async def _tail(self, stack: str, task: Task) -> TaskLog:
         lines = deque[str](maxlen=LAST_LOG_LINES)
         problem = ""
         try:
@@ -123,10 +125,11 @@ class ReleaseDriver:
             problem = f"its node did not answer within {LOG_TIMEOUT:g} s"
         except ClusterError as error:
             problem = error.message
+        mask = mask_for(self._leader.state, stack, task)
         return TaskLog(
             service=task.service_name,
             task=task.id,
-            lines=tuple(map(_shorten, lines)),
+            lines=tuple(_shorten(mask.apply(line)) for line in lines),
             problem=_shorten(problem),
         )
 

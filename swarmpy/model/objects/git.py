@@ -73,6 +73,15 @@ class FollowSettings(StrictStruct, frozen=True, kw_only=True):
     def __repr__(self) -> str:
         return f"FollowSettings(branch={self.branch!r})"
 
+    def entries(self, *, previews: bool) -> list[tuple[str, str, str]]:
+        """Return the path, name and value of all that is stored. The variables themselves have the path "",
+        and a secret's file has the name "".
+        """
+        env = (self.preview_env if previews else self.env) or EnvSettings()
+        files = {"": self.preview_variables if previews else self.variables, **env.files}
+        files |= {path: {"": data.decode(errors="replace")} for path, data in env.secret_files.items()}
+        return sorted((path, name, value) for path, file in files.items() for name, value in file.items())
+
 
 class Follow(Object, frozen=True, kw_only=True, tag="follow"):
     """A stack that follows a branch. `id` is the stack's name, and times are cluster time in ns.

@@ -21,7 +21,7 @@ from swarmpy.model.objects import Image, Network, Service, StoredFile, User
 from swarmpy.model.specs import compact_json, file_view, network_view, parse_spec, service_view
 from swarmpy.plan.access import specs
 from swarmpy.plan.access.fields import Need
-from swarmpy.plan.access.ownership import Owner, owners, specs_of, stack_of
+from swarmpy.plan.access.ownership import Owner, owners, specs_of, stack_of, with_previews
 from swarmpy.plan.admission.admit import admit as admit_command
 from swarmpy.plan.declaration import Admitted, Permission
 from swarmpy.plan.rules import Rules
@@ -133,6 +133,12 @@ def _own_release(_state: ClusterState, user: User, command: c.StartRelease) -> N
     specs.check_stack(user, command.release.stack, f"stack {command.release.stack}")
 
 
+def _own_follow(state: ClusterState, user: User, command: c.ChangeVariables | c.RequestPoll) -> None:
+    """Check the stack or preview. What follows is deployed by the stack's own user, within its grants."""
+    if command.stack not in with_previews(state, user):
+        specs.check_stack(user, command.stack, f"stack {command.stack}")
+
+
 RULES: dict[Permission, Rule] = {
     Permission.ADMIN: admin_only,
     Permission.NEW_SERVICE: _new_service,
@@ -145,6 +151,7 @@ RULES: dict[Permission, Rule] = {
     Permission.OWN_VOLUME: own_volume,
     Permission.OWN_IMAGE_NAME: _own_image_name,
     Permission.OWN_STACK: _own_release,
+    Permission.OWN_FOLLOW: _own_follow,
 }
 
 

@@ -1,4 +1,4 @@
-"""Admission as the leader does it: on behalf of the caller, and with the features' records."""
+"""Admission as the leader does it: on behalf of the caller, with the features' records, and masked."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from functools import partial
 from swarmpy.model.audit import Caller
 from swarmpy.model.commands import AnyCommand
 from swarmpy.plan.access import admission as access
+from swarmpy.plan.access.masking import masked
 from swarmpy.plan.access.roles import calling_user
 from swarmpy.plan.declaration import Admitted, Compound
 from swarmpy.plan.rules import Rules
@@ -29,8 +30,10 @@ def admit(
     if isinstance(declaration.admit, Compound):
         access.check(state, user, command, declaration.permission)
         declaration.check_gate(state)
-        return declaration.admit.function(now, state, command, caller, partial(access.admit_step, rules))
-    changes, result = access.admit(now, state, command, voters, user, rules=rules)
-    for record in rules.recorders:
-        changes, result = record(now, state, command, (changes, result), caller)
-    return changes, result
+        admit_step = partial(access.admit_step, rules)
+        changes, result = declaration.admit.function(now, state, command, caller, admit_step)
+    else:
+        changes, result = access.admit(now, state, command, voters, user, rules=rules)
+        for record in rules.recorders:
+            changes, result = record(now, state, command, (changes, result), caller)
+    return [masked(state, change) for change in changes], result

@@ -226,6 +226,12 @@ def known_stacks(state: ClusterState) -> set[str]:
     return names - {""}
 
 
+def with_previews(state: ClusterState, user: User) -> tuple[str, ...]:
+    """Return the user's stacks, followed by their previews."""
+    previews = (follow.id for follow in state.follows if follow.parent in user.stacks)
+    return tuple(dict.fromkeys((*user.stacks, *previews)))
+
+
 def owners(state: ClusterState, user: User) -> list[Owner]:
     """Return an `Owner` for each of the user's stacks."""
     return [Owner(state, stack) for stack in user.stacks]

@@ -18,6 +18,7 @@ from swarmpy.model.grants import Grant
 from swarmpy.model.images import repository_of
 from swarmpy.model.kinds import REGISTRY, SERVICE
 from swarmpy.model.labels import NAMESPACE_LABEL, ROUTES_LABEL
+from swarmpy.model.labels.snapshots import COMMAND_LABEL
 from swarmpy.model.lifecycle import holds_resources
 from swarmpy.model.objects import (
     Checkpoint,
@@ -31,7 +32,8 @@ from swarmpy.model.objects import (
     User,
 )
 from swarmpy.model.specs import compact_json, parse_spec
-from swarmpy.plan.access.ownership import owners, specs_of, stack_of
+from swarmpy.plan.access.masking import Mask, stack_of_any, stored_secrets
+from swarmpy.plan.access.ownership import Owner, specs_of, stack_of, with_previews
 from swarmpy.plan.orchestrator.slots import spec_parts
 from swarmpy.plan.volumes.data import bound_paths
 from swarmpy.state.changes import Put
@@ -51,12 +53,12 @@ _NO_HASH = f"$6$hidden${'.' * 86}"
 
 
 class Visibility:
-    """Decides which objects a user who is limited to some stacks may see."""
+    """Decides which objects a user who is limited to some stacks may see: theirs and their previews'."""
 
     def __init__(self, state: ClusterState, user: User) -> None:
         self.state = state
-        self.stacks = user.stacks
-        self._owners = owners(state, user)
+        self.stacks = with_previews(state, user)
+        self._owners = [Owner(state, stack) for stack in self.stacks]
 
     @cached_property
     def services(self) -> list[Service]:
@@ -101,11 +103,6 @@ class Visibility:
         }
         return (item for host in hosts for item in self.state.certificates_of(host))
 
-    def sees_followed(self, stack: str) -> bool:
-        """Return whether the stack is one of the user's, or a preview of one."""
-        follow = self.state.follows.get(stack)
-        return stack in self.stacks or (follow is not None and follow.parent in self.stacks)
-
     def _is_granted(self, kind: str, name: str) -> bool:
         return any(owner.has_grant(Grant(kind, name)) for owner in self._owners)
 
@@ -142,8 +139,8 @@ SELECTORS: dict[str, Selector | None] = {
     "release": _by_stack("release"),
     "release-spec": _by_stack("release-spec"),
     "grant": lambda seen: filter(None, map(seen.state.grants.get, seen.stacks)),
-    "follow": lambda seen: (one for one in seen.state.follows if seen.sees_followed(one.id)),
-    "build": lambda seen: (one for one in seen.state.builds if seen.sees_followed(one.stack)),
+    "follow": lambda seen: filter(None, map(seen.state.follows.get, seen.stacks)),
+    "build": _by_stack("build"),
     "route-health": lambda seen: filter(None, (seen.state.route_health.get(one.id) for one in seen.services)),
     "guest": lambda _: (),
     "user": None,
@@ -157,13 +154,16 @@ them. A kind with None, or without an entry, is for admins only.
 
 
 @lru_cache(maxsize=20_000)
-def redact_spec(text: str) -> str:
-    """Return a spec or task template (JSON) without the values that are often credentials."""
+def redact_spec(text: str, secrets: frozenset[str] = frozenset()) -> str:
+    """Return a spec or task template (JSON) without `secrets` and the values that are often credentials."""
     raw = parse_spec(text)
     template = raw.get("TaskTemplate", raw.get("TaskDefaults", raw))
     container = template.get("ContainerSpec", {})
     if "Env" in container:
         container["Env"] = [f"{entry.partition('=')[0]}=" for entry in container["Env"]]
+    _hide_commands(container, raw.get("Labels", {}))
+    if secrets:
+        _mask_text(container, raw.get("Labels", {}), Mask(secrets))
     volumes = (
         mount.get("VolumeOptions", {}).get("DriverConfig", {}) for mount in container.get("Mounts", ())
     )
@@ -175,25 +175,45 @@ def redact_spec(text: str) -> str:
     return compact_json(raw) if text else ""
 
 
-def _redacted(item: Any) -> Any:
+def _hide_commands(container: dict[str, Any], labels: dict[str, str]) -> None:
+    """Hide them whole: a password may be split into words, or come from a client's environment."""
+    for key in ("Command", "Args"):
+        if container.get(key):
+            container[key] = ["***"]
+    if test := (container.get("Healthcheck") or {}).get("Test"):
+        test[1:] = ["***"] if test[1:] else []
+    if COMMAND_LABEL in labels:
+        labels[COMMAND_LABEL] = "***"
+
+
+def _mask_text(container: dict[str, Any], labels: dict[str, str], mask: Mask) -> None:
+    """Mask the fields of free text. swarmpy's own labels must stay valid, and Docker's are names."""
+    for key in container.keys() & {"Dir", "Hostname", "User"}:
+        container[key] = mask.apply(container[key])
+    for found in (labels, container.get("Labels", {})):
+        for key in (key for key in found if not key.startswith(("io.swarmpy.", "com.docker.stack."))):
+            found[key] = mask.apply(found[key])
+
+
+def _redacted(item: Any, secrets: frozenset[str]) -> Any:
     match item:
         case Service():
             held, canary = (
-                part and replace(part, spec=redact_spec(part.spec)) for part in (item.held, item.canary)
+                part and replace(part, spec=redact_spec(part.spec, secrets))
+                for part in (item.held, item.canary)
             )
-            spec = redact_spec(item.spec)
-            previous = redact_spec(item.previous_spec)
+            spec = redact_spec(item.spec, secrets)
+            previous = redact_spec(item.previous_spec, secrets)
             return replace(item, spec=spec, previous_spec=previous, held=held, canary=canary)
         case Task():
-            return replace(item, template=redact_spec(item.template))
+            return replace(item, template=redact_spec(item.template, secrets))
         case Checkpoint():
-            return replace(item, spec=redact_spec(item.spec))
+            return replace(item, spec=redact_spec(item.spec, secrets))
         case Config():
             return replace(item, data=b"")
         case ReleaseSpec(kind="service"):
-            return replace(
-                item, data=zlib.compress(redact_spec(zlib.decompress(item.data).decode()).encode())
-            )
+            spec = redact_spec(zlib.decompress(item.data).decode(), secrets)
+            return replace(item, data=zlib.compress(spec.encode()))
     return item
 
 
@@ -219,6 +239,7 @@ class View:
         self._user = user
         self._last: tuple[ClusterState, ClusterState] | None = None
         self._redacted: dict[tuple[str, str], tuple[Any, Any]] = {}
+        self._secrets: dict[str, frozenset[str]] = {}
 
     def of(self, state: ClusterState) -> ClusterState:
         """Return the part of `state` that the user may see."""
@@ -239,7 +260,9 @@ class View:
 
     def _build(self, state: ClusterState) -> ClusterState:
         seen = Visibility(state, self._user)
-        earlier = self._redacted
+        secrets = {follow.id: stored_secrets(state, follow.id) for follow in state.follows}
+        earlier = self._redacted if secrets == self._secrets else {}
+        self._secrets = secrets
         self._redacted = {}
         tables: dict[str, Any] = {}
         for name, kind in REGISTRY.items():
@@ -250,16 +273,20 @@ class View:
             visible = select(seen) if seen.stacks else state.table(kind).rows.values()
             rows = {}
             for item in visible:
-                rows[item.id] = item if self._user.role == "deployer" else self._redact(earlier, name, item)
+                rows[item.id] = (
+                    item if self._user.role == "deployer" else self._redact(state, earlier, name, item)
+                )
             tables[kind.table] = Table(rows)
         cluster = state.cluster and Cluster(**{key: getattr(state.cluster, key) for key in CLUSTER_FIELDS})
         if cluster and (driver := cluster.view.task_defaults.log_driver) and driver.options:
             cluster = replace(cluster, spec=redact_spec(cluster.spec))
         return dataclasses.replace(state, cluster=cluster, indexes=build_indexes(tables), **tables)
 
-    def _redact(self, earlier: dict[tuple[str, str], tuple[Any, Any]], kind: str, item: Any) -> Any:
+    def _redact(
+        self, state: ClusterState, earlier: dict[tuple[str, str], tuple[Any, Any]], kind: str, item: Any
+    ) -> Any:
         known = earlier.get((kind, item.id))
-        pair = self._redacted[kind, item.id] = (
-            known if known and known[0] is item else (item, _redacted(item))
-        )
-        return pair[1]
+        if known is None or known[0] is not item:
+            known = item, _redacted(item, self._secrets.get(stack_of_any(state, item), frozenset()))
+        self._redacted[kind, item.id] = known
+        return known[1]

@@ -50,7 +50,7 @@ ROUTES = {
         "GET /tasks/{id}",
         "GET /version",
     },
-    ("read", Target.STACK): {
+    ("read", Target.STACK_OR_PREVIEW): {
         "GET /swarmpy/v1/stacks/{name}/diff",
         "GET /swarmpy/v1/stacks/{name}/requests",
         "GET /swarmpy/v1/stacks/{name}/releases",
@@ -66,12 +66,15 @@ ROUTES = {
         "GET /swarmpy/v1/stacks/{name}/builds/{number}",
         "GET /tasks/{id}/logs",
     },
-    ("logs", Target.STACK): {
+    ("logs", Target.STACK_OR_PREVIEW): {
         "GET /swarmpy/v1/stacks/{name}/logs",
         "GET /swarmpy/v1/stacks/{name}/releases/{number}/logs",
     },
     ("read-values", None): {
         "GET /containers/{id}/json",
+    },
+    ("read-values", Target.STACK_OR_PREVIEW): {
+        "GET /swarmpy/v1/stacks/{name}/env",  # only the names
     },
     ("deploy", None): {
         "POST /configs/create",
@@ -109,6 +112,10 @@ ROUTES = {
         "POST /swarmpy/v1/stacks/{name}/deploy",
         "POST /swarmpy/v1/stacks/{name}/promote",
         "POST /swarmpy/v1/stacks/{name}/rollback",
+    },
+    ("deploy", Target.STACK_OR_PREVIEW): {
+        "POST /swarmpy/v1/stacks/{name}/env",
+        "POST /swarmpy/v1/stacks/{name}/follow",  # only without options: see test_followed.py
     },
     ("deploy", Target.VOLUME): {
         "DELETE /swarmpy/v1/volumes/{id}",
@@ -182,6 +189,7 @@ DEPLOYER_COMMANDS = {
     },
     Permission.OWN_IMAGE_NAME: {"record-image", "record-platforms", "untag-image"},
     Permission.OWN_STACK: {"start-release"},
+    Permission.OWN_FOLLOW: {"change-variables", "request-poll"},
 }
 """A viewer may send none."""
 

@@ -6,8 +6,8 @@ import pytest
 
 from swarmpy.features.git.adapter.wording import phrases_with
 from swarmpy.features.git.leader.log import BuildLog
-from swarmpy.features.git.plan.masking import Mask
 from swarmpy.features.stacks.plan.deploy.services import file_not_found
+from swarmpy.plan.access.masking import Mask
 from swarmpy.plan.volume_lifecycle.image_volumes import describe_kept
 
 
@@ -27,7 +27,7 @@ async def test_fixed_wording_stays_and_what_it_quotes_is_masked(value):
 
 async def test_an_error_keeps_its_wording_too():
     log = await log_with("ate it")
-    assert log.reason(file_not_found("config", "ate it")) == file_not_found("config", "***").message
+    assert log.mask(file_not_found("config", "ate it").message) == file_not_found("config", "***").message
 
 
 async def test_the_output_of_a_build_is_masked_whatever_it_says():

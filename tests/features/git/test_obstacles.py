@@ -12,7 +12,7 @@ from swarmpy.state.changes import Put
 from tests.features.git.plan_harness import Harness, service
 
 
-def test_one_command_has_the_grants_of_builds_and_services_but_no_stand_in_or_secret():
+def test_one_command_has_the_grants_of_builds_and_services_but_no_stand_in():
     h = Harness()
     for key in "ab":
         name = f"base-{key}:latest"
@@ -22,7 +22,7 @@ def test_one_command_has_the_grants_of_builds_and_services_but_no_stand_in_or_se
     sections = [
         builds.Section(names=(f"shop-{n}",), where=f"f:{n}", dockerfile=one) for n, one in enumerate(texts)
     ]
-    obstacles = Obstacles("shop", {}, lambda text: text.replace("hidden", "***"))
+    obstacles = Obstacles("shop", {})
     obstacles.add_error("stack", "shop", InvalidArgument("a hidden value\nforged"))
     obstacles.has_stand_ins = True
     builds.find_obstacles(h.state, user, sections, obstacles)
@@ -31,6 +31,6 @@ def test_one_command_has_the_grants_of_builds_and_services_but_no_stand_in_or_se
     with pytest.raises(StackError) as raised:
         deployment.checked_stack(h.state, user, request, {}, obstacles)
     lines = str(raised.value).splitlines()
-    assert lines[1] == "- a *** value\\nforged"
+    assert lines[1] == "- a hidden value\\nforged"
     assert lines[2].startswith("- f:1: cannot use the Dockerfile")
     assert lines[-1].endswith("grant add shop image=base-a image=base-b host=shop.test")

@@ -25,7 +25,6 @@ from swarmpy.features.git.plan import (
     status,
     webhooks,
 )
-from swarmpy.features.git.plan.masking import Mask
 from swarmpy.features.stacks.plan import deploy as stacks
 from swarmpy.model import commands as c
 from swarmpy.model.audit import Caller
@@ -41,6 +40,7 @@ from swarmpy.model.objects import (
     StackGrants,
     User,
 )
+from swarmpy.plan.access.masking import Mask
 from swarmpy.plan.access.roles import calling_user
 from swarmpy.plan.access.view import View
 from swarmpy.plan.problem_types import DAY
@@ -427,12 +427,6 @@ def test_a_log_masks_a_secret_that_arrives_in_parts():
 def test_a_log_does_not_mask_the_stacks_name():
     log = BuildLog(Mask(["shop", "hunter2"], public=["shop"]))
     assert log.mask("Building shop-web with hunter2") == "Building shop-web with ***"
-
-
-def test_a_refusal_names_its_grant_although_that_is_the_value_of_a_variable():
-    log = BuildLog(Mask(["shop.example.com"]))
-    assert log.reason(PermissionDenied("needs host=shop.example.com")) == "needs host=shop.example.com"
-    assert log.reason(InvalidArgument("invalid shop.example.com")) == "invalid ***"
 
 
 @pytest.mark.parametrize(

@@ -142,7 +142,7 @@ def test_a_refusal_advises_only_grants_that_share_nothing(h):
     preview = h.state.follows[CART]
     mounts = [{"Type": "bind", "Source": "/srv/shop", "Target": "/data"}]
     request = deployment.Request(services=[service(CART, CapabilityAdd=["IPC_LOCK"], Mounts=mounts)])
-    obstacles = preview_grants.PreviewObstacles(preview, ["managers"], {}, str)
+    obstacles = preview_grants.PreviewObstacles(preview, ["managers"], {})
     with pytest.raises(StackError) as caught:
         deployment.checked_stack(h.state, deployment.deployer(h.state, preview), request, {}, obstacles)
     message = caught.value.error.message

@@ -9,11 +9,11 @@ from swarmpy.cli.main import main
 from swarmpy.client.api import Client
 from swarmpy.features.git.adapter import loader
 from swarmpy.features.git.plan import variables
-from swarmpy.features.git.plan.masking import Mask
 from swarmpy.features.git.port import LoadOptions
 from swarmpy.model import commands as c
 from swarmpy.model.errors import InvalidArgument
 from swarmpy.model.objects import EnvSettings
+from swarmpy.plan.access.masking import Mask
 from tests.features.git.commits import commits
 
 __all__ = ["commits"]
@@ -70,8 +70,8 @@ def test_it_is_masked_kept_by_new_variables_and_hidden_from_previews(commits):
     follow = commits.state.follows["s"]
     assert Mask.of(commits.state, follow, follow.repository, follow.settings).apply("pin 12345") == "pin ***"
     replaced = variables.replaced(commits.state, "s", follow.settings, previews=False)
-    assert variables.entries(replaced, previews=False) == [(PATH, "", "12345\n")]
-    assert variables.entries(replaced, previews=True) == []
+    assert replaced.entries(previews=False) == [(PATH, "", "12345\n")]
+    assert replaced.entries(previews=True) == []
 
 
 @pytest.mark.parametrize(

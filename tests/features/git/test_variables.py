@@ -12,12 +12,12 @@ from msgspec.structs import replace
 
 from swarmpy.features.git.leader.pinning import Pinning
 from swarmpy.features.git.plan import deployment, status, variables
-from swarmpy.features.git.plan.masking import Mask
 from swarmpy.features.git.port import Checkout, Project
 from swarmpy.model import commands as c
 from swarmpy.model.errors import ClusterError, FailedPrecondition
 from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.objects import Release
+from swarmpy.plan.access.masking import Mask
 from swarmpy.plan.problem_types import Facts
 from swarmpy.plan.releases import history
 from swarmpy.sim.fakes.git import SimGit

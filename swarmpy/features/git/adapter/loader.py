@@ -153,7 +153,8 @@ def _names(project: compose.Project, stack: str) -> Iterator[str]:
         yield from (f"services.{key}", f'service "{key}"', scope.service_name(key))
     yield f"{stack}_default"
     for kind in ("networks", "volumes", "secrets", "configs"):
-        yield from (scope.name(key, definition) for key, definition in project.model.get(kind, {}).items())
+        for key, definition in project.model.get(kind, {}).items():
+            yield from (scope.name(key, definition), f"{kind}.{key}", f'{kind[:-1]} "{key}"')
     yield from (display_name(file.path) for file in project.env_files)
 
 

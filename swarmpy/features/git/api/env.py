@@ -1,4 +1,4 @@
-"""`/swarmpy/v1/stacks/{name}/env`: the stored variables of a followed stack, for admins."""
+"""`/swarmpy/v1/stacks/{name}/env`: the stored variables of a followed stack."""
 
 from __future__ import annotations
 
@@ -10,14 +10,15 @@ from aiohttp import web
 from swarmpy.api import render
 from swarmpy.api import request as body
 from swarmpy.api.audit import audit
-from swarmpy.api.context import ApiContext
-from swarmpy.api.errors import plain_errors
-from swarmpy.api.router import Route
+from swarmpy.api.context import ApiContext, restricted_user
+from swarmpy.api.errors import HttpError, plain_errors
+from swarmpy.api.router import Route, Target
 from swarmpy.features.git.api.trial import Trial
 from swarmpy.features.git.plan import settings as rules
 from swarmpy.features.git.plan import status, variables
 from swarmpy.features.git.port import GitPorts
 from swarmpy.model.commands import ChangeVariables
+from swarmpy.plan.access.roles import DEPLOY, READ_VALUES
 
 _ADVICE = "To store the change for a later commit, add --no-deploy."
 
@@ -44,9 +45,11 @@ class EnvApi:
 
     def routes(self) -> list[Route]:
         """Declare the routes."""
+        path = "/swarmpy/v1/stacks/{name}/env"
+        own = Target.STACK_OR_PREVIEW
         return [
-            Route("GET", "/swarmpy/v1/stacks/{name}/env", self.list_all, audit="stack variables revealed"),
-            Route("POST", "/swarmpy/v1/stacks/{name}/env", self.change),
+            Route("GET", path, self.list_all, READ_VALUES, own, audit="stack variables revealed"),
+            Route("POST", path, self.change, DEPLOY, own),
         ]
 
     async def list_all(self, request: web.Request) -> web.Response:
@@ -55,6 +58,8 @@ class EnvApi:
         stack = request.match_info["name"]
         previews = body.strict_flag(request, "previews")
         reveals = body.strict_flag(request, "reveal")
+        if reveals and restricted_user():  # some reach no task, as a build's secrets
+            raise HttpError(403, "only an admin can reveal the stored values: leave out --reveal")
         in_use = variables.running(state, variables.affected(state, stack, previews=previews))
         follow = state.follows.get(stack)
         if follow is not None and follow.parent:
@@ -64,7 +69,7 @@ class EnvApi:
             settings = variables.settings_of(state, stack)
         if reveals:
             await audit(request, stack=stack)
-        entries = variables.entries(settings, previews=previews)
+        entries = settings.entries(previews=previews)
         known = {(name, value) for _, name, value in entries}
         rows = []
         for path, name, value in entries:

@@ -16,9 +16,9 @@ from msgspec.structs import replace
 from swarmpy.api import render
 from swarmpy.api import request as body
 from swarmpy.api.audit import UNAUDITED
-from swarmpy.api.context import ApiContext
+from swarmpy.api.context import ApiContext, restricted_user
 from swarmpy.api.errors import HttpError, plain_errors
-from swarmpy.api.router import Route
+from swarmpy.api.router import Route, Target
 from swarmpy.features.git.api.trial import Trial
 from swarmpy.features.git.plan import settings as rules
 from swarmpy.features.git.plan import status, stored_routes, variables, webhooks
@@ -29,7 +29,7 @@ from swarmpy.model.commands import FollowStack, RequestPoll, UnfollowStack
 from swarmpy.model.kinds import SERVICE
 from swarmpy.model.objects import Build, BuildLimits, Follow, FollowSettings, GitRepository
 from swarmpy.plan.access.ownership import Owner
-from swarmpy.plan.access.roles import LOGS, READ
+from swarmpy.plan.access.roles import DEPLOY, LOGS, READ
 from swarmpy.plan.lookup.stacks import owned
 from swarmpy.state.cluster_state import ClusterState
 
@@ -92,7 +92,7 @@ class FollowsApi:
         """Declare the routes."""
         return [
             Route("GET", "/swarmpy/v1/follows", self.list_all, READ),
-            Route("POST", "/swarmpy/v1/stacks/{name}/follow", self.follow),
+            Route("POST", "/swarmpy/v1/stacks/{name}/follow", self.follow, DEPLOY, Target.STACK_OR_PREVIEW),
             Route("DELETE", "/swarmpy/v1/stacks/{name}/follow", self.unfollow),
             Route("GET", "/swarmpy/v1/stacks/{name}/builds", self.list_builds, READ),
             Route("GET", "/swarmpy/v1/stacks/{name}/builds/{number}", self.inspect_build, LOGS),
@@ -120,10 +120,8 @@ class FollowsApi:
         if holds:
             reply |= _held_reply(state, old)
         with plain_errors():
-            if old.parent:
-                if changes != _Changes():
-                    raise HttpError(400, f"stack {name} is a preview: change the settings of {old.parent}")
-                await self._context.submit(RequestPoll(stack=name, redeploy=True))
+            if old.parent or restricted_user():
+                await self._retry(old, changes)
                 return render.json_response(reply | {"branch": old.branch})
             repository = self._repository(old.repository, changes)
             settings = self._settings(old.settings or FollowSettings(), changes)
@@ -155,6 +153,18 @@ class FollowsApi:
         port = state.cluster.api.port if state.cluster and state.cluster.api else 0
         webhook = {"webhook_secret": settings.webhook_secret, "webhook_port": port} if changes.webhook else {}
         return render.json_response(reply | webhook | {"routes": _routes(settings)})
+
+    async def _retry(self, follow: Follow, changes: _Changes) -> None:
+        """Deploy the newest commit again. That is all that a preview takes, or a deployer may ask for."""
+        if follow.parent and changes != _Changes():
+            raise HttpError(400, f"stack {follow.id} is a preview: change the settings of {follow.parent}")
+        if changes != _Changes() or not follow.branch:
+            raise HttpError(
+                403,
+                "only an admin can follow a repository or change the options of 'stack follow': a deployer "
+                "can repeat the command without them, and change variables with 'swarmpy stack env set'",
+            )
+        await self._context.submit(RequestPoll(stack=follow.id, redeploy=True))
 
     async def _try_settings(
         self, state: ClusterState, old: Follow, repository: GitRepository, new: FollowSettings, commit: str

@@ -5,10 +5,10 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from swarmpy.features.git.plan import status, variables
-from swarmpy.features.git.plan.masking import Mask
 from swarmpy.features.git.port import GitPorts, LoadOptions
 from swarmpy.model.errors import ClusterError, FailedPrecondition
 from swarmpy.model.objects import Follow, FollowSettings, GitRepository
+from swarmpy.plan.access.masking import Mask
 from swarmpy.state.cluster_state import ClusterState
 
 

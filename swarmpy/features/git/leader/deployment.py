@@ -29,7 +29,6 @@ from swarmpy.features.git.plan import (
     waits,
 )
 from swarmpy.features.git.plan.deployment import Request, image_of
-from swarmpy.features.git.plan.masking import Mask
 from swarmpy.features.git.port import Checkout, GitPorts, LoadOptions, Project
 from swarmpy.features.images.port import BlobStore
 from swarmpy.features.stacks.plan import deploy as stacks
@@ -52,7 +51,8 @@ from swarmpy.model.errors import ClusterError, FailedPrecondition, InvalidArgume
 from swarmpy.model.ids import random_id
 from swarmpy.model.images import canonical_name, repository_of
 from swarmpy.model.objects import Build, Image, Override, Release, User
-from swarmpy.model.specs import SECOND
+from swarmpy.model.specs import SECOND, compact_json, service_view
+from swarmpy.plan.access.masking import Mask
 from swarmpy.plan.access.ownership import Owner
 from swarmpy.plan.declaration import AdmitStep
 from swarmpy.plan.releases import history
@@ -118,10 +118,10 @@ class Deployment:
             async with AsyncExitStack() as holds:
                 await self._deploy(holds, slots or AsyncExitStack())
         except Unavailable as error:
-            await self._report("", self._log.reason(error))
+            await self._report("", error.message)
             raise
         except ClusterError as error:
-            await self._report("failed", self._log.reason(error))
+            await self._report("failed", error.message)
         except Exception:  # the input is untrusted, and must not restart the leader's other loops
             logger.exception("build failed unexpectedly: stack=%s", self._build.stack)
             await self._report("failed", "internal error in swarmpy: see the leader's daemon log")
@@ -139,7 +139,7 @@ class Deployment:
             author=self._project.author,
             subject=self._project.subject,
             log=self._log.encode(),
-            reason=reason,
+            reason=self._log.mask(reason),
             digests=self._digests,
             outcome=outcome,
             release=release,
@@ -209,6 +209,9 @@ class Deployment:
             request = decoding.convert(self._project.request, Request)
         except msgspec.ValidationError as error:
             raise InvalidArgument(f"invalid stack: {error}") from None
+        for spec in request.services:
+            with suppress(InvalidArgument):  # the plan reports it
+                self._mask.reveal_spec(service_view(compact_json(spec)))
         notes = list(self._project.warnings)
         if self._follow.parent:
             notes += preview_specs.confine(
@@ -229,13 +232,13 @@ class Deployment:
             await self._leader.submit(command)
 
     async def _plan(self, user: User, request: Request) -> list[stacks.Step]:
-        obstacles = Obstacles(self._follow.id, request.locations, self._log.mask)
+        obstacles = Obstacles(self._follow.id, request.locations)
         if self._follow.parent:
             obstacles = preview_grants.PreviewObstacles(
-                self._follow, self._settings.preview_grants, request.locations, self._log.mask
+                self._follow, self._settings.preview_grants, request.locations
             )
         elif not published_ports.has_route(self._owner, request.services):
-            obstacles = published_ports.UnroutedObstacles(self._follow.id, request.locations, self._log.mask)
+            obstacles = published_ports.UnroutedObstacles(self._follow.id, request.locations)
         for line in self._project.error.splitlines():
             obstacles.add_error("stack", self._follow.id, InvalidArgument(line))
         obstacles.has_stand_ins = self._project.has_stand_ins
@@ -255,6 +258,7 @@ class Deployment:
             steps = await with_external_volumes(self._leader.open_stream, state, stack, steps)
             return manual.annotated(state, stack.name, steps, self._kept_overrides)
         except stacks.StackError as error:
+            self._mask.reveal(obstacles.grants)  # an admin must be able to copy them
             if error.kind == "stack":
                 raise error.error from None
             where = request.locations.get(f"{error.kind}/{error.name}")

@@ -6,8 +6,7 @@ import re
 import zlib
 from itertools import groupby
 
-from swarmpy.features.git.plan.masking import Mask
-from swarmpy.model.errors import ClusterError, PermissionDenied
+from swarmpy.plan.access.masking import Mask
 
 MAX_LENGTH = 100_000
 """The characters that are kept."""
@@ -39,10 +38,6 @@ class BuildLog:
     def mask(self, text: str) -> str:
         """Return one of swarmpy's own messages without secrets and colours."""
         return self._mask.apply_to_message(_COLOR.sub("", text))
-
-    def reason(self, error: ClusterError) -> str:
-        """Return an error's message, masked unless it names the hosts, ports or paths to grant."""
-        return error.message if isinstance(error, PermissionDenied) else self.mask(error.message)
 
     def encode(self) -> bytes:
         """Return the value of `Build.log`: whole lines, so that no secret is cut in two."""

@@ -18,7 +18,7 @@ from swarmpy.model.ids import derive_id
 from swarmpy.model.kinds import SERVICE, USER
 from swarmpy.model.objects import Build, BuildState, Follow, Release, User
 from swarmpy.plan.access.ownership import Owner
-from swarmpy.plan.declaration import ROUTINE, AdmitStep, Admitted, Compound, Declaration
+from swarmpy.plan.declaration import ROUTINE, AdmitStep, Admitted, Compound, Declaration, Permission
 from swarmpy.plan.diagnostics import release_outcome
 from swarmpy.plan.lookup.stacks import owned
 from swarmpy.plan.orchestrator import completion
@@ -368,9 +368,9 @@ def _settle(now: int, state: ClusterState, _command: c.SettleBuilds) -> Admitted
 
 COMMANDS = (
     Declaration(c.FollowStack, _follow),
-    Declaration(c.ChangeVariables, _change_variables, audit="stack variables changed"),
+    Declaration(c.ChangeVariables, _change_variables, Permission.OWN_FOLLOW, audit="stack variables changed"),
     Declaration(c.UnfollowStack, _unfollow),
-    Declaration(c.RequestPoll, _request_poll, audit=ROUTINE),
+    Declaration(c.RequestPoll, _request_poll, Permission.OWN_FOLLOW, audit=ROUTINE),
     Declaration(c.RecordPoll, _record_poll, audit=ROUTINE),
     Declaration(c.UpdateBuild, Compound(_update_build), audit=ROUTINE),
     Declaration(c.SettleBuilds, _settle, audit=ROUTINE),

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 
 from swarmpy.features.git.plan import preview_hosts
 from swarmpy.features.stacks.plan.obstacles import Obstacles
@@ -61,10 +61,8 @@ def for_hosts(state: ClusterState, preview: Follow, hosts: set[str]) -> UpdateGr
 class PreviewObstacles(Obstacles):
     """Advises grants for all previews, and never one by which a branch would reach production's data."""
 
-    def __init__(
-        self, preview: Follow, common: Iterable[str], locations: Mapping[str, str], mask: Callable[[str], str]
-    ) -> None:
-        super().__init__(preview.id, locations, mask)
+    def __init__(self, preview: Follow, common: Iterable[str], locations: Mapping[str, str]) -> None:
+        super().__init__(preview.id, locations)
         self._parent = preview.parent
         self._common = set(common)
 

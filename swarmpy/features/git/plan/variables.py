@@ -44,16 +44,6 @@ def _store(
     return replace(settings, variables=values, env=unless_default)
 
 
-def entries(settings: FollowSettings, *, previews: bool) -> list[tuple[str, str, str]]:
-    """Return the path, name and value of all that is stored. The variables themselves have the path "", and
-    a secret's file has the name "".
-    """
-    values, env = stored(settings, previews=previews)
-    files = {"": values, **env.files}
-    files |= {path: {"": data.decode(errors="replace")} for path, data in env.secret_files.items()}
-    return sorted((path, name, value) for path, file in files.items() for name, value in file.items())
-
-
 def reads_dotenv(values: dict[str, str], env: EnvSettings, *, previews: bool) -> bool:
     """Return whether the committed `.env` is interpolated. It may name production, so a preview's is not."""
     if previews:
@@ -153,7 +143,7 @@ def _repeated_for(change: ChangeVariables, path: str, name: str) -> str:
 
 def _check_place(settings: FollowSettings, change: ChangeVariables) -> None:
     """Raise NotFound if a variable to remove is stored, but not where the change looks for it."""
-    known = entries(settings, previews=change.previews)
+    known = settings.entries(previews=change.previews)
     place = _place(settings, change)
     misplaced = set(change.remove) - {name for path, name, _ in known if path == place}
     for path, name, _ in known:
@@ -170,7 +160,7 @@ def shortfalls(state: ClusterState, settings: FollowSettings, change: ChangeVari
         return
     in_use = running(state, affected(state, change.stack, previews=change.previews))
     names = {*change.values, *change.remove}
-    for path, name, value in entries(settings, previews=change.previews):
+    for path, name, value in settings.entries(previews=change.previews):
         if not path or name not in names or change.values.get(name) == value:
             continue
         services = sorted(service for service, used in in_use.get(name, {}).items() if used == value)

@@ -32,7 +32,13 @@ class TimelineApi:
         """Declare the routes."""
         return [
             Route("GET", "/swarmpy/v1/history/timeline", self.timeline, LOGS),
-            Route("GET", "/swarmpy/v1/stacks/{name}/requests", self.release_requests, READ, Target.STACK),
+            Route(
+                "GET",
+                "/swarmpy/v1/stacks/{name}/requests",
+                self.release_requests,
+                READ,
+                Target.STACK_OR_PREVIEW,
+            ),
         ]
 
     async def _query(self, request: web.Request) -> RecordQuery:
@@ -49,8 +55,11 @@ class TimelineApi:
                 f"only the last {MAX_ENTRIES:,} entries are shown: choose a shorter range"
             )
             entries = entries[-MAX_ENTRIES:]
+        whole = await self._context.unfiltered_control().read_state()
         try:
-            lines = await last_lines(self._context.control(), query.state, [one.event for one in entries])
+            lines = await last_lines(
+                self._context.control(), query.state, whole, [one.event for one in entries]
+            )
         except TimeoutError:
             lines = {}
             reply["notices"].append("log lines are left out, because a node did not answer in time")

@@ -7,7 +7,7 @@ began under the name since the user was given it.
 from __future__ import annotations
 
 from swarmpy.model.objects import User
-from swarmpy.plan.access.ownership import stack_of
+from swarmpy.plan.access.ownership import stack_of, with_previews
 from swarmpy.plan.releases.history import releases_of
 from swarmpy.state.cluster_state import ClusterState
 
@@ -19,7 +19,9 @@ class Rights:
         self._state = state
         self._readable_from: dict[str, int] = {}
         if user is not None:
-            self._readable_from = {stack: _readable_from(state, user, stack) for stack in user.stacks}
+            self._readable_from = {
+                stack: _readable_from(state, user, stack) for stack in with_previews(state, user)
+            }
 
     @property
     def is_limited(self) -> bool:
@@ -40,7 +42,8 @@ class Rights:
 
 
 def _readable_from(state: ClusterState, user: User, stack: str) -> int:
-    times = [dict(user.stacks_added).get(stack, user.created_at)]
+    given = stack if stack in user.stacks else state.follows[stack].parent
+    times = [dict(user.stacks_added).get(given, user.created_at)]
     services = [service for service in state.services if stack_of(service) == stack]
     if services:
         times += (service.created_at for service in services)

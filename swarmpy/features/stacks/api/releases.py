@@ -49,11 +49,12 @@ class ReleasesApi:
 
     def routes(self) -> list[Route]:
         """Declare the routes."""
+        own = Target.STACK_OR_PREVIEW
         return [
-            Route("GET", "/swarmpy/v1/stacks/{name}/releases", self.list_releases, READ, Target.STACK),
-            Route("GET", "/swarmpy/v1/stacks/{name}/releases/{number}", self.inspect, READ, Target.STACK),
-            Route("GET", "/swarmpy/v1/stacks/{name}/releases/{number}/logs", self.logs, LOGS, Target.STACK),
-            Route("GET", "/swarmpy/v1/stacks/{name}/diff", self.diff, READ, Target.STACK),
+            Route("GET", "/swarmpy/v1/stacks/{name}/releases", self.list_releases, READ, own),
+            Route("GET", "/swarmpy/v1/stacks/{name}/releases/{number}", self.inspect, READ, own),
+            Route("GET", "/swarmpy/v1/stacks/{name}/releases/{number}/logs", self.logs, LOGS, own),
+            Route("GET", "/swarmpy/v1/stacks/{name}/diff", self.diff, READ, own),
             Route(
                 "POST",
                 "/swarmpy/v1/stacks/{name}/rollback",

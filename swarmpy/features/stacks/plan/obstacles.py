@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
 
 from swarmpy.features.stacks.plan.deploy import StackError
@@ -17,13 +17,9 @@ _SYNONYMS = {"networks": "network_mode", "x-routes": "deploy.labels", "deploy.re
 
 
 class Obstacles:
-    """Errors and missing grants. `locations` maps `KIND/NAME` and `service/NAME/KEY` to `FILE:LINE`.
+    """Errors and missing grants. `locations` maps `KIND/NAME` and `service/NAME/KEY` to `FILE:LINE`."""
 
-    `mask` hides secrets in the errors. It spares refusals, which must name the host, port or path.
-    """
-
-    def __init__(self, stack: str, locations: Mapping[str, str], mask: Callable[[str], str] = str) -> None:
-        self._mask = mask
+    def __init__(self, stack: str, locations: Mapping[str, str]) -> None:
         self._stack = stack
         self.locations = locations
         self._errors: list[StackError] = []
@@ -34,8 +30,6 @@ class Obstacles:
 
     def add_error(self, kind: str, name: str, error: ClusterError) -> None:
         """Note what no grant would help with."""
-        if not isinstance(error, PermissionDenied):
-            error = type(error)(self._mask(error.message))
         if f"{kind}/{name}" in self.locations:
             error = type(error)(compose_terms.reworded(error.message))
         if self._is_known(f"{name} {error.message}"):
@@ -46,6 +40,11 @@ class Obstacles:
         for need in needs:
             if self._is_known(need.grant.value):
                 self._needs.setdefault(need._replace(field=self._setting(kind, name, need)), (kind, name))
+
+    @property
+    def grants(self) -> list[str]:
+        """The missing grants."""
+        return [str(need.grant) for need in self._needs]
 
     def _setting(self, kind: str, name: str, need: Need) -> str:
         """Return the key and line of a need if its object comes from a Compose file, or else its field."""
