@@ -8,7 +8,9 @@ Each volume of each node has a repository of its own, in a directory of the main
 
 from __future__ import annotations
 
+import hashlib
 import re
+from collections.abc import Iterable, Set
 
 import msgspec
 
@@ -19,6 +21,8 @@ from swarmpy.model.streams.volumes import Mark
 TAG = "swarmpy"
 MANIFEST, VOLUME, CLUSTER, PROBE = "manifest", "volume", "cluster", "probe"
 """The roles of restic snapshots. Each has one as a tag."""
+ERASED = "erased"
+"""The role of a note that restic snapshots were removed on purpose, although manifests list them."""
 REPLACED = "reason=replaced"
 """The tag of a manifest of data that a command replaced. It never counts as the latest."""
 DATA_DIRECTORY = "_data"
@@ -28,7 +32,7 @@ SHORT_ID_LENGTH = 8
 RESTIC_ID = re.compile(r"[0-9a-f]{64}")
 SCRATCH = "scratch"
 """The directory of the repositories that last for one test or restore."""
-_VOLUME_DIRECTORY = re.compile(r"volumes(/[a-zA-Z0-9][a-zA-Z0-9_.-]{0,254}){3}")
+_VOLUME_DIRECTORY = re.compile(r"volumes(/[a-zA-Z0-9_][a-zA-Z0-9_.-]{0,254}){3}")
 
 
 def cluster_directory(cluster_id: str) -> str:
@@ -36,12 +40,22 @@ def cluster_directory(cluster_id: str) -> str:
     return f"volumes/{cluster_id}"
 
 
+def is_path(name: str) -> bool:
+    """Return whether a volume's name is the source of a bind mount. Snapshots treat both alike."""
+    return name.startswith("/")
+
+
+def stored_name(name: str) -> str:
+    """Return a volume's name in directories and tags. No Engine allows a name like that of a path."""
+    return f"_{hashlib.sha256(name.encode()).hexdigest()[:32]}" if is_path(name) else name
+
+
 def volume_directory(cluster_id: str, node_id: str, name: str) -> str:
     """Return the directory of a volume's repository. Check it, if the name is a node's word.
 
     The name does not come last, because rclone would take a directory `data` for a repository's packs.
     """
-    return f"{cluster_directory(cluster_id)}/{name}/{node_id}"
+    return f"{cluster_directory(cluster_id)}/{stored_name(name)}/{node_id}"
 
 
 def is_volume_directory(directory: str) -> bool:
@@ -83,6 +97,11 @@ class ResticSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     def values(self, key: str) -> list[str]:
         """Return the values of its tags of the form KEY=VALUE."""
         return [tag.removeprefix(f"{key}=") for tag in self.tags if tag.startswith(f"{key}=")]
+
+
+def erased_ids(stored: Iterable[ResticSnapshot]) -> set[str]:
+    """Return the short IDs of the restic snapshots that were removed on purpose."""
+    return {key for item in stored if ERASED in item.tags for key in item.values("erased")}
 
 
 class SavedVolume(msgspec.Struct, frozen=True, kw_only=True):
@@ -134,6 +153,13 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True):
     def restic_ids(self) -> tuple[str, ...]:
         """The restic snapshots that it lists."""
         return (*(self.cluster.restic_ids if self.cluster else ()), *(one.restic_id for one in self.volumes))
+
+    def without(self, erased: Set[str]) -> Manifest:
+        """Return it without the parts that have these short IDs."""
+        volumes = tuple(one for one in self.volumes if one.restic_id[:SHORT_ID_LENGTH] not in erased)
+        parts = self.cluster.restic_ids if self.cluster else ()
+        cluster = self.cluster if erased.isdisjoint(key[:SHORT_ID_LENGTH] for key in parts) else None
+        return msgspec.structs.replace(self, volumes=volumes, cluster=cluster)
 
     @property
     def tags(self) -> tuple[str, ...]:

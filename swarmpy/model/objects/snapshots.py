@@ -22,6 +22,11 @@ class Repository(StrictStruct, frozen=True, kw_only=True):
         return f"Repository(location={self.location.rpartition('@')[2]!r})"
 
     @property
+    def is_built_in(self) -> bool:
+        """Whether it is the one that the cluster keeps on its own nodes."""
+        return self.location == "built-in"
+
+    @property
     def secrets(self) -> list[str]:
         """The values that no message may contain."""
         private = (value for name, value in self.env.items() if name != "AWS_DEFAULT_REGION")
@@ -126,8 +131,12 @@ class Snapshot(Object, frozen=True, kw_only=True, tag="snapshot"):
     volumes: tuple[VolumeSnapshot, ...] = ()
     """The volumes' entries. Only the latest snapshot with a manifest keeps them."""
     retention: Literal["", "pending", "done", "pruned", "failed"] = ""
-    """The removal of expired snapshots, which follows each one that has a manifest."""
+    """The removal of expired snapshots, which follows each snapshot."""
     retention_error: str = ""
+    erases: bool = False
+    """Whether its retention erases all snapshots of the removed volumes in `scope`."""
+    displaced: tuple[str, ...] = ()
+    """The volumes whose last snapshot its retention removed, because a disk was short of room."""
     scope: SnapshotScope | None = None
     """None if it is of the whole cluster."""
     copied_at: int = 0

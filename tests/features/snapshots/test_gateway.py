@@ -58,7 +58,7 @@ async def test_a_volume_comes_back(kind, version, nodes, tmp_path, monkeypatch):
         second = await nodes.save(storage, parent=first)
 
         found = await nodes.repositories(storage)
-        assert [*await found.forget([first]), *await found.prune()] == []
+        assert [*await found.forget([first]), *await found.prune(found.directories)] == []
         assert [item.id for item in (await nodes.repositories(storage)).snapshots()] == [second]
         assert await nodes.restored(Grant(storage, OWN, restore=second)) == content
         chunks = nodes.manager.dump(within(storage, OWN), second, "/_data/file")
@@ -152,7 +152,7 @@ async def test_a_damaged_second_copy_of_the_data_stops_the_prune_of_that_volume_
     with Path(storage.location, OWN, pack).open("r+b") as file:
         file.write(bytes(100))
     before = files(storage, OWN)
-    (error,) = await (await nodes.repositories(storage)).prune()
+    (error,) = await (found := await nodes.repositories(storage)).prune(found.directories)
     assert error.startswith(OWN)
     assert files(storage, OWN) == before
     assert f"snapshots/{good}" in before

@@ -46,7 +46,7 @@ async def assert_restores(nodes, storage, snapshot, content):
 
 async def assert_sound(nodes, storage):
     found = await nodes.repositories(storage)
-    assert [*await found.check(lambda *_: None, (1, 1)), *await found.prune()] == []
+    assert [*await found.check(lambda *_: None, (1, 1)), *await found.prune(found.directories)] == []
 
 
 async def names(storage, directory):

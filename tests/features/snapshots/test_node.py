@@ -156,9 +156,6 @@ class Cluster(Database):
     async def dump(self, _repository, key, _path):
         yield self.files[key]
 
-    async def expired(self, _repository, policy, *, host, tag):
-        return [key for key, item in self.stored.items() if tag in item.tags][: -policy["last"]]
-
     async def forget(self, _repository, keys):
         for key in keys:
             await self._request()
@@ -168,7 +165,7 @@ class Cluster(Database):
     async def has_duplicates(self, _repository):
         return False
 
-    async def prune(self, _repository):
+    async def prune(self, _repository, **_):
         await self._request()
 
     def check_manifests(self):

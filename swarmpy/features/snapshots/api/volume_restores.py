@@ -13,7 +13,7 @@ from swarmpy.model.commands import RestoreVolumes
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument, NotFound, error_from_name
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Repository, Volume
-from swarmpy.model.snapshots import Manifest, ResticSnapshot, host_of
+from swarmpy.model.snapshots import Manifest, ResticSnapshot, erased_ids, host_of
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.volume_lifecycle.moves import next_tasks
 from swarmpy.plan.volume_lifecycle.sources import idle_warning
@@ -45,9 +45,10 @@ async def find_manifest(restic: Restic, repository: Repository, cluster_id: str,
     Raises ClusterError or ResticError.
     """
     try:
-        stored = manifests(await restic.snapshots(repository))
+        listing = await restic.snapshots(repository)
     except IncompleteListingError as error:
         return await read_manifest(restic, repository, _named_manifest(error, cluster_id, at).id)
+    stored = manifests(listing)
     latest = {item.host.removeprefix(host_of("")): item.time for item in stored}
     clusters = ", ".join(f"{key} (latest {short_time(time)})" for key, time in latest.items())
     own = [item for item in stored if not cluster_id or item.host == host_of(cluster_id)]
@@ -62,7 +63,7 @@ async def find_manifest(restic: Restic, repository: Repository, cluster_id: str,
     ]
     if not earlier:
         raise NotFound(f"no snapshot is that old: the first ended at {short_time(own[0].time)}")
-    return await read_manifest(restic, repository, earlier[-1].id)
+    return (await read_manifest(restic, repository, earlier[-1].id)).without(erased_ids(listing))
 
 
 def _named_manifest(error: IncompleteListingError, cluster_id: str, at: int | None) -> ResticSnapshot:

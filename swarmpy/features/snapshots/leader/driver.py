@@ -13,18 +13,19 @@ from functools import partial
 from msgspec.structs import replace
 
 from swarmpy.features.snapshots.leader.capture import Capture, Resources
+from swarmpy.features.snapshots.leader.retention import Retention
 from swarmpy.features.snapshots.plan import retention, schedule, verification
 from swarmpy.features.snapshots.port.restic import ResticError
 from swarmpy.features.snapshots.streams.gateway import isolate
 from swarmpy.features.snapshots.streams.locks import clear_locks
-from swarmpy.features.snapshots.streams.repository import forget_in_order, manifests, read_manifest
+from swarmpy.features.snapshots.streams.repository import manifests, read_manifest
 from swarmpy.features.snapshots.streams.volume_repositories import VolumeRepositories
 from swarmpy.manager.leader_loop import LeaderContext
 from swarmpy.model.commands import RecordSnapshot, StartSnapshot
 from swarmpy.model.errors import ClusterError
 from swarmpy.model.ids import random_id
 from swarmpy.model.objects import Repository, Snapshot, SnapshotSettings
-from swarmpy.model.snapshots import MANIFEST, host_of
+from swarmpy.model.snapshots import host_of
 from swarmpy.model.specs import SECOND
 from swarmpy.state.cluster_state import ClusterState
 
@@ -105,6 +106,8 @@ class SnapshotDriver:
             await self._record(run)
             work = asyncio.create_task(self._work(run, settings, activities))
             run = await self._follow(run, work, activities)
+        if not run.verify and run.scope is None:  # after a failure too, since the storage may be full
+            run = replace(run, retention="pending")
         await self._record(replace(run, ended_at=self._clock.now(), progress=""))
         log = logger.info if run.state == "complete" else logger.warning
         phrase = "snapshot verification" if run.verify else "snapshot"
@@ -171,34 +174,4 @@ class SnapshotDriver:
         return replace(run, state="failed" if errors else "complete", errors=errors, stored=len(found))
 
     async def _apply_retention(self, run: Snapshot, settings: SnapshotSettings) -> None:
-        repository = settings.repository
-        host = self._host()
-        now = self._clock.now()
-        try:
-            stored = await self._restic.snapshots(repository, host)
-            expired = []
-            if not any(item.id.startswith(run.restic_id) for item in stored):
-                raise ResticError("the repository's listing lacks the snapshot that was just stored")
-            if settings.keep:
-                expired = await self._restic.expired(repository, settings.keep, host=host, tag=MANIFEST)
-            repositories = await self._volume_repositories(settings)
-            everything = sorted([*stored, *repositories.snapshots()], key=lambda item: item.time)
-            await self._record(run)  # proves that no later leader had stored anything when this was listed
-            done = replace(run, retention="done")
-            volumes = self._leader.state.restoring_volumes()
-            restoring = [volume.restore.snapshot for volume in volumes if volume.restore]
-            if doomed := retention.removable(now, everything, expired, restoring):
-                await self._clear_locks(repository)
-                own = {item.id for item in stored}
-                await forget_in_order(self._restic, repository, stored, [key for key in doomed if key in own])
-                errors = await repositories.forget(set(doomed))
-                if retention.is_prune_due(now, self._leader.state):
-                    await self._restic.prune(repository)
-                    errors += await repositories.prune()
-                    done = replace(run, retention="pruned")
-                if errors:
-                    raise ResticError("; ".join(errors))
-        except ResticError as error:
-            logger.warning("expired snapshots not removed: error=%r", str(error))
-            done = replace(run, retention="failed", retention_error=str(error))
-        await self._record(done)
+        await Retention(self._leader, self._restic, run, settings).apply()

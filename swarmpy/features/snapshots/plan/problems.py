@@ -48,7 +48,11 @@ def snapshot_problems(facts: Facts) -> Iterator[Problem]:
             detail="; ".join(check.errors)[:MAX_DETAIL_LENGTH],
             fix="repair the repository or configure a new one, and run 'swarmpy snapshot verify'",
         )
-    if (cleanup := status.latest_retention(state)) is not None and cleanup.retention_error:
+    if (
+        (cleanup := status.latest_retention(state)) is not None
+        and cleanup.restic_id
+        and cleanup.retention_error
+    ):
         yield problem(
             subject="retention",
             severity="warning",

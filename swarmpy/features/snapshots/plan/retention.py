@@ -1,16 +1,104 @@
-"""Which of a cluster's restic snapshots can go, once restic has said which manifests have expired."""
+"""Which of a cluster's restic snapshots can go, and which must when a disk is short of room.
+
+`stored` is the cluster's listing, oldest first, and `in_use` has the IDs that are being restored. Times are
+wall-clock ns.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections import defaultdict
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from datetime import UTC, datetime
 
-from swarmpy.model.snapshots import CLUSTER, MANIFEST, PROBE, SHORT_ID_LENGTH, VOLUME, ResticSnapshot
+from msgspec.structs import replace
+
+from swarmpy.model.objects import Snapshot, SnapshotSettings, VolumeSnapshot
+from swarmpy.model.snapshots import (
+    CLUSTER,
+    ERASED,
+    MANIFEST,
+    PROBE,
+    REPLACED,
+    SHORT_ID_LENGTH,
+    VOLUME,
+    ResticSnapshot,
+    erased_ids,
+    stored_name,
+)
 from swarmpy.model.specs import SECOND
+from swarmpy.model.streams.snapshots import EXCLUDED
+from swarmpy.plan.problem_types import DAY, HOUR
+from swarmpy.plan.volumes.saved import last_good, volume_entries
 from swarmpy.state.cluster_state import ClusterState
 
-PRUNE_INTERVAL = 23 * 3600 * SECOND
+PRUNE_INTERVAL = 23 * HOUR
 """Pruning reads and rewrites much, so it runs about once a day."""
-PROBE_LIFETIME = 3600 * SECOND
+PROBE_LIFETIME = HOUR
+WEEK = 7 * DAY
+MAX_PER_STACK = 10
+"""How many of a stack's snapshots are kept, of those before releases and of those that one user asked for."""
+CROWDED = 0.8
+"""The part of a `Share` above which old snapshots make room for the next."""
+_PERIODS = {"hourly": "%F %H", "daily": "%F", "weekly": "%G %V", "monthly": "%Y %m", "yearly": "%Y"}
+
+
+@dataclass(frozen=True, slots=True)
+class Share:
+    """The bytes that a disk may hold, and those that it has by repository directory ("" for the main one)."""
+
+    limit: int
+    sizes: Mapping[str, int]
+
+
+@dataclass(frozen=True, slots=True)
+class Step:
+    """Restic snapshots to erase, and the names of the volumes that then have none."""
+
+    ids: Sequence[str] = ()
+    unprotected: Sequence[str] = ()
+
+
+def _short(item: ResticSnapshot) -> str:
+    return item.id[:SHORT_ID_LENGTH]
+
+
+def _manifests(stored: Sequence[ResticSnapshot]) -> list[ResticSnapshot]:
+    return [item for item in stored if MANIFEST in item.tags]
+
+
+def _newest(stored: Sequence[ResticSnapshot]) -> list[ResticSnapshot]:
+    """Return the manifest that lists the last snapshot of every volume, if there is one."""
+    return [item for item in _manifests(stored) if REPLACED not in item.tags][-1:]
+
+
+def expired(now: int, stored: Sequence[ResticSnapshot], policy: Mapping[str, int]) -> set[str]:
+    """Return the IDs of the manifests that no rule keeps.
+
+    `policy` applies to the snapshots of the whole cluster. Each other class is kept for a week and counted by
+    itself, so that it displaces none of those.
+    """
+    classes = defaultdict[tuple[str, ...], list[ResticSnapshot]](list)
+    for item in _manifests(stored):
+        classes[*item.values("reason"), *item.values("stack"), *item.values("by")].append(item)
+    whole = classes.pop((), [])
+    kept = set(_kept_by(policy, whole) if policy else whole)
+    for (reason, *_), items in classes.items():
+        counted = items[-MAX_PER_STACK:] if reason in ("release", "request") else items
+        kept.update(item for item in counted if item.time > now - WEEK)
+    return {item.id for item in _manifests(stored) if item not in kept}
+
+
+def _kept_by(policy: Mapping[str, int], manifests: Sequence[ResticSnapshot]) -> Iterator[ResticSnapshot]:
+    """Yield what `restic forget` keeps: for each rule, the newest manifest of each of the last periods that
+    have one, and the oldest until there are enough periods.
+    """
+    for rule, count in policy.items():
+        newest = {}
+        for item in manifests:
+            time = datetime.fromtimestamp(item.time // SECOND, UTC)
+            newest[time.strftime(_PERIODS[rule]) if rule in _PERIODS else item.id] = item
+        yield from [*manifests[:1], *newest.values()][-count:]
 
 
 def removable(
@@ -18,17 +106,17 @@ def removable(
 ) -> list[str]:
     """Return the IDs to forget: expired manifests first, then what no other manifest lists.
 
-    `stored` is the cluster's listing, oldest first, and `in_use` has the IDs that are being restored. A
-    volume that no manifest lists keeps its newest restic snapshot, in case somebody removed the manifests.
-    The newest manifest always stays, and so does the newest complete one.
+    A volume that no manifest lists keeps its newest restic snapshot, in case somebody removed the manifests.
+    The newest manifest always stays, and so does the newest complete one of the whole cluster.
     """
-    manifests = [item for item in stored if MANIFEST in item.tags]
-    newest = manifests[-1:] + [item for item in manifests if "complete" in item.tags][-1:]
-    gone = [item for item in manifests if item.id in expired and item not in newest]
+    manifests = _manifests(stored)
+    complete = [item for item in manifests if "complete" in item.tags and not item.values("reason")]
+    gone = [item for item in manifests if item.id in expired and item not in _newest(stored) + complete[-1:]]
     kept = {key for item in manifests if item not in gone for key in item.values("uses")}
+    notes = [item for item in stored if ERASED in item.tags and kept.isdisjoint(item.values("erased"))]
     kept |= {key[:SHORT_ID_LENGTH] for key in in_use}
-    unlisted = [item for item in stored if item.id[:SHORT_ID_LENGTH] not in kept]
-    listed = {name for item in stored if item.id[:SHORT_ID_LENGTH] in kept for name in item.values("volume")}
+    unlisted = [item for item in stored if _short(item) not in kept]
+    listed = {name for item in stored if _short(item) in kept for name in item.values("volume")}
     last = {
         (name, *item.values("node")): item.id
         for item in unlisted
@@ -37,16 +125,82 @@ def removable(
     }
     parts = [item for item in unlisted if {VOLUME, CLUSTER} & set(item.tags) and item.id not in last.values()]
     probes = [item for item in unlisted if PROBE in item.tags and item.time < now - PROBE_LIFETIME]
-    return [item.id for item in (*gone, *parts, *probes)] if manifests else []
+    return [item.id for item in (*gone, *parts, *probes, *notes)] if manifests else []
+
+
+def removed_volumes(state: ClusterState) -> list[VolumeSnapshot]:
+    """Return the entries of the volumes that are gone. None is the last good one of a volume in use."""
+    entries = volume_entries(state)
+    used = (item for item in state.volumes if any(state.service_named(user.service) for user in item.users))
+    needed = {last_good(state, entries, item) for item in used}
+    retired = (entry for entry in entries.values() if entry.retired and entry.method != EXCLUDED)
+    return [entry for entry in retired if entry.taken_at and entry not in needed]
+
+
+def due_for_erasure(
+    now: int, state: ClusterState, settings: SnapshotSettings, run: Snapshot
+) -> list[VolumeSnapshot]:
+    """Return the removed volumes that `run` is to erase and, in the built-in repository, those whose week is
+    over. A volume's last snapshot may be a day older than its removal.
+    """
+    asked = run.scope.volumes if run.scope and run.erases else ()
+    before = now - WEEK - DAY if settings.repository.is_built_in else 0
+    return [
+        one for one in removed_volumes(state) if (one.name, one.node_id) in asked or one.taken_at < before
+    ]
+
+
+def snapshots_of(
+    stored: Sequence[ResticSnapshot], volumes: Collection[VolumeSnapshot], in_use: Collection[str]
+) -> list[str]:
+    """Return the IDs of the volumes' restic snapshots. Those of 0.3.0 name their node by its hostname."""
+    keys = {(stored_name(one.name), node) for one in volumes for node in (one.node_id, one.node_name)}
+    found = (item for item in stored if (*item.values("volume"), *item.values("node")) in keys)
+    return [item.id for item in found if item.id not in in_use]
+
+
+def giving_way(
+    state: ClusterState, stored: Sequence[ResticSnapshot], shares: Sequence[Share], in_use: Collection[str]
+) -> Step:
+    """Return the next snapshots to erase from a crowded share: a removed volume's, or else the oldest.
+
+    A volume's last one goes only from a share that is over its limit, the largest first. No upload takes a
+    share there, so that one volume never displaces another's last. Only other files on the disk do.
+    """
+    needed_until = {key: item.time for item in _manifests(stored) for key in item.values("uses")}
+    lasts = {key for item in _newest(stored) for key in item.values("uses")}
+    removed = sorted(removed_volumes(state), key=lambda entry: entry.taken_at)
+    names = {entry.directory: entry.name for entry in volume_entries(state).values()}
+    for share in (one for one in shares if sum(one.sizes.values()) > CROWDED * one.limit):
+        listed = (item for item in stored if _short(item) in needed_until and item.id not in in_use)
+        here = [item for item in listed if item.directory in share.sizes]
+        for entry in removed:
+            if ids := snapshots_of(here, [entry], in_use):
+                return Step(ids)
+        if old := {item.id: needed_until[_short(item)] for item in here if _short(item) not in lasts}:
+            oldest = min(old.values())
+            return Step([key for key, time in old.items() if time == oldest])
+        volumes = [item for item in here if item.directory]
+        if volumes and sum(share.sizes.values()) > share.limit:
+            largest = max(volumes, key=lambda item: share.sizes[item.directory])
+            return Step([largest.id], [names.get(largest.directory, largest.directory)])
+    return Step()
+
+
+def without_entries(run: Snapshot, erased: Collection[str]) -> Snapshot:
+    """Return `run` as it is once the restic snapshots with these IDs are gone."""
+    left = (one for one in run.volumes if not (one.retired and one.restic_id in erased))
+    cleared = (replace(one, taken_at=0, restic_id="") if one.restic_id in erased else one for one in left)
+    return replace(run, volumes=tuple(cleared))
 
 
 def missing_parts(stored: Sequence[ResticSnapshot]) -> list[str]:
-    """Return a message for each manifest that lists a restic snapshot that is not there."""
-    present = {item.id[:SHORT_ID_LENGTH] for item in stored}
+    """Return a message for each manifest that lists a restic snapshot that is neither there nor erased."""
+    known = {_short(item) for item in stored} | erased_ids(stored)
     return [
         f"snapshot {''.join(item.values('snapshot'))} lacks the restic snapshots {', '.join(lacking)}"
-        for item in stored
-        if MANIFEST in item.tags and (lacking := [key for key in item.values("uses") if key not in present])
+        for item in _manifests(stored)
+        if (lacking := [key for key in item.values("uses") if key not in known])
     ]
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
 from dataclasses import dataclass
 from typing import Protocol
 
@@ -107,16 +107,11 @@ class Restic(Protocol):
     async def restore(self, repository: Repository, snapshot: str, target: str) -> None:
         """Write a volume's files into the directory `target`, as they were and in no more space."""
 
-    async def expired(
-        self, repository: Repository, policy: Mapping[str, int], *, host: str, tag: str
-    ) -> list[str]:
-        """Return the IDs of those snapshots with `host` and `tag` that a retention policy does not keep."""
-
     async def forget(self, repository: Repository, snapshots: Sequence[str]) -> None:
         """Remove snapshots, but not their data. It is an error if one remains."""
 
-    async def prune(self, repository: Repository) -> None:
-        """Remove the data that no snapshot uses."""
+    async def prune(self, repository: Repository, *, repack: bool = True) -> None:
+        """Remove the data that no snapshot uses. Without `repack`, that needs almost no room."""
 
     async def rebuild_index(self, repository: Repository) -> None:
         """Make the index list the data that is stored. It does not wait for a lock."""

@@ -32,6 +32,7 @@ class VolumeRepositories:
         self._storage = storage
         self._cluster_id = cluster_id
         self._contents = contents
+        self.directories = frozenset(contents)
 
     @classmethod
     async def find(cls, restic: Restic, storage: Repository, cluster_id: str) -> VolumeRepositories:
@@ -79,8 +80,8 @@ class VolumeRepositories:
             lambda repository, key: self._restic.forget(repository, own[key]), filter(own.get, own)
         )
 
-    async def prune(self) -> list[str]:
-        """Remove unused data.
+    async def prune(self, directories: Collection[str], *, repack: bool = True) -> list[str]:
+        """Remove the unused data of some of them.
 
         Of two copies of a blob, restic keeps either without reading it. A node could thus have good data
         replaced with a false copy, so a repository with duplicates must first pass a full check.
@@ -89,9 +90,9 @@ class VolumeRepositories:
         async def prune(repository: Repository, _directory: str) -> None:
             if await self._restic.has_duplicates(repository):
                 await self._restic.check(repository)
-            await self._restic.prune(repository)
+            await self._restic.prune(repository, repack=repack)
 
-        return await self._each(prune, self._contents)
+        return await self._each(prune, self.directories.intersection(directories))
 
     async def check(self, progress: Callable[[str, str], None], part: tuple[int, int]) -> list[str]:
         """Read a part of each back. `progress` gets the volume's name and restic's report."""

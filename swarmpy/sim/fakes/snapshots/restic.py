@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection, Mapping, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from itertools import count
@@ -84,19 +84,13 @@ class SimRestic:
             raise ResticError(f"no matching ID found for prefix {snapshot[:8]}")
         yield self.files[snapshot]
 
-    async def expired(
-        self, _repository: Repository, policy: Mapping[str, int], *, host: str, tag: str
-    ) -> list[str]:
-        """Apply only the rule `last`."""
-        return [key for key, item in self.stored.items() if tag in item.tags][: -policy["last"]]
-
     async def forget(self, _repository: Repository, snapshots: Sequence[str]) -> None:
         """Remove snapshots one by one, so that a crash can fall between two."""
         for key in snapshots:
             await asyncio.sleep(LATENCY / 10)
             self.stored.pop(key, None)
 
-    async def prune(self, _repository: Repository) -> None:
+    async def prune(self, _repository: Repository, **_: Any) -> None:
         """Do nothing."""
 
     async def has_duplicates(self, _repository: Repository) -> bool:

@@ -8,7 +8,7 @@ import re
 import secrets
 import shutil
 import subprocess
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, ExitStack, aclosing, suppress
 from datetime import UTC, datetime
 from functools import partial
@@ -61,10 +61,6 @@ class _Listed(msgspec.Struct):
     time: datetime
     hostname: str = ""
     tags: list[str] | None = None
-
-
-class _Group(msgspec.Struct):
-    remove: list[_Listed] | None = None
 
 
 class _Config(msgspec.Struct):
@@ -328,24 +324,6 @@ class ResticCommands:
         found: extras.Extras = _decode(bytes(data), extras.Extras)
         return found
 
-    async def expired(
-        self, repository: Repository, policy: Mapping[str, int], *, host: str, tag: str
-    ) -> list[str]:
-        """Return the snapshots that the policy does not keep. If restic skips some, it only keeps more."""
-        output = await self._locking(
-            repository,
-            "forget",
-            "--dry-run",
-            "--no-lock",
-            "--json",
-            "--group-by=host",
-            f"--host={host}",
-            f"--tag={TAG},{tag}",
-            *(f"--keep-{rule}={count}" for rule, count in policy.items()),
-        )
-        groups = _decode(output.strip() or b"null", list[_Group] | None)
-        return [item.id for group in groups or () for item in group.remove or ()]
-
     async def forget(self, repository: Repository, snapshots: Sequence[str]) -> None:
         """Remove snapshots."""
         for start in range(0, len(snapshots), FORGET_BATCH):
@@ -358,9 +336,10 @@ class ResticCommands:
             ):
                 raise ResticError(f"restic did not remove all expired snapshots: {warning}")
 
-    async def prune(self, repository: Repository) -> None:
-        """Remove unused data."""
-        await self._when_unlocked(repository, lambda: self._long_command(repository, ["prune"]))
+    async def prune(self, repository: Repository, *, repack: bool = True) -> None:
+        """Remove unused data. Before restic 0.14, a limit of 0 meant none."""
+        command = ["prune"] if repack else ["prune", "--max-repack-size=1"]
+        await self._when_unlocked(repository, lambda: self._long_command(repository, command))
 
     async def rebuild_index(self, repository: Repository) -> None:
         """Rebuild the index. The command's new name, `repair index`, exists only since 0.16."""

@@ -1,0 +1,137 @@
+"""Removes the snapshots that plan/retention.py chooses, and frees their space."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Awaitable, Callable, Collection, Sequence
+from contextlib import suppress
+
+from msgspec.structs import replace
+
+from swarmpy.features.snapshots.plan import retention
+from swarmpy.features.snapshots.port.restic import Restic, ResticError
+from swarmpy.features.snapshots.streams.locks import clear_locks
+from swarmpy.features.snapshots.streams.repository import forget_in_order, write_file
+from swarmpy.features.snapshots.streams.volume_repositories import VolumeRepositories
+from swarmpy.manager.leader_loop import LeaderContext
+from swarmpy.model.commands import RecordSnapshot
+from swarmpy.model.objects import Snapshot, SnapshotSettings
+from swarmpy.model.snapshots import ERASED, SHORT_ID_LENGTH, ResticSnapshot, host_of, tags_of
+from swarmpy.plan.admission.cluster import require_cluster
+from swarmpy.plan.volumes.saved import latest_stored
+
+logger = logging.getLogger(__name__)
+
+Measure = Callable[[], Awaitable[Sequence[retention.Share]]]
+"""Returns the bounded disks that hold repositories, as they are now. Raises ResticError."""
+
+
+class Retention:
+    """The retention that follows the snapshot `run`, also a failed one. No snapshot may run meanwhile."""
+
+    def __init__(
+        self, leader: LeaderContext, restic: Restic, run: Snapshot, settings: SnapshotSettings
+    ) -> None:
+        self._leader = leader
+        self._restic = restic
+        self._run = run
+        self._settings = settings
+        self._repository = settings.repository
+        self._cluster_id = require_cluster(leader.state).id
+        self._now = leader.clock.now()
+        self._volumes = VolumeRepositories(restic, self._repository, self._cluster_id, {})
+        self._stored: list[ResticSnapshot] = []
+        self._erased: list[str] = []
+        self._errors: list[str] = []
+
+    async def apply(self, measure: Measure | None = None) -> None:
+        """Remove what has expired or must make room, and record the result. Raises ClusterError."""
+        try:
+            await self._list()
+            await self._record(self._run)  # proves that no later leader had stored anything by the listing
+            await self._expire()
+            if measure is not None:
+                await self._make_room(measure)
+        except ResticError as error:
+            self._errors.append(str(error))
+        if error_text := "; ".join(dict.fromkeys(self._errors)):
+            logger.warning("expired snapshots not removed: error=%r", error_text)
+            self._run = replace(self._run, retention="failed", retention_error=error_text)
+        elif self._run.retention == "pending":
+            self._run = replace(self._run, retention="done")
+        last = latest_stored(self._leader.state)
+        if self._erased and last is not None and last.id != self._run.id:
+            await self._record(retention.without_entries(last, self._erased))
+        await self._record(retention.without_entries(self._run, self._erased))
+
+    async def _record(self, run: Snapshot) -> None:
+        await self._leader.submit(RecordSnapshot(snapshot=run))
+
+    async def _list(self) -> None:
+        stored = await self._restic.snapshots(self._repository, host_of(self._cluster_id))
+        last = self._run if self._run.restic_id else latest_stored(self._leader.state)
+        if last is not None and not any(item.id.startswith(last.restic_id) for item in stored):
+            raise ResticError("the repository's listing lacks the snapshot that was stored last")
+        if self._settings.uses_gateway:
+            self._volumes = await VolumeRepositories.find(self._restic, self._repository, self._cluster_id)
+        self._stored = sorted([*stored, *self._volumes.snapshots()], key=lambda item: item.time)
+
+    def _in_use(self) -> list[str]:
+        return [one.restore.snapshot for one in self._leader.state.restoring_volumes() if one.restore]
+
+    async def _expire(self) -> None:
+        state = self._leader.state
+        expired = retention.expired(self._now, self._stored, self._settings.keep)
+        doomed = retention.removable(self._now, self._stored, expired, self._in_use())
+        directories = await self._forget(doomed)
+        if self._run.errors:  # the storage may be full
+            await self._prune(directories, repack=False)
+        removed = retention.due_for_erasure(self._now, state, self._settings, self._run)
+        await self._erase(retention.snapshots_of(self._stored, removed, self._in_use()))
+        if (doomed or self._run.errors) and retention.is_prune_due(self._now, state):
+            await self._prune({"", *self._volumes.directories}, repack=True)
+            self._run = replace(self._run, retention="pruned")
+
+    async def _make_room(self, measure: Measure) -> None:
+        """Erase one step at a time. Snapshots share data, so only a measurement tells what a step freed."""
+        while not self._errors:
+            shares = await measure()
+            step = retention.giving_way(self._leader.state, self._stored, shares, self._in_use())
+            if not step.ids:
+                return
+            await self._erase(step.ids)
+            self._run = replace(self._run, displaced=(*self._run.displaced, *step.unprotected))
+
+    async def _erase(self, ids: Sequence[str]) -> None:
+        """Remove restic snapshots that manifests still list, and note that in the repository."""
+        if not ids:
+            return
+        tags = (*tags_of(ERASED, self._run.id), *(f"erased={key[:SHORT_ID_LENGTH]}" for key in ids))
+        note = self._restic, self._repository, ERASED, b"erased\n", host_of(self._cluster_id), tags
+        noted = ""
+        with suppress(ResticError):  # there may be no room for it yet
+            noted = await write_file(*note)
+        directories = await self._forget(ids)
+        self._erased += ids
+        await self._prune(directories, repack=False)
+        await self._prune(directories, repack=True)
+        if not noted:
+            await write_file(*note)
+        logger.info("snapshots erased: count=%d directories=%s", len(ids), ",".join(sorted(directories)))
+
+    async def _forget(self, ids: Sequence[str]) -> set[str]:
+        """Remove restic snapshots in their order, and return the directories that had them."""
+        if not ids:
+            return set()
+        leader = self._leader
+        await clear_locks(leader.open_stream, self._restic, self._repository, leader.state.nodes)
+        places = {item.id: item.directory for item in self._stored}
+        await forget_in_order(self._restic, self._repository, self._stored, [k for k in ids if not places[k]])
+        self._errors += await self._volumes.forget(set(ids))
+        self._stored = [item for item in self._stored if item.id not in ids]
+        return {places[key] for key in ids}
+
+    async def _prune(self, directories: Collection[str], *, repack: bool) -> None:
+        self._errors += await self._volumes.prune(directories, repack=repack)
+        if "" in directories:
+            await self._restic.prune(self._repository, repack=repack)
