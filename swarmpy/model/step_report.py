@@ -32,15 +32,19 @@ def with_subject(step: Step, warning: str) -> str:
 
 
 def actions(steps: list[Step]) -> Iterator[str]:
-    """Yield what is done. Values are left to --plan, because this output tends to end up in logs."""
+    """Yield what is done. Values are left to --reveal, because this output tends to end up in logs."""
     for step in filter(is_change, steps):
         suffix = f" (id: {step['id']})" if (step["kind"], step["action"]) == ("service", "update") else ""
         yield f"{ACTION_LABELS[step['action']]} {subject(step)}{suffix}"
-        if keys := [compose_terms.key_of(step["kind"], change["path"]) for change in changes(step)]:
-            yield f"    changed: {', '.join(dict.fromkeys(keys))}"
-        for note in step.get("notes", ()):
-            yield f"    {note}"
+        for line in (*changed_keys(step), *step.get("notes", ())):
+            yield f"    {line}"
     yield from notes_of_unchanged(steps)
+
+
+def changed_keys(step: Step) -> Iterator[str]:
+    """Yield the line that names the Compose keys that the step changes, if there are any."""
+    if keys := [compose_terms.key_of(step["kind"], change["path"]) for change in changes(step)]:
+        yield f"changed: {', '.join(dict.fromkeys(keys))}"
 
 
 def notes_of_unchanged(steps: list[Step]) -> Iterator[str]:

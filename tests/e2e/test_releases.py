@@ -88,7 +88,7 @@ def test_one_command_returns_to_the_last_good_release_although_the_leader_dies(c
     deploy(cluster, tmp_path, 4, status=500)
     assert get(cluster, PORT, "/cgi-bin/pay") == ""
     assert "Would remove" not in cluster.swarmpy("image", "prune", "--dry-run").stdout
-    changes = cluster.swarmpy("stack", "diff", "shop", "1", "3").stdout
+    changes = cluster.swarmpy("stack", "diff", "--reveal", "shop", "1", "3").stdout
     assert '"shop_key, revision 1" -> "shop_key, revision 3"' in changes
 
     leader, target = cluster.leader(), f"{cluster.lab.node('w2').address}:{PORT}"

@@ -70,7 +70,7 @@ from swarmpy.compose import (
 from swarmpy.compose.context import Context
 from swarmpy.features.addresses.adapter.vrrp import packets as survey_packets
 from swarmpy.features.addresses.plan import public_addresses
-from swarmpy.features.git.plan import classic, dockerfile, instructions, path_volumes, stored_routes
+from swarmpy.features.git.plan import classic, dockerfile, path_volumes, stored_routes
 from swarmpy.features.git.plan import settings as git_settings
 from swarmpy.features.history.adapter import chunks as log_chunks
 from swarmpy.features.history.adapter import json_file
@@ -81,6 +81,7 @@ from swarmpy.features.images.adapter.store import FileBlobStore
 from swarmpy.features.images.api.upload import BodyReader
 from swarmpy.features.images.cli import dockerignore
 from swarmpy.features.images.cli.upload import read_export
+from swarmpy.features.images.plan import instructions
 from swarmpy.features.memory.adapter import KernelMemory
 from swarmpy.features.replication.adapter import status as drbd_states
 from swarmpy.features.routes.adapter.proxy import access_log as proxy_log

@@ -15,7 +15,7 @@ async def test_commands_show_the_history_and_roll_back(rig):
     assert (await deploy(rig, 2))[1]["release"] is None
     _, listing = await stack(rig, "history", "shop")
     assert all(text in listing for text in ("aaaaaaa-dirty", "first\\x1b[2J", "changed shop_web"))
-    _, changes = await stack(rig, "diff", "shop")
+    _, changes = await stack(rig, "diff", "--reveal", "shop")
     assert all(text in changes for text in ('"app:1" -> "app:2"', '"key, revision 1" -> "key, revision 2"'))
     _, release = await rig.call("GET", f"{PATH}/releases/1")
     assert release["services"][0]["files"] == [{"kind": "secret", "name": "key", "revision": 1}]

@@ -16,10 +16,10 @@ from swarmpy.compose import ComposeError
 from swarmpy.compose.build import Build
 from swarmpy.compose.context import Context
 from swarmpy.features.git.adapter import placeholders
-from swarmpy.features.git.plan import instructions
 from swarmpy.features.git.plan.builds import Section
 from swarmpy.features.git.plan.dockerfile import BUILD_ELSEWHERE
 from swarmpy.features.images.cli import dockerignore
+from swarmpy.features.images.plan import instructions
 from swarmpy.model.streams.builds import RESERVED_ARGUMENTS
 
 MAX_SECRETS = 100
@@ -63,11 +63,9 @@ def check_section(build: Build, warnings: list[str]) -> Section:
 
 
 def ignore_rules(build: Build) -> list[dockerignore.Rule]:
-    """Return the rules of the Dockerfile's own `.dockerignore`, or else of the context's."""
-    candidates = [f"{build.context}/.dockerignore"]
-    if build.dockerfile:
-        candidates.insert(0, f"{build.dockerfile}.dockerignore")
-    return dockerignore.parse(next(map(_read, filter(os.path.isfile, candidates)), ""))
+    """Return the rules of the build's `.dockerignore`."""
+    path = dockerignore.file_for(build.context, build.dockerfile)
+    return dockerignore.parse(_read(path) if os.path.isfile(path) else "")
 
 
 def _check_keys(build: Build) -> None:

@@ -7,8 +7,8 @@ from pathlib import Path
 
 from swarmpy.compose.errors import message
 from swarmpy.compose.loader import DEFAULT_FILES
-from swarmpy.features.git.plan.instructions import MAX_LENGTH
 from swarmpy.features.git.port import LoadOptions
+from swarmpy.features.images.plan.instructions import MAX_LENGTH
 from swarmpy.model.labels.routes import likely_port
 
 MAX_LISTED = 5

@@ -6,7 +6,7 @@ import json
 import re
 from collections.abc import Sequence
 
-from swarmpy.features.git.plan import instructions
+from swarmpy.features.images.plan import instructions
 
 _USER = re.compile(r"(?!(?:root|0)(?::|$))[\w.${}-]+(?::[\w.${}-]+)?", re.ASCII)
 _EMPTY_STAGE = ("FROM scratch AS empty_0", "WORKDIR /empty")

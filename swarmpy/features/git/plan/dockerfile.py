@@ -19,8 +19,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from swarmpy.features.git.plan import instructions
-from swarmpy.features.git.plan.instructions import Instruction
+from swarmpy.features.images.plan import instructions
+from swarmpy.features.images.plan.instructions import Instruction
 from swarmpy.model import platforms
 
 MAX_BASES = 20

@@ -31,6 +31,12 @@ class Rule:
         return "**" in self.pattern[:-2] or not set("*?[").isdisjoint(posixpath.dirname(self.pattern))
 
 
+def file_for(context: str, dockerfile: str) -> str:
+    """Return the path of the Dockerfile's own `.dockerignore` if there is one, or else of the context's."""
+    own = f"{dockerfile}.dockerignore"
+    return own if dockerfile and os.path.isfile(own) else f"{context}/.dockerignore"
+
+
 def parse(text: str) -> list[Rule]:
     """Return the rules of a `.dockerignore` file. Raises ValueError for a malformed pattern."""
     rules = []

@@ -34,6 +34,7 @@ from swarmpy.features.stacks.cli import (
     external,
     followed,
     git,
+    private_files,
     releases,
     report,
     variables,
@@ -98,6 +99,7 @@ def config(parsed: ParsedArgs) -> int:
 def deploy(parsed: ParsedArgs) -> int:
     """Deploy a stack, or with --plan print the changes without applying them."""
     name = validate_stack_name(parsed.args[0])
+    report.check_reveal(parsed)
     resolve = parsed.get_str("resolve-image", "always")
     if resolve not in ("always", "changed", "never"):
         raise CommandError(f"invalid value {resolve!r} for --resolve-image: use always, changed or never")
@@ -123,7 +125,7 @@ def deploy(parsed: ParsedArgs) -> int:
             )
         steps, release, known = _submit(client, project, stack, parsed, log)
         if parsed.get_bool("plan"):
-            report.print_plan(steps)
+            report.print_plan(steps, reveal=parsed.get_bool("reveal"))
             return 0
         report.print_steps(steps)
         report.print_outcome(name, steps)
@@ -169,7 +171,7 @@ def _submit(
     resolve = parsed.get_str("resolve-image", "always")
     auth = _registry_auth(stack.services) if parsed.get_bool("with-registry-auth") else {}
     external.check_networks(lambda: client.get("/networks"), project, name)
-    built = _build(client, project, name, parsed)
+    built = _build(client, project, name, parsed, log)
     existing = list_stack_objects(client, name, "/services")
     deployed = {item["Spec"]["Name"]: item["Spec"] for item in existing}
     _explain_updates(stack, name, deployed)
@@ -220,11 +222,15 @@ def _explain_updates(stack: compose.Stack, name: str, deployed: dict[str, Spec])
         raise CommandError(f"{error}\nNothing was changed.") from None
 
 
-def _build(client: Client, project: compose.Project, name: str, parsed: ParsedArgs) -> built_images.Built:
+def _build(
+    client: Client, project: compose.Project, name: str, parsed: ParsedArgs, log: WarningLog
+) -> built_images.Built:
     """With --build, build the images and return their names."""
     if not parsed.get_bool("build"):
         return {}
     list_stack_objects(client, name, "/services")  # fails before a long build if this is no manager
+    for warning in private_files.warnings(project, name):
+        log.add(warning)
     return built_images.build(client, project, name, quiet=parsed.get_bool("quiet"))
 
 

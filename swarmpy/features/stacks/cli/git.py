@@ -1,7 +1,8 @@
-"""The git commit of a project's folder, for its release."""
+"""What git knows of a project's folder: its commit, and its files."""
 
 from __future__ import annotations
 
+import os
 import re
 import subprocess
 
@@ -22,6 +23,11 @@ def _git(directory: str, *arguments: str) -> bytes:
 def head(directory: str) -> str:
     """Return the commit that is checked out in the folder, or ""."""
     return _git(directory, "rev-parse", "--verify", "HEAD").decode().strip()
+
+
+def tracked_files(directory: str) -> set[str]:
+    """Return the paths below the folder that git tracks."""
+    return set(os.fsdecode(_git(directory, "ls-files", "-z")).split("\0"))
 
 
 def describe(directory: str) -> dict[str, str | bool]:

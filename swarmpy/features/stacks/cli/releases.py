@@ -108,7 +108,7 @@ def diff(parsed: ParsedArgs) -> int:
     reply = client.get(f"/swarmpy/v1/stacks/{name}/diff", **query)
     start = f"release {reply['from']}" if reply["from"] else "an empty stack"
     echo(f"{'Changes' if reply['objects'] else 'No changes'} from {start} to release {reply['to']}")
-    report.print_differences(reply["objects"])
+    report.print_differences(reply["objects"], reveal=parsed.get_bool("reveal"))
     return 0
 
 
@@ -116,6 +116,7 @@ def rollback(parsed: ParsedArgs) -> int:
     """Return a stack to an earlier release, or with --plan print the changes without applying them."""
     client = Client(parsed.host)
     name = validate_stack_name(parsed.args[0])
+    report.check_reveal(parsed)
     plan = parsed.get_bool("plan")
     releases = _releases(client, name)
     request = {
@@ -143,7 +144,7 @@ def rollback(parsed: ParsedArgs) -> int:
             )
         )
     if plan:
-        report.print_plan(steps)
+        report.print_plan(steps, reveal=parsed.get_bool("reveal"))
         return 0
     report.print_steps(steps)
     if reply["release"] is None:

@@ -9,6 +9,7 @@ from typing import Any
 from swarmpy import compose
 from swarmpy.cli.format.human import escape_control
 from swarmpy.cli.format.output import echo, echo_lines
+from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.client.api import ApiError
 from swarmpy.features.stacks.cli.warning_log import WarningLog
 from swarmpy.model import step_report
@@ -52,27 +53,36 @@ def print_outcome(name: str, steps: list[Step]) -> None:
     echo_lines(step_report.outcome(name, steps))
 
 
-def print_plan(steps: list[Step]) -> None:
-    """Print what would be done, with old and new values."""
-    print_differences(steps)
+def check_reveal(parsed: ParsedArgs) -> None:
+    """Raise CommandError for --reveal in a command that would apply its changes."""
+    if parsed.get_bool("reveal") and not parsed.get_bool("plan"):
+        raise CommandError("--reveal shows the values in a plan: add --plan, or leave it out")
+
+
+def print_plan(steps: list[Step], *, reveal: bool) -> None:
+    """Print what would be done."""
+    print_differences(steps, reveal=reveal)
     echo_lines(step_report.notes_of_unchanged(steps))
     actions = [action for action, *_ in {(step["action"], step["name"], step["id"]) for step in steps}]
     counts = ", ".join(f"{actions.count(action)} to {action}" for action in _ACTION_SYMBOLS)
     echo(f"Plan: {counts}, {actions.count('keep')} unchanged. Nothing was changed.")
 
 
-def print_differences(steps: list[Step]) -> None:
-    """Print the objects that change, with old and new values."""
+def print_differences(steps: list[Step], *, reveal: bool) -> None:
+    """Print the objects that change, with the names of their fields or else the old and new values."""
     for step in filter(step_report.is_change, steps):
         restarts = ""
         if (step["kind"], step["action"]) == ("service", "update") and "restarts" in step:
             count = step["restarts"]
             restarts = f" (restarts {count or 'no'} {'task' if count == 1 else 'tasks'})"
         echo(escape_control(f"{_ACTION_SYMBOLS[step['action']]} {step_report.subject(step)}{restarts}"))
-        _print_details(
-            f"{item['path']}: {_value(item['old'])} -> {_value(item['new'])}"
-            for item in step_report.changes(step)
-        )
+        if reveal:
+            _print_details(
+                f"{item['path']}: {_value(item['old'])} -> {_value(item['new'])}"
+                for item in step_report.changes(step)
+            )
+        else:
+            _print_details(step_report.changed_keys(step))
         _print_details(step.get("notes", ()))
 
 

@@ -19,11 +19,13 @@ _FILE_FLAGS = (
     Flag("profile", LIST, "Enable the services of a profile"),
 )
 _MESSAGE = Flag("message", STRING, "Describe the release in the stack's history", short="m")
+_REVEAL = Flag("reveal", BOOL, "Show the old and new values, which may be passwords")
 _ROLLBACK_FLAGS = (
     Flag("detach", BOOL, "Exit immediately instead of waiting for the services to converge", short="d"),
     _MESSAGE,
     Flag("plan", BOOL, "Show what would change and restart, without applying it"),
     Flag("quiet", BOOL, "Suppress progress output", short="q"),
+    _REVEAL,
     Flag("run-jobs", BOOL, "Also restore the jobs that have changed, which runs them again"),
     Flag("to", UINT, "Number of the release (default: the last successful one that differs)"),
 )
@@ -47,6 +49,7 @@ _DEPLOY_FLAGS = (
         'Query the registry to resolve image digest and supported platforms ("always", "changed", "never")',
         default="always",
     ),
+    _REVEAL,
     Flag("with-registry-auth", BOOL, "Send registry authentication details to the nodes"),
 )
 _SKIP_INTERPOLATION = Flag("skip-interpolation", BOOL, "Merge the files without substituting variables")
@@ -91,6 +94,7 @@ GROUP = CommandGroup(
             "swarmpy.features.stacks.cli.releases:diff",
             args="STACK [RELEASE [RELEASE]]",
             count=(1, 3),
+            flags=(_REVEAL,),
             completes="stack",
         ),
         Command(
