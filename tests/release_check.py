@@ -49,7 +49,7 @@ FAULTS = (
 )
 
 
-def _pytest(*files: str, keyword: str) -> Step:
+def _pytest(*files: str, keyword: str = "") -> Step:
     return Step((*PYTHON, "pytest", "-p", "no:randomly", RESUME, *files, "-k", keyword), files)
 
 
