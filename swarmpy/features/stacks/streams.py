@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Mapping
 from dataclasses import replace
+from operator import attrgetter
 
 from msgspec import structs
 
@@ -17,11 +18,14 @@ from swarmpy.features.stacks.plan.route_check.sample import Query, Sample
 from swarmpy.model.commands import CreateService, UpdateService
 from swarmpy.model.errors import ClusterError, FailedPrecondition, Unavailable
 from swarmpy.model.lifecycle import NodeState, Role
-from swarmpy.model.objects import Node, Release, RouteCheck
+from swarmpy.model.objects import Node, Release, RouteCheck, Service, Task
 from swarmpy.model.specs import service_view
-from swarmpy.model.streams import failure_logs, route_health, traffic
+from swarmpy.model.streams import failure_logs, image_volumes, route_health, traffic
 from swarmpy.model.streams.bind_sources import CREATE, INSPECT, Request, Source
+from swarmpy.plan.admission.tasks import MAX_IMAGE_VOLUMES, MAX_PATH_LENGTH
 from swarmpy.plan.nodes.status import is_reachable
+from swarmpy.plan.volume_lifecycle import unmounted
+from swarmpy.plan.volume_lifecycle.image_volumes import running_tasks
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.streams import external_volumes
 from swarmpy.streams.calls import OpenStream, call_node
@@ -101,6 +105,42 @@ async def with_hidden_files(store: BlobStore | None, state: ClusterState, planne
         return tuple(hidden_files.warnings(state, rebuild, compared[key]))
 
     return [replace(step, warnings=step.warnings + await warnings(step)) for step in planned]
+
+
+async def with_layer_databases(
+    open_stream: OpenStream, state: ClusterState, planned: list[Step]
+) -> list[Step]:
+    """Return the steps with a warning for each service whose replaced task has a SQLite file in no mount."""
+
+    async def checked(step: Step) -> Step:
+        if not (step.restarts and isinstance(step.command, UpdateService)):
+            return step
+        wanted = Service(id=step.id, name=step.name, spec=step.command.spec)
+        running = (
+            task for task in running_tasks(state, wanted) if is_reachable(state.nodes.get(task.node_id))
+        )
+        if (task := min(running, key=attrgetter("slot", "id"), default=None)) is None:
+            return step
+        paths = await _layer_databases(open_stream, state, task)
+        found = (unmounted.as_warning(wanted, unmounted.sqlite(wanted, task, paths)),) if paths else ()
+        return replace(step, warnings=step.warnings + found)
+
+    return list(await asyncio.gather(*map(checked, planned)))
+
+
+async def _layer_databases(open_stream: OpenStream, state: ClusterState, task: Task) -> list[str]:
+    """Ask the task's node. If that fails, the node still searches the container once it has stopped."""
+    paths: list[str] = []
+
+    async def search(node: Node, tasks: tuple[str, ...]) -> str:
+        reply = await call_node(
+            open_stream, node, image_volumes.DATABASES, image_volumes.Request(tasks=tasks)
+        )
+        paths.extend(path[:MAX_PATH_LENGTH] for path in reply.tasks.get(task.id, ())[:MAX_IMAGE_VOLUMES])
+        return ""
+
+    await ask_nodes(state, [task], search)
+    return paths
 
 
 def _log_keepers(state: ClusterState) -> list[Node]:

@@ -41,6 +41,7 @@ from swarmpy.features.stacks.streams import (
     inspect_sources,
     with_external_volumes,
     with_hidden_files,
+    with_layer_databases,
     with_route_check,
 )
 from swarmpy.manager.leader_loop import LeaderContext
@@ -194,6 +195,7 @@ class Deployment:
                 await self._leader.submit_for(_caller(user), RecordImage(image=image, name=name))
         steps = await self._plan(user, request)
         steps = await with_hidden_files(self._site.store, self._leader.state, steps)
+        steps = await with_layer_databases(self._leader.open_stream, self._leader.state, steps)
         await self._release(user, request, steps)
 
     def _is_stale_preview(self) -> bool:

@@ -22,7 +22,7 @@ from swarmpy.features.stacks.api import nodes
 from swarmpy.features.stacks.api.apply import MAX_MESSAGE_LENGTH, apply, apply_as_release
 from swarmpy.features.stacks.plan import deploy as stacks
 from swarmpy.features.stacks.plan.deploy.model import optional_key_ids, render_step
-from swarmpy.features.stacks.streams import with_external_volumes, with_hidden_files
+from swarmpy.features.stacks.streams import with_external_volumes, with_hidden_files, with_layer_databases
 from swarmpy.model.commands import CreateNetwork
 from swarmpy.model.objects import Release, User
 from swarmpy.model.specs import (
@@ -145,6 +145,7 @@ class StacksApi:
             steps = plan(stack) if user is None else access.checked_plan(state, stack, plan)
             steps = await with_external_volumes(control.open_stream, state, stack, steps)
             steps = await with_hidden_files(self._blobs, state, steps)
+            steps = await with_layer_databases(control.open_stream, state, steps)
             for step in steps:
                 if isinstance(step.command, CreateNetwork) and not step.differences:  # not a recreated one
                     await check_name_free(self._context, step.name)
