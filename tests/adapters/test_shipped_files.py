@@ -168,6 +168,15 @@ def test_owner_and_mode_follow_the_image_unless_a_task_has_set_them(volume):
     assert stat.S_IMODE((path / "ours").stat().st_mode) == 0o750
 
 
+def test_new_content_gets_another_time(volume):
+    path = volume.create({"code": "1", "same": "1"})
+    volume.update({"code": "2", "same": "1"})
+    changed = (path / "code").stat().st_mtime
+    assert changed > (path / "same").stat().st_mtime == 1
+    volume.update({"code": "2", "same": "2"})
+    assert ((path / "code").stat().st_mtime, shipped.is_written(path)) == (changed, False)
+
+
 def test_directory_with_too_many_entries_to_list_is_updated(volume):
     volume.create(dict.fromkeys(map(str, range(1000)), "1"))
     image = dict.fromkeys(map(str, range(1, 1001)), "2")

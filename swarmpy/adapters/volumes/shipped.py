@@ -14,6 +14,7 @@ import errno
 import hashlib
 import os
 import stat
+import time
 import zlib
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
@@ -169,11 +170,23 @@ def _update_entry(shipped: Path | None, entry: Path, path: str) -> None:
         if is_unchanged:
             entry.unlink()
     elif stamp is not None and is_unchanged:
-        if _access(entry) != stamp.access and _type(entry) == _type(shipped):
-            _set_access(shipped, _access(entry))
-        shipped.rename(entry)
+        _replace(shipped, entry, stamp)
     else:
         _write(entry, _STAMP, _read(shipped, _STAMP, _Stamp))  # it follows the image again once they agree
+
+
+def _replace(shipped: Path, entry: Path, old: _Stamp) -> None:
+    """Put a new version in the place of an unchanged file, with the owner and mode that a task gave that.
+
+    New content gets the present time, because caches such as Python's bytecode go by that.
+    """
+    if _access(entry) != old.access and _type(entry) == _type(shipped):
+        _set_access(shipped, _access(entry))
+    if new := _read(shipped, _STAMP, _Stamp):
+        modified = old.modified if new.digest == old.digest else time.time_ns()
+        os.utime(shipped, ns=(modified, modified), follow_symlinks=False)
+        _write(shipped, _STAMP, replace(new, modified=shipped.lstat().st_mtime_ns))
+    shipped.rename(entry)
 
 
 def _new_stamp(entry: Path, path: str) -> _Stamp:
