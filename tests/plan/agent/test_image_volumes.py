@@ -64,7 +64,7 @@ def test_successor_updates_and_inspects_the_kept_volume():
 
 def test_removal_spares_a_kept_volume_for_good_and_a_written_one_for_a_week():
     task = local(TaskState.SHUTDOWN, TaskState.REMOVE)
-    exited = container("exited", started_at=1, **VOLUMES)
+    exited = container("exited", **VOLUMES)
     assert [action.is_final for action in decide(task, exited)] == [True]
     assert decide(replace(task, inspected=Inspected((DATA, SITE), True)), exited) == [Remove("t", "c")]
     task = replace(task, assigned=assigned(TaskState.REMOVE, KEEPING), inspected=Inspected((DATA,), True))
@@ -74,14 +74,14 @@ def test_removal_spares_a_kept_volume_for_good_and_a_written_one_for_a_week():
 
 
 def test_container_of_an_unknown_task_leaves_its_image_volumes():
-    [removal] = decide(None, container("exited", started_at=1, **VOLUMES))
+    [removal] = decide(None, container("exited", **VOLUMES))
     assert [item.name for item in removal.kept] == ["one", "three"]
 
 
 def test_container_is_searched_for_databases_only_when_its_task_is_stopped_on_request():
     def searches(task, slot=1):
         task = replace(task, assigned=replace(task.assigned, slot=slot))
-        return FindDatabases("t", "c") in decide(task, container("exited", started_at=1))
+        return FindDatabases("t", "c") in decide(task, container("exited"))
 
     assert searches(local(TaskState.RUNNING, TaskState.SHUTDOWN))
     assert not searches(local(TaskState.RUNNING, TaskState.SHUTDOWN), slot=2)

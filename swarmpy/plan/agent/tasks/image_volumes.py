@@ -71,7 +71,7 @@ def removal(now: int, local: LocalTask | None, container: Container) -> Remove:
     volumes = dict(container.anonymous_volumes)
     lasting = Mark(at=0, node=container.labels.get(NODE_LABEL, ""))
     marks: dict[str, Mark] = {}
-    if local is None and container.started_at:
+    if local is None and container.state != "created":
         marks = dict.fromkeys(container.image_volumes, lasting)
     elif local is not None:
         user = VolumeUser(local.assigned.service_name, local.assigned.slot)
@@ -86,7 +86,7 @@ def removal(now: int, local: LocalTask | None, container: Container) -> Remove:
 
 
 def _paths_with_data(local: LocalTask, container: Container) -> set[str]:
-    if not container.started_at:
+    if container.state == "created":
         return set()
     empty = empty_paths(local, container, TaskState.SHUTDOWN)
     written = (path for path, _ in _created_volumes(local, container) if path not in empty)

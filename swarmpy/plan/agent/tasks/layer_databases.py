@@ -23,7 +23,7 @@ _IGNORED_FOLDERS = frozenset({"__pycache__", "node_modules", ".cache", ".mozilla
 
 def search(local: LocalTask, container: Container | None) -> tuple[FindDatabases, ...]:
     """Return the search, if any, in the container of a task that was just stopped on request."""
-    if container is None or not container.started_at or local.assigned.job or local.assigned.slot > 1:
+    if container is None or local.assigned.job or local.assigned.slot > 1:
         return ()
     return (FindDatabases(local.id, container.id),)
 
