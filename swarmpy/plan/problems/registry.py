@@ -22,6 +22,7 @@ PROBLEMS: tuple[Source, ...] = (
     traffic.error_problems,
     certificates.identity_problems,
     volumes.left_volume_problems,
+    volumes.unmounted_databases,
     pauses.pause_problems,
 )
 """The core's own; see `Rules.problems`."""

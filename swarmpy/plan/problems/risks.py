@@ -13,7 +13,7 @@ from swarmpy.plan.network.tables import cluster_wide_networks
 from swarmpy.plan.problem_types import Facts, Problem, Severity, Source
 from swarmpy.plan.problems.nodes import managers_of
 from swarmpy.plan.releases.history import stack_of
-from swarmpy.plan.volume_lifecycle import image_volumes, unmounted
+from swarmpy.plan.volume_lifecycle import image_volumes
 from swarmpy.plan.volume_lifecycle.divergence import Divergence, divergences
 from swarmpy.plan.volume_lifecycle.inference import (
     common_volumes,
@@ -130,13 +130,6 @@ def unnamed_volumes(facts: Facts) -> Iterator[Problem]:
                 yield of_service("volume-unnamed", service, "Unnamed volume", detail, image_volumes.NAME_IT)
 
 
-def unmounted_databases(facts: Facts) -> Iterator[Problem]:
-    """Yield the services that keep a database in their containers' own file systems."""
-    for service in facts.state.services:
-        for detail, fix in unmounted.findings(facts.state, service)[:1]:
-            yield of_service("volume-none", service, "Data outside a volume", detail, fix)
-
-
 def unshared_volumes(facts: Facts) -> Iterator[Problem]:
     """Yield the services on or behind a route whose replicas see one directory only by being on one node."""
     state = facts.state
@@ -248,7 +241,6 @@ RISKS: tuple[Source, ...] = (
     replicas_on_one_node,
     unsafe_affinity,
     unnamed_volumes,
-    unmounted_databases,
     unshared_volumes,
     diverged_volumes,
     open_ingress,

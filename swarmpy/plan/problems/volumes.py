@@ -1,11 +1,14 @@
-"""Problems with volumes that only an image declares, which a task does not wait for."""
+"""Problems with data that is in no named volume."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import replace
 
 from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.plan.problem_types import EVENT_LIFETIME, Facts, Problem
+from swarmpy.plan.problems.risks import of_service
+from swarmpy.plan.volume_lifecycle import unmounted
 from swarmpy.plan.volumes.kept import kept_volumes
 
 
@@ -31,3 +34,11 @@ def left_volume_problems(facts: Facts) -> Iterator[Problem]:
             stack=service.view.labels.get(NAMESPACE_LABEL, ""),
             occurred_at=volume.updated_at,
         )
+
+
+def unmounted_databases(facts: Facts) -> Iterator[Problem]:
+    """Yield a note for each service that keeps a database in its container. It may be only a cache."""
+    for service in facts.state.services:
+        for detail, fix in unmounted.findings(facts.state, service)[:1]:
+            problem = of_service("volume-none", service, "Data outside a volume", detail, fix)
+            yield replace(problem, severity="note")

@@ -8,7 +8,8 @@ from msgspec.structs import replace
 from swarmpy.model.commands import ReportTasks
 from swarmpy.model.labels.volumes import LABEL
 from swarmpy.plan.agent.tasks.layer_databases import MAX_CANDIDATES, candidates
-from swarmpy.plan.problems.risks import unmounted_databases, unnamed_volumes
+from swarmpy.plan.problems.risks import unnamed_volumes
+from swarmpy.plan.problems.volumes import unmounted_databases
 from swarmpy.plan.volume_lifecycle.image_volumes import deployment_warnings
 from tests.plan.harness import spec
 from tests.plan.problems.harness import facts_of
