@@ -32,6 +32,15 @@ def volumes(cluster: Cluster, node: str) -> set[str]:
     return set(cluster.engine("volume", "ls", "-q", node=node).stdout.split())
 
 
+def mountpoint(cluster: Cluster, node: str, name: str) -> str:
+    return cluster.engine("volume", "inspect", "-f", "{{.Mountpoint}}", name, node=node).stdout.strip()
+
+
+def expiry(cluster: Cluster, node: str, name: str) -> int:
+    mark = cluster.exec_on(node, "cat", f"{mountpoint(cluster, node, name)}/../swarmpy-mark.json")
+    return json.loads(mark.stdout).get("until", 0)
+
+
 def shell(cluster: Cluster, service: str, script: str) -> list[str]:
     return cluster.swarmpy("exec", service, "sh", "-c", script).stdout.split()
 
@@ -75,23 +84,39 @@ def test_new_image_replaces_only_the_files_that_no_task_has_changed(cluster: Clu
     wait_removed(cluster, "site")
     for node, old in before.items():
         for name in volumes(cluster, node) - old:
+            assert not expiry(cluster, node, name)
             cluster.swarmpy("volume", "rm", "--force", "--node", node, name)
 
 
-def test_only_the_written_volume_of_a_replica_outlasts_its_container(cluster: Cluster) -> None:
+@pytest.mark.parametrize(("replicas", "order"), [(2, "stop-first"), (1, "start-first")])
+def test_only_the_written_volume_of_a_task_outlasts_its_container(
+    cluster: Cluster, replicas: int, order: str
+) -> None:
     image = build(cluster, "site:1", SITE.format(1))
     before = volumes(cluster, "w1")
-    cluster.create("many", "--replicas", "2", "--constraint", "node.hostname==w1", image=image)
-    cluster.wait_running("many", 2)
-    shell(cluster, "many.2", "echo mine >/state/file")
+    flags = ("--replicas", str(replicas), "--update-order", order, "--constraint", "node.hostname==w1")
+    cluster.create("many", *flags, image=image)
+    cluster.wait_running("many", replicas)
+    shell(cluster, f"many.{replicas}", "echo mine >/state/file")
     cluster.swarmpy("service", "rm", "many")
     wait_removed(cluster, "many")
-    wait_until(lambda: len(volumes(cluster, "w1") - before) == 1, 60, "only the written volume is left")
+    wait_until(lambda: len(volumes(cluster, "w1") - before) == 1, 20, "only the written volume is left")
     [name] = volumes(cluster, "w1") - before
-    path = cluster.engine("volume", "inspect", "-f", "{{.Mountpoint}}", name, node="w1").stdout.strip()
-    assert cluster.exec_on("w1", "cat", f"{path}/file").stdout == "mine\n"
-    assert json.loads(cluster.exec_on("w1", "cat", f"{path}/../swarmpy-mark.json").stdout)["until"]
+    assert cluster.exec_on("w1", "cat", f"{mountpoint(cluster, 'w1', name)}/file").stdout == "mine\n"
+    assert expiry(cluster, "w1", name)
     cluster.swarmpy("volume", "rm", "--force", "--node", "w1", name)
+
+
+def test_only_a_database_without_a_mount_for_its_data_is_warned_of(cluster: Cluster) -> None:
+    """The images have the names and the `VOLUME`s of Redis 8 and MongoDB, but not their servers."""
+    create = ("service", "create", "-q", *QUICK, "--name")
+    said = cluster.swarmpy(*create, "queue", build(cluster, "redis:8", "WORKDIR /data")).stderr
+    assert "Redis has no mount for its data" in said
+    mongo = build(cluster, "mongo:8", "VOLUME /data/db /data/configdb")
+    said = cluster.swarmpy(*create, "docs", "--mount", "source=docs,target=/data/db", mongo).stderr
+    status = cluster.swarmpy("status", check=False).stdout
+    assert "Redis has no mount for its data" in status
+    assert "configdb" not in said + status
 
 
 def test_release_names_a_sqlite_file_outside_the_mounts(cluster: Cluster, tmp_path: Path) -> None:
