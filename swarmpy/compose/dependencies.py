@@ -1,6 +1,6 @@
 """`depends_on`: checking it against the selected services, and converting it to the service label.
 
-Its list form and `links` only order first starts. Earlier versions ignored them, so they are never an error.
+Its list form, `links` and `volumes_from` only order first starts, and a problem with that is never an error.
 """
 
 from __future__ import annotations
@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator
 from typing import Any
 
+from swarmpy.compose import volumes_from
 from swarmpy.compose.context import Context
 from swarmpy.compose.errors import ComposeError, message, quote, suggest
 from swarmpy.compose.readers import Section
@@ -117,7 +118,7 @@ def start_order(
     }
     order: dict[str, list[str]] = {name: [] for name in services}
     for name, service in services.items():
-        for key, target in _listed(service):
+        for key, target in _listed(services, name):
             if target in graph[name]:
                 continue
             if target not in specs:
@@ -135,8 +136,10 @@ def start_order(
     return order
 
 
-def _listed(service: Section) -> Iterator[tuple[str, str]]:
+def _listed(services: Section, name: str) -> Iterator[tuple[str, str]]:
     """Yield the key and the service of each entry that only orders first starts."""
+    service = services[name]
+    yield from (("volumes_from", key) for key in volumes_from.sources(services, name) if key in services)
     yield from (("depends_on", target) for target in service.get("depends_on", ()))
     yield from (("links", link.partition(":")[0]) for link in service.get("links", ()))
 

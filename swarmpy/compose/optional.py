@@ -11,7 +11,7 @@ from collections import defaultdict
 from collections.abc import Iterator
 from typing import Any
 
-from swarmpy.compose import dependencies
+from swarmpy.compose import dependencies, volumes_from
 from swarmpy.compose.errors import message, quote
 from swarmpy.compose.project import Project
 from swarmpy.compose.readers import Section
@@ -28,10 +28,14 @@ _EXPOSED = re.compile(r"([0-9]{1,5})(?:-([0-9]{1,5}))?(?:/(tcp|udp|sctp))?", re.
 
 
 def convert(project: Project, scope: Scope, specs: dict[str, Json], warnings: list[str]) -> dict[str, Json]:
-    """Return the request's `Optional`, by service name. `specs` has the specs by their key in the file."""
+    """Return the request's `Optional`, by service name.
+
+    `specs` has the specs by their key in the file. They gain the mounts of `volumes_from`.
+    """
     services = project.model["services"]
     order = dependencies.start_order(services, specs, project.inactive_names, warnings)
     aliases = _aliases(project, scope, specs, warnings)
+    inherited = volumes_from.inherit(services, specs)
     result = {}
     for name, service in services.items():
         spec = specs[name]
@@ -46,6 +50,7 @@ def convert(project: Project, scope: Scope, specs: dict[str, Json], warnings: li
             StartAfter=order[name],
             Aliases=aliases[name][:MAX_ALIASES],
             Platform=platform,
+            **inherited[name],
             Unsupported=[key for key in UNSUPPORTED_KEYS if service.get(key)],
             MayComplete=not service.get("restart") and not service.get("deploy"),
             RoutePort=ROUTES_LABEL in spec["Labels"] and _only_port(service),

@@ -328,6 +328,9 @@ SERVICE_FIELDS: dict[str, Reader] = {
     "stop_grace_period": duration,
     "ulimits": named(build.ulimit),
     "volumes": _mounts,
+    "volumes_from": each(
+        checked(re.compile(r"(container:)?[\w.-]+(:r[ow])?", re.ASCII).fullmatch, "write SERVICE[:ro]")
+    ),
     NAME_KEY: string,
     DEFAULT_NETWORK_KEY: boolean,
     **equivalents.FIELDS,
@@ -348,7 +351,7 @@ SERVICE_FIELDS: dict[str, Reader] = {
     **ignored(
         "annotations blkio_config cgroup_parent cpu_rt_period cpu_rt_runtime cpuset domainname gpus "
         "mac_address models pid post_start pre_stop pull_refresh_after runtime "
-        "storage_opt userns_mode uts volumes_from",
+        "storage_opt userns_mode uts",
         _UNSUPPORTED,
     ),
 }

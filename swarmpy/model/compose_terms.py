@@ -25,6 +25,7 @@ _CONTAINER_KEYS = {
     "Labels[io.swarmpy.devices]": "devices",
     "Labels[io.swarmpy.privileged]": "privileged",
     "Labels[io.swarmpy.project-mounts]": "volumes",
+    "Labels[io.swarmpy.volumes-from]": "volumes_from",
     "Mounts": "volumes",
     "OomScoreAdj": "oom_score_adj",
     "OpenStdin": "stdin_open",

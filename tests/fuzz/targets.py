@@ -132,7 +132,7 @@ from swarmpy.model.labels import (
 )
 from swarmpy.model.labels import cron as schedule
 from swarmpy.model.labels import history as history_labels
-from swarmpy.model.labels.volumes import parse_leave
+from swarmpy.model.labels.volumes import FROM_LABEL, parse_leave, parse_lenders
 from swarmpy.model.network import tunnels
 from swarmpy.model.objects import Blob, Cluster, Image, Repository
 from swarmpy.model.route_probes import GRPC_HEALTH_PATH, Probe
@@ -1303,6 +1303,12 @@ def path_volume_names(text: str) -> None:
 def volumes_to_leave(text: str) -> None:
     with suppress(ValueError):
         assert parse_leave(",".join(names := parse_leave(text))) == names
+
+
+@target(_joined("db", ":ro", ":", ",", " "))
+def volume_lenders(text: str) -> None:
+    lenders = parse_lenders({FROM_LABEL: text})
+    assert all(name in text and "," not in name for name in lenders)
 
 
 @target(_joined("db", "Job_1", ":", ",", "started", "healthy", "completed", " ", "-", "²"))

@@ -23,7 +23,7 @@ from swarmpy.model.labels import NAMESPACE_LABEL, dependencies, devices, snapsho
 from swarmpy.model.labels.registry import PREFIX
 from swarmpy.model.labels.replication import declared_sizes
 from swarmpy.model.labels.routes import Route
-from swarmpy.model.labels.volumes import DISPOSABLE_LABEL
+from swarmpy.model.labels.volumes import DISPOSABLE_LABEL, FROM_LABEL, parse_lenders
 from swarmpy.model.lifecycle import Role
 from swarmpy.model.specs import base, container, files, network, service, task
 from swarmpy.plan import api_socket
@@ -165,6 +165,10 @@ def _start_order(subject: Subject, labels: Mapping[str, str]) -> Iterator[Need]:
     return _awaited(subject.owner, dependencies.ORDER_LABEL, dependencies.predecessors(labels))
 
 
+def _volumes_from(subject: Subject, labels: Mapping[str, str]) -> Iterator[Need]:
+    return _awaited(subject.owner, FROM_LABEL, map(str.lower, parse_lenders(labels)))
+
+
 def _awaited(owner: Owner, label: str, names: Iterable[str]) -> Iterator[Need]:
     for name in names:
         found = owner.state.service_named(name)
@@ -198,6 +202,7 @@ LABELS: dict[str, Rule] = {
     **_prefixed(_routes, "routes"),
     **_prefixed(_dependencies, "depends-on"),
     **_prefixed(_start_order, "start-after"),
+    **_prefixed(_volumes_from, "volumes-from"),
     **_prefixed(_autoscale, "autoscale"),
     **_prefixed(_devices, "devices"),
     **_prefixed(_privileged_mode, "privileged", "device-cgroup-rules"),

@@ -19,6 +19,7 @@ from swarmpy.model.kinds import REGISTRY
 from swarmpy.model.labels import NAMESPACE_LABEL, autoscale
 from swarmpy.model.labels.routes import Route
 from swarmpy.model.labels.snapshots import COMMAND_LABEL
+from swarmpy.model.labels.volumes import parse_lenders
 from swarmpy.model.lifecycle import TERMINAL
 from swarmpy.model.objects import Service, Task, User
 from swarmpy.model.specs import FileSpec, NetworkSpec, ServiceSpec, TaskTemplate, service_view
@@ -140,11 +141,24 @@ def service_needs(
         )
     given = followed_routes.authorized(state, user, stack)
     _check_catch_all(old, spec, given)
-    needed = [need for need in fields.needs(owner, spec) if need.grant not in declared]
+    needed = [need for need in _needs(owner, spec) if need.grant not in declared]
     needed = [need for need in needed if not any(fields.is_for_route(need, route) for route in given)]
-    present = fields.needs(owner, old.view) if old and needed else []
+    present = _needs(owner, old.view) if old and needed else []
     kept = [need for need in needed if any(_includes(one, need) for one in present)]
     return [need for need in needed if need not in kept], kept
+
+
+def _needs(owner: Owner, spec: ServiceSpec) -> list[Need]:
+    """Return the needs of a spec, and the powers that an admin gave to the services that it borrows from.
+
+    Whoever reads or writes such a service's volumes could use those powers.
+    """
+    found = fields.needs(owner, spec)
+    lenders = map(owner.state.service_named, parse_lenders(spec.task_template.container.labels))
+    for lender in (one for one in lenders if one is not None and stack_of(one) == owner.stack):
+        powers = filter(is_powerful, fields.needs(owner, lender.view))
+        found += (need._replace(preface=f"to share the volumes of {lender.name}, its ") for need in powers)
+    return found
 
 
 def _check_catch_all(old: Service | None, spec: ServiceSpec, given: list[Route]) -> None:

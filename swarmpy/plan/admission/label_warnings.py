@@ -11,6 +11,7 @@ from difflib import get_close_matches
 from swarmpy.model import images, project_mounts
 from swarmpy.model.labels import completion, dependencies, devices
 from swarmpy.model.labels.registry import LABELS, PREFIX
+from swarmpy.model.labels.volumes import FROM_LABEL
 from swarmpy.model.labels.volumes import LABEL as AFFINITY_LABEL
 from swarmpy.model.objects import Service
 from swarmpy.plan import api_socket
@@ -24,6 +25,7 @@ KNOWN = {
     **dict.fromkeys((*devices.FLAGS, api_socket.LABEL, images.LABEL, images.PLATFORMS_LABEL), "container"),
     **dict.fromkeys((DRAIN_LABEL, TIMEOUT_LABEL, readiness.LABEL, AFFINITY_LABEL), "service"),
     project_mounts.LABEL: "container",
+    FROM_LABEL: "container",
     completion.LABEL: "service",
     dependencies.ORDER_LABEL: "service",
     **dict.fromkeys((f"{PREFIX}built", f"{PREFIX}built-over"), "service"),  # set by `stack deploy --build`

@@ -21,7 +21,7 @@ from swarmpy.model.specs import compact_json, endpoint_view, service_view, templ
 from swarmpy.plan import constraints
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.orchestrator import completion
-from swarmpy.plan.volumes import anonymous, kept
+from swarmpy.plan.volumes import anonymous, borrowed, kept
 from swarmpy.state.cluster_state import ClusterState
 
 MESSAGE_CREATED = "created"
@@ -157,6 +157,8 @@ def new_task(
     )
     template, endpoint = spec_parts(service.spec)
     job = service.view.mode.api_name if service.view.is_job else ""
+    if isinstance(slot_key, int):
+        template = borrowed.with_borrowed_volumes(state, service, template)
     template = kept.with_kept_volumes(state, service, slot_key, template)
     task_id = ""
     count = 0

@@ -44,7 +44,7 @@ from swarmpy.plan.rebalance import mover, progress
 from swarmpy.plan.scheduler import placement
 from swarmpy.plan.scheduler.node_set import NodeSet
 from swarmpy.plan.types import EMPTY_PLAN, Plan, earliest, run_to_completion
-from swarmpy.plan.volume_lifecycle import holds, inference, records, relocation
+from swarmpy.plan.volume_lifecycle import borrowers, holds, inference, records, relocation
 from swarmpy.plan.volumes import kept
 from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.cluster_state import ClusterState
@@ -299,6 +299,7 @@ STEPS = (
     Step(cluster=records.drop_lost),
     Step(cluster=held_services.plan),
     Step(cluster=inference.plan),
+    Step(cluster=borrowers.plan),
     Step(cluster=relocation.plan),
     _slot_step(enforcer.enforce_constraints, _is_constrained),
     Step(node=enforcer.enforce_resources),

@@ -13,7 +13,16 @@ from functools import lru_cache
 from msgspec.structs import replace
 
 from swarmpy.model.errors import InvalidArgument
-from swarmpy.model.labels.volumes import AFFINITIES, AUTO, DEFAULTS, LABEL, PREFERRED, REQUIRED, SHARED
+from swarmpy.model.labels.volumes import (
+    AFFINITIES,
+    AUTO,
+    BORROWED_LABEL,
+    DEFAULTS,
+    LABEL,
+    PREFERRED,
+    REQUIRED,
+    SHARED,
+)
 from swarmpy.model.objects import Service, Task, VolumeUser
 from swarmpy.plan.volumes.mounts import (
     NamedVolume,
@@ -119,6 +128,8 @@ def owners(state: ClusterState, service: Service | None, volume: NamedVolume) ->
     """
     if service is None or not protects_data(state, service) or not stays_local(state, volume):
         return []
+    if lender := state.service_named(volume.labels.get(BORROWED_LABEL, "")):
+        return [lender]
     return [
         other
         for other, mounted in sharers(state.services).get(volume.name, ())

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from swarmpy.model.specs import Mount, TaskTemplate, VolumeOptions, compact_json, template_view
 from swarmpy.plan.volumes.data import needs_name
-from swarmpy.plan.volumes.mounts import ANONYMOUS_LABEL, is_from_image
+from swarmpy.plan.volumes.mounts import ANONYMOUS_LABEL, is_from_image, lender_of
 
 MAX_PATH_LENGTH = 40
 """Characters of the mount's path that appear in a name."""
@@ -42,10 +42,11 @@ def with_names(template: str, service_name: str, kept: tuple[tuple[str, str], ..
 
 
 def without_names(template: TaskTemplate) -> TaskTemplate:
-    """Undo `with_names` and `kept.with_mounts`, in a form that is only for comparing templates."""
+    """Remove the names and mounts that were added for a task. The result is only for comparing templates."""
     if not template.container.mounts:
         return template
-    mounts = tuple(_without_name(mount) for mount in template.container.mounts if not is_from_image(mount))
+    own = (mount for mount in template.container.mounts if not (is_from_image(mount) or lender_of(mount)))
+    mounts = tuple(map(_without_name, own))
     return replace(template, container_spec=replace(template.container, mounts=mounts))
 
 

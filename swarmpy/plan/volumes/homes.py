@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
-from swarmpy.model.labels.volumes import NONE, REQUIRED
+from swarmpy.model.labels.volumes import FROM_LABEL, NONE, REQUIRED
 from swarmpy.model.objects import Service, Task, Volume
 from swarmpy.plan import constraints
 from swarmpy.plan.nodes.status import is_reachable, is_rebooting
@@ -139,13 +139,14 @@ def _owners_copies(
     state: ClusterState, service: Service | None, task: Task, requested: NamedVolume
 ) -> list[Volume]:
     """Return the copies of the volume that its single writers use. Constraints that exclude such a node ask
-    for a volume of the task's own.
+    for a volume of the task's own, unless it has `volumes_from`.
     """
     names = {owner.name for owner in owners(state, service, requested)}
     copies = [
         item
         for item in state.volumes_named(requested.name)
-        if any(user.service in names for user in item.users) and allows(state, task, item.node_id)
+        if any(user.service in names for user in item.users)
+        and (FROM_LABEL in task.view.container.labels or allows(state, task, item.node_id))
     ]
     return _first_slots(copies)
 

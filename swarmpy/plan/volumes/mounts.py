@@ -11,7 +11,7 @@ from swarmpy.gotemplate.errors import TemplateError
 from swarmpy.model import storage
 from swarmpy.model.ids import ID_LENGTH, volume_id
 from swarmpy.model.labels import NAMESPACE_LABEL
-from swarmpy.model.labels.volumes import DISPOSABLE_LABEL, IMAGE_PATH_LABEL
+from swarmpy.model.labels.volumes import BORROWED_LABEL, DISPOSABLE_LABEL, IMAGE_PATH_LABEL
 from swarmpy.model.lifecycle import holds_resources
 from swarmpy.model.objects import NodeDescription, Service, Task, Volume, VolumeUser
 from swarmpy.model.specs import ContainerSpec, Mount, template_view
@@ -67,6 +67,11 @@ def requested_volume(mount: Mount) -> NamedVolume:
 def is_from_image(mount: Mount) -> bool:
     """Return whether the mount was added to a task for a volume that only the image declares."""
     return mount.volume_options is not None and IMAGE_PATH_LABEL in mount.volume_options.labels
+
+
+def lender_of(mount: Mount) -> str:
+    """Return the service from which a task has borrowed the mount, or ""."""
+    return mount.volume_options.labels.get(BORROWED_LABEL, "") if mount.volume_options else ""
 
 
 def is_disposable(mount: Mount) -> bool:

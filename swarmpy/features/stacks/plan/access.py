@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable, Iterator
 from dataclasses import replace
 
-from swarmpy.features.stacks.plan.deploy import Stack, StackError, Step, binds
+from swarmpy.features.stacks.plan.deploy import Stack, StackError, Step, binds, inherited
 from swarmpy.features.stacks.plan.deploy.bind_placement import checked_mounts
 from swarmpy.features.stacks.plan.deploy.services import file_not_found
 from swarmpy.features.stacks.plan.obstacles import Obstacles
@@ -60,6 +60,7 @@ def prepare(
         return not present and not owner.has_grant(fields.bind_grant(spec.task_template.container, mount))
 
     stack = binds.ship(stack, may_not_bind)
+    stack = _skip_refused_mounts(owner, stack)
     declared = _check_objects(state, user, stack, obstacles)
     for repository in map(repository_of, built):
         if not owner.may_push(repository):
@@ -81,6 +82,20 @@ def prepare(
             check_own_ports(state, service)
     obstacles.check()
     return replace(stack, locations=obstacles.locations)
+
+
+def _skip_refused_mounts(owner: Owner, stack: Stack) -> Stack:
+    """Skip the mounts from `volumes_from` that a deployed service lacks, if they would need a grant."""
+    state = owner.state
+    for service in [service_view(text) for text, _ in stack.services]:
+        if (reduced := inherited.skipped(state, stack, service.name, "")) is None:
+            continue
+        rest = next(one for text, _ in reduced.services if (one := service_view(text)).name == service.name)
+        anyway = fields.needs(owner, rest)
+        if needs := [need for need in fields.needs(owner, service) if need not in anyway]:
+            reason = specs.refusal(stack.name, needs).message
+            stack = inherited.skipped(state, stack, service.name, reason) or stack
+    return stack
 
 
 def _check_objects(state: ClusterState, user: User, stack: Stack, obstacles: Obstacles) -> set[Grant]:

@@ -63,6 +63,10 @@ class OptionalKeys(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
     platform: str = ""
     route_port: Annotated[int, msgspec.Meta(ge=0, le=65535)] = 0
     """The port of the routes that name none."""
+    volumes_from: tuple[str, ...] = ()
+    """Services, each as NAME[:ro]."""
+    inherited_mounts: tuple[str, ...] = ()
+    """The targets of the spec's mounts that come from those services."""
     may_complete: bool = False
     """Whether the service has neither `restart` nor `deploy`, so that it may be meant to run once."""
     unsupported: tuple[str, ...] = ()

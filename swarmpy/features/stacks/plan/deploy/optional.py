@@ -1,5 +1,5 @@
-"""Applies the Compose keys that swarmpy 0.3.0 ignored: a list under `depends_on`, `container_name`, `links`,
-`platform`, and a route's port from `ports` or `expose`.
+"""Applies the Compose keys that earlier versions ignored: a list under `depends_on`, `container_name`,
+`links`, `platform`, `volumes_from`, and a route's port from `ports` or `expose`.
 
 Files with these keys are in use, so two rules hold for all of them. One that would refuse the service, or
 leave it without a node, is skipped with a warning. One that would be the only reason to replace tasks waits
@@ -14,18 +14,21 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
+from swarmpy.features.stacks.plan.deploy import inherited
 from swarmpy.features.stacks.plan.deploy.draft import Draft
 from swarmpy.features.stacks.plan.deploy.model import OptionalKeys, StackError, key_id
 from swarmpy.model import platforms
 from swarmpy.model.compose_terms import UNSUPPORTED_KEYS
 from swarmpy.model.errors import InvalidArgument
 from swarmpy.model.labels import ROUTES_LABEL, completion, dependencies
+from swarmpy.model.labels.volumes import FROM_LABEL, parse_lenders
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service
 from swarmpy.model.specs import ServiceSpec, compact_json, service_view
-from swarmpy.plan import constraints
+from swarmpy.plan import constraints, levels
 from swarmpy.plan.admission.placement import placement_warnings
 from swarmpy.plan.orchestrator.slots import is_template_dirty, new_task, spec_parts
+from swarmpy.plan.volumes import kept
 from swarmpy.plan.volumes.homes import home_node_id
 from swarmpy.plan.volumes.mounts import node_name
 
@@ -97,15 +100,15 @@ class _Trial:
         else:
             self._attempt([item for item in settings if item.verify is None])
             return None
-        kept = base
+        applied = base
         skipped = []
         for item in (item for item in settings if item not in base):
-            wanted = [other for other in settings if other is item or other in kept]
+            wanted = [other for other in settings if other is item or other in applied]
             if reason := self._attempt(wanted):
                 skipped.append((item, reason))
             else:
-                kept = wanted
-        self._attempt(kept)
+                applied = wanted
+        self._attempt(applied)
         return skipped
 
     def _attempt(self, settings: list[_Setting]) -> str:
@@ -281,6 +284,59 @@ def _set_route_port(address: str, port: int, spec: Spec) -> None:
     )
 
 
+# ---------------------------------------------------------------- volumes_from
+
+
+def _borrowing(
+    draft: Draft, view: ServiceSpec, old: Service | None, keys: OptionalKeys
+) -> Iterator[_Setting]:
+    """Let tasks mount the other services' unnamed volumes. The spec has their other mounts already."""
+    for entry in keys.volumes_from:
+        lender = entry.removesuffix(":ro")
+        text = next((text for text, _ in draft.stack.services if service_view(text).name == lender), "")
+        title = f"sharing the anonymous and image volumes of {lender}"
+        obstacle = ""
+        if not text:
+            title = f"`volumes_from: [{lender}]`"
+            obstacle = "the file deploys no such service; name one that it does, or mount the volumes by name"
+            if old is None:
+                raise StackError("service", view.name, InvalidArgument(f"{title} is invalid: {obstacle}"))
+        elif old and (obstacle := _why_apart(draft, view, old, lender)):
+            if inherited.skipped(draft.state, draft.stack, view.name, obstacle):  # see planner.plan
+                raise StackError("service", view.name, InvalidArgument(obstacle))
+        elif not levels.gate_is_open(draft.state):
+            obstacle = "the cluster's upgrade is not complete; deploy again when it is"
+        elif view.mode.api_name.startswith("global"):
+            obstacle = "a global service cannot follow them to one node"
+        elif not kept.applies_to(draft.state, Service(id="", name=lender, spec=text)):
+            obstacle = "each task of that service has its own; give the volumes names under `volumes`"
+        yield _Setting(title, partial(_add_lender, entry), is_urgent=True, obstacle=obstacle)
+
+
+def _why_apart(draft: Draft, view: ServiceSpec, old: Service, name: str) -> str:
+    """Return why a deployed service cannot begin to run where the service `name` has its data, or ""."""
+    state = draft.state
+    lender = state.service_named(name)
+    if lender is None or name in parse_lenders(old.view.task_template.container.labels):
+        return ""
+    own, theirs = (
+        home_node_id(state, one, new_task(draft.now, state, one, 1, origin="stack")) for one in (old, lender)
+    )
+    if (node := state.nodes.get(theirs)) is None:
+        return ""
+    if not constraints.node_matches(view.task_template.placement.constraints, node):
+        return f"its constraints exclude node {node.hostname}, which has the data of {name}"
+    if own not in ("", theirs):
+        return f"its own data is not on node {node.hostname}; move that there with 'swarmpy volume move'"
+    return ""
+
+
+def _add_lender(entry: str, spec: Spec) -> None:
+    container = spec.setdefault("TaskTemplate", {}).setdefault("ContainerSpec", {})
+    labels = container.setdefault("Labels", {})
+    labels[FROM_LABEL] = ",".join(filter(None, (labels.get(FROM_LABEL), entry)))
+
+
 # ---------------------------------------------------------------- no `restart`
 
 
@@ -315,4 +371,4 @@ def _unsupported(
         yield _Setting(f"`{key}`", lambda _: None, is_urgent=False, obstacle=f"it is not supported; {advice}")
 
 
-_FINDERS = (_unsupported, _completion, _start_order, _aliases, _platform, _route_ports)
+_FINDERS = (_unsupported, _completion, _start_order, _aliases, _borrowing, _platform, _route_ports)

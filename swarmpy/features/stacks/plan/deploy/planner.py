@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from swarmpy.features.stacks.plan.deploy import binds, files, networks, recreate, services
+from swarmpy.features.stacks.plan.deploy import binds, files, inherited, networks, recreate, services
 from swarmpy.features.stacks.plan.deploy.draft import Draft
 from swarmpy.features.stacks.plan.deploy.model import Stack, StackError, Step, Survey
 from swarmpy.model import commands as c
@@ -27,6 +27,18 @@ def plan(
     """Return the steps in submission order. New IDs derive from `seed`. Without `survey`, bind mounts are
     left as they are. Raises StackError.
     """
+    while True:
+        try:
+            return _plan(now, state, stack, seed, survey, admit)
+        except StackError as error:
+            if (reduced := inherited.skipped(state, stack, error.name, error.error.message)) is None:
+                raise
+            stack = reduced
+
+
+def _plan(
+    now: int, state: ClusterState, stack: Stack, seed: str, survey: Survey | None, admit: AdmitStep
+) -> list[Step]:
     bound = binds.resolve(state, stack, survey) if survey else binds.Resolution(stack)
     stack, names = bound.stack, {service_view(spec).name for spec, _ in stack.services}
     draft = Draft(now, without_removed(state), stack, seed, admit)
