@@ -154,12 +154,12 @@ def test_release_names_a_sqlite_file_outside_the_mounts(cluster: Cluster, tmp_pa
     assert old in source
     cluster.swarmpy("cp", source, str(tmp_path / "fetched"))
     assert (tmp_path / "fetched/notes").read_bytes() == database.read_bytes()
-    wait_until(lambda: source in cluster.swarmpy("status", check=False).stdout, 30, "status lists the risk")
+    wait_until(lambda: "VOLUME:/app/db" in cluster.swarmpy("status").stdout, 15, "status lists the risk")
 
     write("/app/db/again.db")
-    assert (
-        "SQLite database /app/db/again.db"
-        in cluster.swarmpy("service", "update", "--force", "notes_app").stderr
+    cluster.swarmpy("service", "update", "--force", "notes_app")
+    wait_until(
+        lambda: "/app/db/again.db" in cluster.swarmpy("status").stdout, 15, "status names the new file"
     )
     cluster.swarmpy("stack", "rm", "notes")
     wait_removed(cluster, "notes_app")

@@ -73,7 +73,7 @@ def test_volumes_from_gives_every_mount_and_follows_a_drain(cluster, tmp_path):
     db = shell("true", image="registry:5000/lender", volumes=["lent:/named", "/anonymous"])
     backup = shell("true", volumes_from=["db:ro"])
     stack = {"services": {"db": db, "backup": backup}, "volumes": {"lent": None}}
-    assert "volumes_from" not in deploy(cluster, tmp_path, stack).stderr
+    assert "service s_backup:" not in deploy(cluster, tmp_path, stack).stderr
     write("first")
     assert read() == ["first"] * 3
     assert cluster.swarmpy("exec", "s_backup", "touch", "/declared/other", check=False).returncode

@@ -121,9 +121,9 @@ async def with_layer_databases(
         )
         if (task := min(running, key=attrgetter("slot", "id"), default=None)) is None:
             return step
-        paths = await _layer_databases(open_stream, state, task)
-        found = (unmounted.as_warning(wanted, unmounted.sqlite(wanted, task, paths)),) if paths else ()
-        return replace(step, warnings=step.warnings + found)
+        if not (paths := await _layer_databases(open_stream, state, task)):
+            return step
+        return replace(step, warnings=(*step.warnings, ": ".join(unmounted.sqlite(wanted, task, paths))))
 
     return list(await asyncio.gather(*map(checked, planned)))
 

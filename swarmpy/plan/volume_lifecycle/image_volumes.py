@@ -55,7 +55,7 @@ def deployment_warnings(state: ClusterState, service: Service) -> list[str]:
     running = (task for task in running_tasks(state, service) if task.status.image_volumes)
     lost = set[str]()
     kept = set[str]()
-    warnings = [unmounted.as_warning(service, item) for item in unmounted.findings(state, service)]
+    warnings = [f"service {service.name}: {what}: {fix}" for what, fix in unmounted.findings(state, service)]
     for task in (task for task in running if task.spec_version == service.spec_version):
         from_image = kept_paths(task) if applies_to(state, service) else set()
         kept |= from_image.intersection(task.status.image_volumes)

@@ -79,8 +79,3 @@ def _still_unmounted(service: Service, paths: Iterable[str]) -> list[str]:
     mounts = service.view.task_template.container.mounts
     trees = tuple(f"{posixpath.normpath(mount.target)}/" for mount in mounts)
     return [path for path in paths if not f"{path}/".startswith(trees)]
-
-
-def as_warning(service: Service, finding: Finding) -> str:
-    """Word a finding for a deployment."""
-    return f"service {service.name}: {finding[0]}: {finding[1]}"

@@ -28,6 +28,10 @@ class WarningLog:
             warn(*self._repeated.values())
 
     def is_new(self, warning: str, line: str) -> bool:
+        """Note a warning from the end of the deployment, unless its plan has had the same."""
+        return warning_key(warning) not in self.keys and self._note(warning, line)
+
+    def _note(self, warning: str, line: str) -> bool:
         """Note a warning, which is printed as `line`. Return whether the caller should do that."""
         key = warning_key(warning)
         self.keys.add(key)
@@ -38,5 +42,5 @@ class WarningLog:
     def add(self, warning: str, text: str = "") -> None:
         """Print a warning if it is new. `text` is its wording for the user, if that differs."""
         line = f"Warning: {text or warning}"
-        if self.is_new(warning, line):
+        if self._note(warning, line):
             warn(line)

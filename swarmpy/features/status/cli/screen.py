@@ -19,7 +19,7 @@ MAX_SITES = 10
 MAX_DETAILED = 4
 MAX_PROBLEMS = 8
 """So that it stays one screen, later problems lose their details, and the rest are only counted."""
-_COUNTED = ("open", "unknown")
+_DETAILED = ("open", "unknown", "note")
 _ONLY_A_POINTER = re.compile(
     r"see (the causes with )?'[^']*'|run 'swarmpy doctor' on \S+|run '[^']*' to see why"
 )
@@ -37,7 +37,7 @@ def format_report(report: Json, stack: str, width: int) -> list[str]:
         blocks.append([line for title, text in facts for line in _wrap(title, text, width)])
         blocks.append(_sites(cluster, report["problems"], stack))
     for number, problem in enumerate(problems[:MAX_PROBLEMS]):
-        is_detailed = number < MAX_DETAILED and problem["category"] in _COUNTED
+        is_detailed = number < MAX_DETAILED and problem["category"] in _DETAILED
         blocks.append(list(_problem(problem, cluster, width, detailed=is_detailed)))
     if rest := problems[MAX_PROBLEMS:]:
         blocks.append([f"{len(rest)} more: name a stack, or list all with --format json."])
