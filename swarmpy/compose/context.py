@@ -72,6 +72,8 @@ class VariableUse:
     text: str | None = field(default=None, repr=False)
     """The interpolated value that it is part of, or None if it is passed to the container as it is."""
     default: str = field(default="", repr=False)
+    source: str = field(default="", repr=False)
+    """That value as the file has it."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,14 +1,17 @@
-"""Gives the images that a stack builds names of its own.
+"""Gives the images that a stack builds names of its own, and finds the variables in tags.
 
 Image names are global in a cluster, so two stacks from one repository would both push `backend:latest`.
 """
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterable
 
 from swarmpy.compose.build import image_name
+from swarmpy.compose.project import Project
 from swarmpy.compose.readers import Section
+from swarmpy.compose.scope import Scope
 from swarmpy.model.grants import Grant
 from swarmpy.model.syntax.grammar import short_image
 
@@ -45,6 +48,18 @@ def use_own_names(model: Section, stack: str, is_wanted: Callable[[str, str], bo
     for service in services.values():
         if service.get("image"):
             service["image"] = renamed.get(_full_name(service["image"]), service["image"])
+
+
+def tag_variables(project: Project, stack: str) -> dict[str, str]:
+    """Return the first variable in each service's tag, by the service's name in the cluster."""
+    by_image = {}
+    for use in project.variables:
+        tag = use.source.rpartition("/")[2].partition(":")[2]
+        if use.path.endswith(".image") and (match := re.search(r"\$\{?(\w+)", tag)):
+            by_image[use.text] = match[1]
+    scope = Scope(project.model, stack)
+    images = {scope.service_name(key): one.get("image") for key, one in project.model["services"].items()}
+    return {name: by_image[image] for name, image in images.items() if image in by_image}
 
 
 def _full_name(image: str) -> str:

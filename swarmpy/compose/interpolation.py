@@ -19,7 +19,7 @@ def interpolate(text: str, where: str, context: Context, path: str = "") -> str:
         return text
     expansion = _Expansion(text, where, context, path)
     result = expansion.expand(0, True)
-    context.uses += (replace(use, path=path, text=result) for use in expansion.uses)
+    context.uses += (replace(use, path=path, text=result, source=text) for use in expansion.uses)
     return result
 
 

@@ -47,8 +47,8 @@ def project(db=DATA, image="postgres:17", other=""):
     return f'services:\n  db: {{image: "{image}", {db}}}\n  {other}\nvolumes: {{data: {{}}}}\n'
 
 
-def digest(commits):
-    return commits.state.service_named("s_db").view.task_template.container.image.partition("@")[2]
+def digest(commits, name="s_db"):
+    return commits.state.service_named(name).view.task_template.container.image.partition("@")[2]
 
 
 @pytest.mark.parametrize(
@@ -61,13 +61,16 @@ def digest(commits):
         (project(other='web: {image: "app:1", x-routes: ["shop.test,port=80"]}'), OLD),
         (project("pull_policy: missing"), OLD),
         (project("pull_policy: if_not_present"), OLD),
+        (project(image="postgres"), OLD),
+        (project("pull_policy: missing", image="postgres:latest"), OLD),
+        (project("", image="postgres"), NEW),
         (project(""), NEW),
         (project('volumes: ["data:/data:ro"]'), NEW),
-        (project(image="postgres"), NEW),
-        (project("pull_policy: missing", image="postgres:latest"), NEW),
         (project(f"{DATA}, pull_policy: always"), NEW),
         (project(f'{DATA}, x-routes: ["shop.test,port=80"], {NO_CHECKPOINT}'), NEW),
-        (project(other=f'writer: {{image: "app:1", {DATA}}}'), NEW),
+        (project(other=f'writer: {{image: "app:1", {DATA}}}'), OLD),
+        (project(image="wiki:1", other=f'writer: {{image: "app:1", {DATA}}}'), NEW),
+        (project(image="wiki"), OLD),
         (project(other='web: {image: "postgres:17", x-routes: ["shop.test,port=80"]}'), NEW),
     ],
 )
@@ -80,6 +83,36 @@ def test_who_keeps_its_digest(commits, registry, text, expected):
     assert digest(commits) == expected
     assert ("now has a newer one" in output) == (expected == OLD)
     assert (commits.running(before[0].service_id)[0].id == before[0].id) == (expected == OLD)
+
+
+ROUTED = 'x-routes: ["shop.test,port=80"]'
+
+
+@pytest.mark.parametrize(
+    ("sidecar", "server", "keys", "expected"),
+    [
+        ("sidecar:${VERSION:-1}", "server:${VERSION:-1}", ROUTED, [NEW, NEW]),
+        ("a.test:5000/sidecar:v${VERSION:-1}-cuda", "a.test:5000/server:v${VERSION:-1}", ROUTED, [NEW, NEW]),
+        ("sidecar:${VERSION:-1}", "server:${VERSION:-1}", "pull_policy: always", [NEW, NEW]),
+        ("sidecar:${VERSION:-1}", "server:${VERSION:-1}", "", [OLD, OLD]),
+        ("sidecar:${VERSION:-1}", "server:${VERSION:-1}", f"{ROUTED}, pull_policy: missing", [OLD, OLD]),
+        ("acme/postgres:${VERSION:-1}", "server:${VERSION:-1}", ROUTED, [OLD, OLD]),
+        ("app", "app:latest", "", [OLD, OLD]),
+        ("app", "app:latest", ROUTED, [NEW, NEW]),
+        ("sidecar:${OTHER:-1}", "server:${VERSION:-1}", ROUTED, [OLD, NEW]),
+        ("${REGISTRY:-a.test}/sidecar:1", "${REGISTRY:-a.test}/server:1", ROUTED, [OLD, NEW]),
+        ("a.test:${PORT:-5000}/sidecar", "a.test:${PORT:-5000}/server", ROUTED, [OLD, NEW]),
+    ],
+)
+def test_services_with_one_tag_or_variable_stay_or_move_together(
+    commits, registry, sidecar, server, keys, expected
+):
+    text = project(image=sidecar, other=f'web: {{image: "{server}", {keys}}}')
+    commits.grant("host=shop.test")
+    commits.push(text)
+    registry.digest = NEW
+    commits.push(text + "# changed\n")
+    assert [digest(commits), digest(commits, "s_web")] == expected
 
 
 def test_the_advice_takes_the_newer_image_and_so_does_another_tag(commits, registry):

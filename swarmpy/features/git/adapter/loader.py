@@ -102,7 +102,11 @@ def load(options: LoadOptions) -> tuple[Project, Contexts]:
         unread = starter.unread_files(options)
         return Project(error=_explain(problems), warnings=unread, names=(*names, *env_files.missing)), []
     loaded = Project(
-        request=request | {"PullPolicies": _pull_policies(project, options.stack)},
+        request=request
+        | {
+            "PullPolicies": _pull_policies(project, options.stack),
+            "TagVariables": image_names.tag_variables(project, options.stack),
+        },
         sections=checked,
         warnings=_limited(warnings),
         names=(*names, *env_files.missing),

@@ -291,7 +291,7 @@ class Deployment:
         names = {canonical_name(name) for section in self._project.sections for name in section.names}
         pulled = [spec for spec in request.services if not deployment.is_built(spec, names)]
         registries = self._site.ports.registries
-        kept = kept_images.reasons(self._owner, pulled, request.pull_policies, watched=self._settings.images)
+        kept = kept_images.reasons(self._owner, pulled, request, watched=self._settings.images)
         pinning = Pinning(self._leader.state, self._build, registries, self._logins, self._log.say, kept)
         self._digests = await pinning.pin_all(pulled)
         if not self._settings.images:  # if it is turned on, it also watches the tags of kept images

@@ -43,6 +43,8 @@ class Request(msgspec.Struct, frozen=True, rename="pascal"):
     variables: tuple[str, ...] = ()
     pull_policies: dict[str, str] = msgspec.field(default_factory=dict)
     """By service name."""
+    tag_variables: dict[str, str] = msgspec.field(default_factory=dict)
+    """By service name, the variable that its image's tag comes from."""
     locations: dict[str, str] = msgspec.field(default_factory=dict)
     """`KIND/NAME` to `FILE:LINE`."""
 
