@@ -180,6 +180,13 @@ def test_waiting_task_finds_the_node_that_gets_its_source(having, mounts):
     assert stage.nodes_of("web") == [having]
 
 
+def test_a_new_source_and_target_are_not_created_in_the_place_of_data():
+    stage = cluster(w1=DATA)
+    stage.deploy(DB)
+    with pytest.raises(StackError, match="bind source /app/y exists on no node"):
+        stage.deploy(service("db", mounts=[bind("/app/y")]), binds={"/app/y": Bind(project_path="y")})
+
+
 def test_unclear_data_is_refused():
     with pytest.raises(StackError, match="different content on nodes w1, w2"):
         cluster(w1=DATA, w2=OLD_DATA).deploy(DB)

@@ -72,7 +72,7 @@ def test_only_current_data_of_an_existing_mount_is_needed(cluster):
     cluster.deploy(stateful(replicas=0))
     assert services_needing(cluster.state, "data", current) == ["db"]
     assert services_needing(cluster.state, "data", f"node-{old}") == []
-    cluster.deploy(stateful(replicas=0, mounts=[mount("other")]))
+    cluster.deploy(stateful(replicas=0, mounts=[mount("other") | {"ReadOnly": True}]))
     assert services_needing(cluster.state, "data", current) == []
     cluster.deploy(stateful(replicas=0))
     cluster.remove(cluster.state.service_named("db").id)

@@ -6,17 +6,19 @@ import posixpath
 import shlex
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from swarmpy.model import project_mounts
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.labels.volumes import LEAVE_LABEL, NONE, parse_leave
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task
-from swarmpy.model.specs import Mount
+from swarmpy.model.specs import Mount, service_view
 from swarmpy.plan.orchestrator.modes.registry import mode_of
 from swarmpy.plan.orchestrator.slots import SlotKey, new_task, spec_parts
 from swarmpy.plan.releases.history import releases_of, stack_of
+from swarmpy.plan.releases.specs import text_of
+from swarmpy.plan.volumes import data
 from swarmpy.plan.volumes.affinity import affinity_of
 from swarmpy.plan.volumes.kept import kept_by_service
 from swarmpy.plan.volumes.mounts import (
@@ -47,6 +49,8 @@ class _Departure:
     """What the task gets there instead, or "" if that is the container's own directory."""
     to_other_volume: bool
     """Whether the successor is a named volume, into which the data could be imported."""
+    place: str = "there"
+    """Where the task gets the successor."""
 
 
 def check(
@@ -70,7 +74,7 @@ def check(
     )
     raise FailedPrecondition(
         f"service {new.name} has its data at {first.path} in volume {first.volume}, and would get "
-        f"{first.successor} there instead: keep the volume, or confirm with --leave-volume "
+        f"{first.successor} {first.place} instead: keep the volume, or confirm with --leave-volume "
         f"{shlex.quote(names)} in a 'service update' (the label {LEAVE_LABEL}, under deploy.labels in a "
         f"stack file), which deletes nothing{carry_over if first.to_other_volume else ''}"
     )
@@ -127,6 +131,8 @@ def _departures(state: ClusterState, old: Service, new: Service) -> Iterator[_De
         before, after = (new_task(state.at, state, item, slot, origin="volume") for item in (old, new))
         others = {_path(mount): mount for mount in after.view.container.mounts}
         templates = {_path(mount): mount.source for mount in volume_mounts(before.template)}
+        gained = _gained(state, before, after, new)
+        is_revert = any(_had_before(state, old, after, item) for item in gained)
         for node_id, mount in _written(state, old, before):
             path = _path(mount)
             named = {_path(item): item for item in task_mounts(state, after, node_id, new)}
@@ -134,15 +140,52 @@ def _departures(state: ClusterState, old: Service, new: Service) -> Iterator[_De
             if path in delivered:
                 successor = "the project's read-only files"
             is_gone = all(item.source != mount.source for item in named.values())
-            if successor or (successor is not None and is_gone and not is_from_image(mount)):
-                is_renamed = path in named and named[path].source != mount.source
-                yield _Departure(
-                    path,
-                    mount.source,
-                    (templates.get(path, mount.source), mount.source),
-                    successor,
-                    to_other_volume=is_renamed and path not in delivered,
-                )
+            if successor is None or not (successor or (is_gone and not is_from_image(mount))):
+                continue
+            names = (templates.get(path, mount.source), mount.source)
+            is_renamed = path in named and named[path].source != mount.source
+            found = _Departure(path, mount.source, names, successor, is_renamed and path not in delivered)
+            if is_revert and is_gone and path not in others and path not in delivered:
+                found = replace(found, successor="")
+            elif gained and not successor:  # both the source and the target have changed
+                found = _at_other_target(found, gained[0])
+            yield found
+
+
+def _gained(state: ClusterState, before: Task, after: Task, new: Service) -> list[data.Storage]:
+    """Return the mounts for data whose source and target are both new to the task."""
+    old = data.classify(state, before)
+    sources = {item.source for item in old}
+    targets = {posixpath.normpath(item.target) for item in old}
+    return [
+        item
+        for item in data.classify(state, after, new)
+        if item.holds_data and item.source and item.kind != "image"
+        if item.source not in sources and posixpath.normpath(item.target) not in targets
+    ]
+
+
+def _had_before(state: ClusterState, service: Service, task: Task, item: data.Storage) -> bool:
+    """Return whether the slot has used the volume, or a spec that a rollback can return to has its mount."""
+    if any(user_of(task) in copy.users for copy in state.volumes_named(item.source)):
+        return True
+    kept = (one for one in state.release_specs if (one.kind, one.name) == ("service", service.name))
+    wanted = {
+        (mount.source, mount.target) for mount in task.view.container.mounts if mount.target == item.target
+    }
+    for text in filter(None, (service.previous_spec, *map(text_of, kept))):
+        if any(
+            (one.source, one.target) in wanted for one in service_view(text).task_template.container.mounts
+        ):
+            return True
+    return False
+
+
+def _at_other_target(departure: _Departure, item: data.Storage) -> _Departure:
+    successor = f"the directory {item.source}" if item.is_path else f"volume {item.source}"
+    return replace(
+        departure, successor=successor, place=f"at {item.target}", to_other_volume=not item.is_path
+    )
 
 
 def _has_volumes(service: Service) -> bool:

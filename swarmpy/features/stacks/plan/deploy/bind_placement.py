@@ -389,8 +389,14 @@ class ServiceBinds:
         return self.old is not None and any(m.source == mount.source for m in checked_mounts(self.old.view))
 
     def _replaces_source(self, mount: Mount) -> bool:
+        """Return whether the mount takes the target of another source, or is new while one with data goes."""
         before = checked_mounts(self.old.view) if self.old else ()
-        return any(old.target == mount.target and old.source != mount.source for old in before)
+        if any(old.target == mount.target and old.source != mount.source for old in before):
+            return True
+        mounts = self.spec.task_template.container.mounts
+        kept = {path for other in mounts for path in (other.source, other.target)}
+        loses_data = any(may_be_data(old) and kept.isdisjoint((old.source, old.target)) for old in before)
+        return loses_data and not self._mounted_before(mount)
 
     def _is_running(self) -> bool:
         return any(task.status.state not in TERMINAL for task in self._tasks)
