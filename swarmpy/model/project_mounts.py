@@ -16,6 +16,27 @@ LABEL = "io.swarmpy.project-mounts"
 MAX_BUNDLES = 100
 
 
+class Database(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """A database file in a volume. The container has a symbolic link to it in place of a mount.
+
+    SQLite follows the link, and so keeps its journal in the volume. Beside a mounted file, it would be lost.
+    """
+
+    volume: str
+    path: str
+    """Its path within the volume."""
+
+    @property
+    def mount_target(self) -> str:
+        """Where the container mounts the volume."""
+        return f"/.swarmpy/volumes/{self.volume}"
+
+    @property
+    def seed_target(self) -> str:
+        """Where the container has the committed file, if any, that a new volume starts with."""
+        return f"/.swarmpy/committed/{self.volume}"
+
+
 class ProjectMounts(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
     """The label's value, as JSON."""
 
@@ -25,6 +46,8 @@ class ProjectMounts(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unkn
     """By name of a mounted volume, the folders that it has when the task starts."""
     placeholders: dict[str, dict[str, bytes]] = {}
     """For a volume in `folders`, the content by path of the files that it gets while it is new."""
+    databases: Annotated[dict[str, Database], msgspec.Meta(max_length=MAX_BUNDLES)] = {}
+    """By the path of its link in the container."""
 
     def encode(self) -> str:
         """Return the label's value."""
@@ -37,12 +60,14 @@ def parse(text: str) -> ProjectMounts:
         found = decoding.from_json(text, ProjectMounts)
     except msgspec.DecodeError as error:
         raise ValueError(str(error)[:200]) from None
-    for target in found.bundles:
+    for target in (*found.bundles, *found.databases):
         if not target.startswith("/") or not is_plain_path(target[1:]):
             raise ValueError(f"{target[:200]!r} is no absolute path below /")
     if not all(is_plain_path(path) for paths in found.folders.values() for path in paths):
         raise ValueError("a folder is not within its volume")
-    if not all(is_plain_path(path) for files in found.placeholders.values() for path in files):
+    files = [path for by_path in found.placeholders.values() for path in by_path]
+    files += (database.path for database in found.databases.values())
+    if not all(map(is_plain_path, files)):
         raise ValueError("a file is not within its volume")
     return found
 

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import AbstractAsyncContextManager
 from typing import Protocol
 
 from swarmpy.model.streams.volumes import ImportParams, LocalVolume, Mark, Pass
-from swarmpy.plan.agent.tasks.mounts import VolumeFolders
+from swarmpy.plan.agent.tasks.mounts import DatabaseLink, VolumeFolders
 
 
 class VolumeError(Exception):
@@ -91,6 +91,12 @@ class Volumes(Protocol):
 
     async def create_folders(self, wanted: VolumeFolders) -> None:
         """Create a volume's missing folders. Any user may write to those, and to a volume that is new."""
+
+    async def link_database(self, container_id: str, link: DatabaseLink, supplied: Mapping[str, str]) -> None:
+        """Create a database file if its volume is new, and its link in a container that has not started.
+
+        `supplied` has the task's secrets, configs and bundles on the node, by their paths in the container.
+        """
 
     async def read_mark(self, volume: LocalVolume) -> Mark | None:
         """Return the volume's mark, or None if it has no readable one."""

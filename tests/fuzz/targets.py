@@ -1286,7 +1286,9 @@ def bundle_parts(part: bytes) -> None:
 @target(_joined("/", "a", "..", '"', "\\", "é"))
 def project_mount_labels(text: str) -> None:
     placeholders = f'{{"placeholders":{{"a":{{"{text}":"YQ=="}}}}}}'
-    for value in (text, placeholders, f'{{"bundles":{{"{text}":"a"}}}}', f'{{"folders":{{"a":["{text}"]}}}}'):
+    databases = f'{{"databases":{{"/{text}":{{"volume":"a","path":"{text}"}}}}}}'
+    others = (f'{{"bundles":{{"{text}":"a"}}}}', f'{{"folders":{{"a":["{text}"]}}}}')
+    for value in (text, placeholders, databases, *others):
         found = project_mounts.from_labels({project_mounts.LABEL: value})
         assert project_mounts.parse(found.encode()) == found
 

@@ -72,6 +72,19 @@ def test_a_volume_gets_only_its_missing_folders(tmp_path):
     assert os.listdir(tmp_path) == ["volume"]
 
 
+def test_a_link_destroys_no_file_and_follows_no_other_link(tmp_path):
+    (tmp_path / "full").write_text("rows")
+    (tmp_path / "empty").touch()
+    (tmp_path / "up").symlink_to("..")
+    for destination in ("/old", "/new", "/new"):
+        for name in ("full", "empty"):
+            folders.link(str(tmp_path), name, destination)
+            assert os.readlink(tmp_path / name) == destination
+    assert [file.read_text() for file in tmp_path.glob("*.hidden-*")] == ["rows"]
+    with pytest.raises(NotADirectoryError):
+        folders.link(str(tmp_path), "up/beside", "/new")
+
+
 @pytest.mark.skipif(os.getuid() != 0, reason="a new volume belongs to root")
 def test_only_a_new_volume_gets_the_placeholders(tmp_path):
     tmp_path.chmod(0o755)

@@ -14,16 +14,18 @@ import shutil
 from collections import defaultdict
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager, contextmanager, suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 
-from swarmpy.adapters.docker.client import DockerClient
+from swarmpy.adapters.docker.client import READ_TIMEOUT, DockerClient
 from swarmpy.adapters.volumes import copies, files, folders, marks, rsync, shipped
 from swarmpy.adapters.volumes.image_files import ImageFiles
+from swarmpy.model.project_mounts import below
 from swarmpy.model.streams.volumes import ImportParams, LocalVolume, Mark, Pass, VolumeContainer
 from swarmpy.plan.agent.tasks.container import TASK_LABEL
-from swarmpy.plan.agent.tasks.mounts import VolumeFolders
+from swarmpy.plan.agent.tasks.mounts import DatabaseLink, VolumeFolders
 from swarmpy.ports import CopyLink, EngineError, StagedVolume, VolumeError
 
 logger = logging.getLogger(__name__)
@@ -118,8 +120,8 @@ class _Staging:
 
     async def commit(self, target: ImportParams) -> None:
         path = await create_volume(self._client, target.name, target.labels, target.options)
-        for replace in self._replacers:
-            if await replace(target.name, self._directory, target.overwrite):
+        for replacer in self._replacers:
+            if await replacer(target.name, self._directory, target.overwrite):
                 return
         with volume_errors(f"replace the content of volume {target.name}"):
             await asyncio.to_thread(
@@ -229,6 +231,49 @@ class EngineVolumes:
         if _is_on_disk(volume):
             with volume_errors(f"create the folders of volume {wanted.volume}"):
                 await asyncio.to_thread(folders.create, volume["Mountpoint"], wanted)
+
+    async def link_database(self, container_id: str, link: DatabaseLink, supplied: Mapping[str, str]) -> None:
+        """Create a database file if its volume is new, and its link in a container that has not started."""
+        database = link.database
+        destination = f"{database.mount_target}/{database.path}"
+        with volume_errors(f"link {link.path} to volume {database.volume}"):
+            seed = supplied.get(database.seed_target)
+            data = await asyncio.to_thread(Path(seed).read_bytes) if seed else b""
+            await self.create_folders(replace(link.folders, placeholders=((database.path, data),)))
+            mounts = (await self._client.request("GET", f"/containers/{container_id}/json"))["Mounts"]
+            around = [mount for mount in mounts if below(link.path, mount["Destination"])]
+            if not around:
+                await self._link_in_container(container_id, link.path, destination)
+                return
+            mount = max(around, key=lambda one: len(one["Destination"]))
+            root = supplied.get(mount["Destination"]) or await self._writable_directory(mount, link.path)
+            await asyncio.to_thread(folders.link, root, below(link.path, mount["Destination"]), destination)
+
+    async def _link_in_container(self, container_id: str, path: str, destination: str) -> None:
+        import tarfile
+
+        entry = tarfile.TarInfo(path.lstrip("/"))
+        entry.type = tarfile.SYMTYPE
+        entry.linkname = destination
+
+        async def archive() -> AsyncIterator[bytes]:
+            yield entry.tobuf() + bytes(2 * tarfile.BLOCKSIZE)
+
+        url = f"/containers/{container_id}/archive"
+        query = {"path": "/", "noOverwriteDirNonDir": "true"}
+        async with self._client.stream("PUT", url, query=query, upload=archive(), read_timeout=READ_TIMEOUT):
+            pass
+
+    async def _writable_directory(self, mount: Mapping[str, Any], path: str) -> str:
+        """Return the directory of a container's mount that has `path`, if the container may write to it."""
+        if mount["Type"] == "volume" and mount["RW"]:
+            volume = await self._client.request("GET", f"/volumes/{quote(mount['Name'], safe='')}")
+            if _is_on_disk(volume):
+                return str(volume["Mountpoint"])
+        raise VolumeError(
+            f"cannot put the database {path} in {mount['Destination']}, which is no writable local volume: "
+            "mount the database's folder instead"
+        )
 
     async def read_mark(self, volume: LocalVolume) -> Mark | None:
         """Return the volume's mark."""

@@ -1,7 +1,8 @@
-"""Creates the folders and placeholder files of a volume for a project's folder. All functions block."""
+"""Creates the folders, placeholder files and links in a volume for a project's path. All functions block."""
 
 from __future__ import annotations
 
+import fcntl
 import os
 import stat
 from contextlib import ExitStack, suppress
@@ -16,17 +17,39 @@ def create(mountpoint: str, wanted: VolumeFolders) -> None:
     """Add the missing folders, and leave alone whatever tasks have made of the others. Raises OSError."""
     root = os.open(mountpoint, _FLAGS)
     try:
+        fcntl.flock(root, fcntl.LOCK_EX)  # no other task may start while the files are incomplete
         found = os.fstat(root)
         if (found.st_uid, stat.S_IMODE(found.st_mode)) == (0, 0o755) and _is_empty(root):
             _hand_over(root, wanted)
             for path, data in wanted.placeholders:
-                with suppress(NotADirectoryError, FileExistsError):  # another task has started meanwhile
+                with suppress(NotADirectoryError, FileExistsError):  # a running task has created it
                     _create_file(root, path, data, wanted)
         for path in wanted.paths:
             with suppress(NotADirectoryError), ExitStack() as opened:  # a file or a link may be in its place
                 _open_path(root, path.split("/"), wanted, opened)
     finally:
         os.close(root)
+
+
+def link(mountpoint: str, path: str, destination: str) -> None:
+    """Make `path` a symbolic link. A file with content is renamed, because a mount would only hide it."""
+    *parents, name = path.split("/")
+    with ExitStack() as opened:
+        root = os.open(mountpoint, _FLAGS)
+        opened.callback(os.close, root)
+        fcntl.flock(root, fcntl.LOCK_EX)
+        directory = _open_path(root, parents, VolumeFolders(""), opened)
+        with suppress(FileNotFoundError):
+            found = os.lstat(name, dir_fd=directory)
+            is_link = stat.S_ISLNK(found.st_mode)
+            if is_link and os.readlink(name, dir_fd=directory) == destination:
+                return
+            if is_link or (stat.S_ISREG(found.st_mode) and not found.st_size):
+                os.unlink(name, dir_fd=directory)
+            else:
+                hidden = f"{name}.hidden-{found.st_ctime_ns}"
+                os.rename(name, hidden, src_dir_fd=directory, dst_dir_fd=directory)
+        os.symlink(destination, name, dir_fd=directory)
 
 
 def _is_empty(directory: int) -> bool:

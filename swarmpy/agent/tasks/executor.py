@@ -227,12 +227,14 @@ class TaskExecutor:
         if mounts.bundles:
             declared = (await self._engine.inspect(action.container_id)).image_volumes
             mounts = replace(mounts, mount_points=(*mounts.mount_points, *((path, "") for path in declared)))
-        await self._prepare_mounts(action.key, mounts)
+        sources = await self._prepare_mounts(action.key, mounts)
         if self._volumes is None:
             return
         try:
             for folders in mounts.folders:
                 await self._volumes.create_folders(folders)
+            for link in mounts.databases:
+                await self._volumes.link_database(action.container_id, link, mounts.supplied(sources))
         except VolumeError as error:
             raise EngineError(str(error)) from None
 

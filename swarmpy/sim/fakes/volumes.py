@@ -8,14 +8,14 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 
 from swarmpy.features.checkpoints.port import CopyRecord
 from swarmpy.model.streams.volumes import ImportParams, LocalVolume, Mark, Pass, VolumeContainer
 from swarmpy.plan.agent.tasks.container import TASK_LABEL
-from swarmpy.plan.agent.tasks.mounts import VolumeFolders
+from swarmpy.plan.agent.tasks.mounts import DatabaseLink, VolumeFolders
 from swarmpy.ports import MAX_CHUNK_BYTES, CopyLink, EngineError, StagedVolume, VolumeError
 from swarmpy.sim.fakes.containers import Container
 from swarmpy.sim.fakes.dockerd import Dockerd
@@ -168,6 +168,9 @@ class SimVolumes:
 
     async def create_folders(self, wanted: VolumeFolders) -> None:
         """Do nothing, because a simulated volume has no folders."""
+
+    async def link_database(self, container_id: str, link: DatabaseLink, supplied: Mapping[str, str]) -> None:
+        """Do nothing, because a simulated container has no files."""
 
     async def read_mark(self, volume: LocalVolume) -> Mark | None:
         """Return the volume's mark."""

@@ -1,99 +1,21 @@
 """What the relative bind sources of a commit become, from the Compose file to the stored specs."""
 
-import json
-import shutil
-
 import pytest
 from msgspec.structs import replace
 
-from swarmpy import compose
-from swarmpy.features.git.adapter import sources
-from swarmpy.features.git.plan import deployment, replacements
 from swarmpy.features.git.plan.shared_paths import shared_path_risks
-from swarmpy.features.stacks.cli.request import describe_stack
-from swarmpy.features.stacks.plan.deploy import StackError, Survey
-from swarmpy.model import bundles, decoding, project_mounts
+from swarmpy.features.stacks.plan.deploy import StackError
 from swarmpy.model import commands as c
+from swarmpy.model import project_mounts
 from swarmpy.model.labels.volumes import LEAVE_LABEL
-from swarmpy.model.objects import StackGrants, User
+from swarmpy.model.objects import StackGrants
 from swarmpy.model.streams.bind_sources import Source
-from swarmpy.plan.levels import FEATURE_LEVEL
 from swarmpy.plan.problem_types import Facts
-from swarmpy.plan.volumes.mounts import new_volume
 from swarmpy.state.changes import Put
-from tests.features.stacks.harness import StackHarness, service
-from tests.plan.volumes.harness import VolumeHarness
+from tests.features.git.path_harness import DATA, USER, stack, warnings
+from tests.features.stacks.harness import service
 
-USER = User(id="git", name="git@s", role="deployer", stacks=("s",))
-DATA = Source(kind="directory", digest="rows")
-
-
-class Followed(StackHarness):
-    def __init__(self, folder, *nodes):
-        super().__init__(*nodes)
-        self.folder = folder
-        self.disks = {}
-        self.put(
-            Put(USER), Put(replace(self.state.cluster, volume_affinity="auto", feature_level=FEATURE_LEVEL))
-        )
-
-    def run_agents(self, **options):
-        VolumeHarness.survey(self)
-        super().run_agents(**options)
-
-    def commit(self, files=None, *, compose_file="compose.yaml", **mounts):
-        """Deploy a repository with these files, and a service with each list of mounts."""
-        shutil.rmtree(self.folder, ignore_errors=True)
-        services = {name: {"image": f"image-{name}", "volumes": listed} for name, listed in mounts.items()}
-        for name, text in {compose_file: json.dumps({"services": services}), **(files or {})}.items():
-            path = self.folder / name
-            path.parent.mkdir(parents=True, exist_ok=True)
-            if text.startswith("-> "):
-                path.symlink_to(text[3:])
-            else:
-                path.write_text(text)
-        project = compose.load([str(self.folder / compose_file)], environ={})
-        body = describe_stack(project, "s", compose.convert(project, "s"), sources.describe(project))
-        stack = deployment.checked_stack(self.state, USER, decoding.convert(body, deployment.Request), {})
-        found = {
-            one.id: dict.fromkeys(stack.replaced_sources, Source()) | self.sources.get(one.hostname, {})
-            for one in self.state.nodes
-        }
-        replacements.check(self.state, stack, Survey(found))
-        fields = ("networks", "files", "binds", "remarks", "user", "prune")
-        return self.deploy(*stack.services, **{name: getattr(stack, name) for name in fields})
-
-    def container(self, name):
-        return self.state.service_named(f"s_{name}").view.task_template.container
-
-    def mounts(self, name):
-        return {mount.target: mount.source for mount in self.container(name).mounts}
-
-    def files(self, name, target):
-        container = self.container(name)
-        parts = project_mounts.parts_of(
-            container, project_mounts.from_labels(container.labels).bundles[target]
-        )
-        entries = bundles.unpack(self.state.secrets[part.id].data for part in parts)
-        return {entry.path: entry.data.decode() for entry in entries if entry.kind != "directory"}
-
-    def by_hand(self, replicas=1, source="/srv/app/data", target="/data", **fields):
-        mount = {"Type": "bind", "Source": source, "Target": target}
-        self.sources.setdefault("w1", {source: DATA})
-        self.deploy(service("s_db", replicas, mounts=[mount], **fields))
-
-    def import_volume(self, name, hostname="w1"):
-        self.put(Put(replace(new_volume(self.state, name, f"node-{hostname}"), unclaimed=True)))
-
-
-@pytest.fixture
-def stack(tmp_path, monkeypatch):
-    monkeypatch.setattr(sources, "CHECKOUT", str(tmp_path / "checkout"))
-    return Followed(tmp_path / "checkout")
-
-
-def warnings(steps):
-    return "\n".join(text for step in steps for text in step.warnings)
+__all__ = ["stack"]
 
 
 def test_a_folder_without_files_is_a_volume_for_good(stack):
@@ -295,3 +217,43 @@ def test_a_volume_with_data_is_not_replaced(stack, source):
     stack.commit(db=["./data:/data"])
     with pytest.raises(StackError, match=r"has its data at /data in volume s_path\.data"):
         stack.commit({"site/a": "x"}, db=[f"{source}:/data"])
+
+
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [
+        ("./data:/data", "./new:/new"),
+        ("./a.db:/a.db", "./b.db:/a.db"),
+        ("./a.db:/data/a.db", "./data:/data"),
+        ("/data", "./new:/new"),
+        ("./data:/data", "/new"),
+    ],
+)
+def test_a_new_source_and_target_are_refused_like_a_new_source(stack, before, after):
+    stack.commit(db=[before])
+    with pytest.raises(StackError, match=r"has its data at \S+ in volume \S+ and would get volume \S+ at /"):
+        stack.commit(db=[after])
+    assert {step.action for step in stack.commit(db=[before])} == {"keep"}
+
+
+@pytest.mark.parametrize("after", [[], ["./new:/new:ro"], ["./data:/moved", "./new:/new"]])
+def test_a_mount_may_go_or_move_if_no_other_takes_its_place(stack, after):
+    stack.commit(db=["./data:/data"])
+    stack.commit({"new/.gitkeep": ""}, db=after)
+    assert "/data" not in stack.mounts("db")
+
+
+def test_the_revert_of_a_new_source_and_target_is_accepted(stack):
+    stack.commit(db=["./data:/data"])
+    stack.commit(db=[])
+    stack.commit(db=["./new:/new"])
+    for task in stack.state.tasks:  # the image declares the new target, as PostgreSQL 18 does
+        stack.put(Put(replace(task, status=replace(task.status, covered_volumes=("/new",)))))
+    assert "no longer have volume s_path.new" in warnings(stack.commit(db=["./data:/data"]))
+    assert stack.mounts("db") == {"/data": "s_path.data"}
+
+
+def test_data_on_a_node_is_not_left_for_a_new_source_and_target(stack):
+    stack.by_hand()
+    with pytest.raises(StackError, match=r"/srv/app/data on node w1, and would get the volume s_path\.new"):
+        stack.commit(db=["./new:/new"])

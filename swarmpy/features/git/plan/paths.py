@@ -1,4 +1,4 @@
-"""Gives each relative bind source of a commit to its stack: as a volume, or as files of the release.
+"""Gives each relative bind source of a commit to its stack: as a volume, a database or the release's files.
 
 No node has the checkout, and its path is the same for all stacks. So such a source stays a bind mount only if
 the stack has the grant for it, which 0.4.0 asked for.
@@ -12,7 +12,9 @@ from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from typing import Any
 
-from swarmpy.features.git.plan import data_folders, path_volumes
+import msgspec
+
+from swarmpy.features.git.plan import data_folders, database_files, path_volumes
 from swarmpy.features.stacks.plan.deploy import Bind, Stack, StackError
 from swarmpy.features.stacks.plan.deploy.delivery import Delivery, was_delivered
 from swarmpy.features.stacks.plan.deploy.model import Remarks
@@ -20,12 +22,15 @@ from swarmpy.features.stacks.plan.obstacles import Obstacles
 from swarmpy.model import project_mounts
 from swarmpy.model.bundles import Entry
 from swarmpy.model.errors import InvalidArgument
-from swarmpy.model.labels import NAMESPACE_LABEL, snapshots
+from swarmpy.model.kinds import CONFIG, SECRET
+from swarmpy.model.labels import NAMESPACE_LABEL, canary, snapshots
 from swarmpy.model.labels.volumes import PLACEHOLDER_FILES
-from swarmpy.model.project_mounts import ProjectMounts, below
+from swarmpy.model.project_mounts import Database, ProjectMounts, below
 from swarmpy.model.specs import ContainerSpec, Mount, ServiceSpec, compact_json, parse_spec, service_view
+from swarmpy.plan import levels
 from swarmpy.plan.access.fields import bind_grant
 from swarmpy.plan.access.ownership import Owner
+from swarmpy.plan.volume_lifecycle.inference import stays_at_one
 from swarmpy.plan.volumes.waits import listed
 from swarmpy.state.cluster_state import ClusterState
 
@@ -38,9 +43,13 @@ _FILE_NAME = re.compile(r".+\.(?!d$)[A-Za-z]\w*|\.env.*|\.ht\w+|\.\w+rc|[A-Z]\w+
 class _Use:
     """A service's mount of a path, which is relative to the repository."""
 
-    service: str
+    spec: ServiceSpec
     mount: Mount
     bind: Bind
+
+    @property
+    def service(self) -> str:
+        return self.spec.name
 
     @property
     def path(self) -> str:
@@ -88,7 +97,7 @@ def _uses(owner: Owner, stack: Stack) -> list[_Use]:
         for mount in container.mounts:
             bind = stack.binds.get(mount.source, Bind())
             if mount.type == "bind" and bind.repository_path:
-                found.append(_Use(spec.name, mount, bind))
+                found.append(_Use(spec, mount, bind))
                 if not owner.has_grant(bind_grant(container, mount)):
                     ungranted.add(mount.source)
     if len(found) > MAX_MOUNTS:
@@ -112,9 +121,64 @@ class _Paths:
         for use in empty:
             if any(below(use.path, path) or below(path, use.path) for path in written):
                 self._volumes.add(use.path)
+        self._databases = self._find_databases()
+        self._volumes -= self._databases.keys()
+        self._unused_seeds: set[str] = set()
         self._reported: set[str] = set()
         self.delivery = Delivery(stack.name)
         self.remarks: dict[str, Remarks] = {}
+
+    def _find_databases(self) -> dict[str, Database]:
+        """Return by path where each database file is kept: in the volume of a folder above it, or its own."""
+        stack = self._owner.stack
+        existing = path_volumes.existing(self._owner, path_volumes.FILE)
+        labels = (self._deployed(service.name).labels for service in self._owner.own_services)
+        linked = {one for found in labels for one in project_mounts.from_labels(found).databases.values()}
+        databases = {}
+        for path in {use.path for use in self._uses} - self._existing:
+            uses = [use for use in self._uses if use.path == path]
+            outer = max((other for other in self._volumes if below(path, other)), key=len, default="")
+            if path in existing or (not outer and self._becomes_database(uses)):
+                name = path_volumes.volume_name(stack, path, path_volumes.FILE)
+                databases[path] = Database(name, posixpath.basename(path))
+            elif outer:
+                inner = Database(path_volumes.volume_name(stack, outer), below(path, outer))
+                is_blank = not database_files.content(uses[0].bind)
+                if inner in linked or (is_blank and self._becomes_database(uses)):
+                    databases[path] = inner
+        return databases
+
+    def _becomes_database(self, uses: list[_Use]) -> bool:
+        """Return whether the mounts of one path are those of a database file that tasks write to."""
+        if not levels.gate_is_open(self._owner.state) or all(use.mount.read_only for use in uses):
+            return False
+        for use in uses:
+            if use.is_outside or not database_files.is_database(use.bind, use.target):
+                return False
+            if self._link_obstacle(use) or self._is_read_by_several(use):
+                return False
+        return True
+
+    def _link_obstacle(self, use: _Use) -> str:
+        own = {other.mount.target for other in self._uses if other.service == use.service}
+        return database_files.link_obstacle(use.spec.task_template.container, use.target, own)
+
+    def _is_read_by_several(self, use: _Use) -> bool:
+        """Return whether a committed file stays read-only, because its tasks may not fit on one volume.
+
+        That is so with canaries, and for replicas or several services that already have it read-only.
+        """
+        if use.is_missing:
+            return False
+        if canary.LABEL in use.spec.labels:
+            return True
+        service = self._owner.state.service_named(use.service)
+        deployed = self._deployed(use.service)
+        sent = {*project_mounts.from_labels(deployed.labels).bundles, *(one.path for one in deployed.files)}
+        if service is None or use.target not in sent:
+            return False
+        users = {one.service for one in self._uses if one.path == use.path or below(use.path, one.path)}
+        return len(users) > 1 or not (service.view.is_job or stays_at_one(service.requested))
 
     def _problem(self, use: _Use) -> str:
         if use.is_outside:
@@ -122,7 +186,9 @@ class _Paths:
             return f"is outside the repository: {advice}"
         if "{{" in use.mount.source or "{{" in use.target:
             return "is a relative path, and cannot be used with a template: use a named volume"
-        if use.path in self._existing:
+        if use.path in self._databases and (obstacle := self._link_obstacle(use)):
+            return f"is a database, which needs a link there, but {obstacle}: give it another target"
+        if use.path in self._existing or use.path in self._databases:
             return ""
         if use.bind.problem:
             return (
@@ -160,8 +226,9 @@ class _Paths:
                 ]
                 uses.remove(use)
         notes = self._mount_volumes(view, container, uses)
+        notes += self._link_databases(view, spec, uses)
         for use in uses:
-            if use.path not in self._volumes:
+            if use.path not in self._volumes and use.path not in self._databases:
                 note = self.delivery.replace_mount(spec, use.mount.target, use.bind)
                 if not was_delivered(self._owner.stack, use.bind, self._deployed(use.service)):
                     notes.append(note)
@@ -171,12 +238,17 @@ class _Paths:
     def _mount_volumes(self, view: ServiceSpec, container: dict[str, Any], uses: list[_Use]) -> list[str]:
         """Put the volumes in `container`, and return a note for each that is new to it."""
         wanted = [(use.mount.target, use.path, use) for use in uses if use.path in self._volumes]
-        wanted += self._nested(view.task_template.container, uses)
+        wanted += self._nested(view.task_template.container, uses, self._volumes)
+        for use in uses:
+            database = self._databases.get(use.path)
+            if database and (outer := path_volumes.path_of(self._owner.stack, database.volume)):
+                wanted.append((database.mount_target, outer, use))
         if not wanted:
             return []
         mounts = {mount["Target"]: mount for mount in container["Mounts"]}
         for target, path, use in wanted:
-            mounts[target] = self._volume_mount(path, target, read_only=use.mount.read_only)
+            name = path_volumes.volume_name(self._owner.stack, path)
+            mounts[target] = self._volume_mount(name, target, read_only=use.mount.read_only)
         container["Mounts"] = list(mounts.values())
         paths = {path_volumes.volume_name(self._owner.stack, path): path for _, path, _ in wanted}
         folders = {name: self._folders(path) for name, path in paths.items()}
@@ -186,8 +258,57 @@ class _Paths:
         before = {mount.source for mount in self._deployed(view.name).mounts}
         return [f"{_shown(path)} is the volume {name}" for name, path in paths.items() if name not in before]
 
-    def _nested(self, container: ContainerSpec, uses: list[_Use]) -> Iterator[tuple[str, str, _Use]]:
-        """Yield (target, path, use) for the volumes within the folders that a container mounts.
+    def _link_databases(self, view: ServiceSpec, spec: dict[str, Any], uses: list[_Use]) -> list[str]:
+        """Put links in place of the databases' mounts, and return a note for each that is new to the spec."""
+        container = spec["TaskTemplate"]["ContainerSpec"]
+        stack = self._owner.stack
+        apart = {path for path, one in self._databases.items() if not path_volumes.path_of(stack, one.volume)}
+        wanted = [(use.target, use.path, use) for use in uses if use.path in self._databases]
+        wanted += self._nested(view.task_template.container, uses, apart)
+        if not wanted:
+            return []
+        mounts = {posixpath.normpath(mount["Target"]): mount for mount in container["Mounts"]}
+        links = {}
+        for target, path, use in sorted(wanted, key=lambda item: not item[2].mount.read_only):
+            database = self._databases[path]
+            mounts.pop(target, None)
+            at = database.mount_target
+            mounts[at] = self._volume_mount(database.volume, at, read_only=use.mount.read_only)
+            folder = mounts.get(target.removesuffix(f"/{database.path}"), {})
+            if folder.get("Source") != database.volume:  # otherwise the file itself is there
+                links[target] = database
+        container["Mounts"] = list(mounts.values())
+        labels = container.setdefault("Labels", {})
+        label = project_mounts.from_labels(labels)
+        labels[project_mounts.LABEL] = msgspec.structs.replace(label, databases=links).encode()
+        paths = sorted({path for _, path, _ in wanted})
+        for path in sorted(apart.intersection(paths)):
+            self._deliver_seed(spec, path)
+        before = {mount.source for mount in self._deployed(view.name).mounts}
+        return [
+            f"{_shown(path)} is a database, and is kept in the volume {self._databases[path].volume}"
+            for path in paths
+            if self._databases[path].volume not in before
+        ]
+
+    def _deliver_seed(self, spec: dict[str, Any], path: str) -> None:
+        """Send the committed database, which a new volume starts with. Note whether the commit changes it."""
+        bind = next(use.bind for use in self._uses if use.path == path)
+        if not database_files.content(bind):
+            return
+        delivery = Delivery(self._owner.stack)
+        delivery.replace_mount(spec, self._databases[path].seed_target, bind)
+        self.delivery.files |= delivery.files
+        state = self._owner.state
+        for name, (kind, _, data) in delivery.files.items():
+            stored = state.named(SECRET, name) if kind == "secret" else state.named(CONFIG, name)
+            if state.volumes_named(self._databases[path].volume) and (stored is None or stored.data != data):
+                self._unused_seeds.add(path)
+
+    def _nested(
+        self, container: ContainerSpec, uses: list[_Use], paths: set[str]
+    ) -> Iterator[tuple[str, str, _Use]]:
+        """Yield (target, path, use) for those of `paths` that are within the folders that a container mounts.
 
         A mount of the whole project is there for its code. It gets no volume that only other services mount,
         which would tie it to the database's node.
@@ -197,7 +318,7 @@ class _Paths:
         own = {use.path for use in uses}
         for use in uses:
             is_whole = "." in (use.path, use.bind.project_path)
-            candidates = self._volumes & own if is_whole else self._volumes
+            candidates = paths & own if is_whole else paths
             for path in sorted(candidates):
                 if relative := below(path, use.path):
                     target = f"{use.target}/{relative}"
@@ -205,7 +326,7 @@ class _Paths:
                     if not any(target == other or below(target, other) for other in inner):
                         yield target, path, use
 
-    def _volume_mount(self, path: str, target: str, *, read_only: bool) -> dict[str, Any]:
+    def _volume_mount(self, name: str, target: str, *, read_only: bool) -> dict[str, Any]:
         """Like a bind mount, it hides the image's files."""
         stack = self._owner.stack
         labels = {NAMESPACE_LABEL: stack}
@@ -213,7 +334,7 @@ class _Paths:
             labels[snapshots.VOLUME_LABEL] = "false"
         return {
             "Type": "volume",
-            "Source": path_volumes.volume_name(stack, path),
+            "Source": name,
             "Target": target,
             "ReadOnly": read_only,
             "VolumeOptions": {"NoCopy": True, "Labels": labels},
@@ -250,6 +371,14 @@ class _Paths:
 
     def _warning(self, use: _Use) -> str:
         if use.path in self._reported:
+            return ""
+        if use.path in self._unused_seeds:
+            self._reported.add(use.path)
+            return (
+                f"{_shown(use.path)} is kept in a volume, so tasks do not get the newly committed file: "
+                "if commits should replace it, give it another name and mount it with :ro"
+            )
+        if use.path in self._databases:
             return ""
         if use.path in self._volumes:
             if not use.has_files:

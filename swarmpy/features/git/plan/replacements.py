@@ -25,6 +25,7 @@ from swarmpy.model.specs import Mount, ServiceSpec, service_view
 from swarmpy.plan.access.ownership import Owner
 from swarmpy.plan.admission.volume.departures import confirmed_by
 from swarmpy.plan.constraints import node_matches
+from swarmpy.plan.releases.history import stack_of
 from swarmpy.plan.volumes.affinity import affinity_of
 from swarmpy.plan.volumes.mounts import node_name
 from swarmpy.plan.volumes.shared import current_copies
@@ -70,8 +71,12 @@ def check(state: ClusterState, stack: Stack, survey: Survey) -> None:
 def _replacements(owner: Owner, stack: Stack) -> Iterator[_Replacement]:
     specs = {spec.name: spec for spec in (service_view(text) for text, _ in stack.services)}
     mounts = [mount for spec in specs.values() for mount in spec.task_template.container.mounts]
-    paths = {mount.source: path_volumes.path_of(stack.name, mount.source) for mount in mounts}
-    existing = path_volumes.existing(owner)
+    paths = {
+        mount.source: path_volumes.path_of(stack.name, mount.source)
+        or path_volumes.path_of(stack.name, mount.source, path_volumes.FILE)
+        for mount in mounts
+    }
+    existing = path_volumes.existing(owner) | path_volumes.existing(owner, path_volumes.FILE)
     for service in sorted(owner.own_services, key=lambda item: item.name):
         if affinity_of(owner.state, service) == NONE:
             continue
@@ -79,14 +84,17 @@ def _replacements(owner: Owner, stack: Stack) -> Iterator[_Replacement]:
             if not may_hold_data(old, Bind()):
                 continue
             found = list(_at_target(service, old, specs.get(service.name, ServiceSpec())))
-            yield from found
             granted = stack.binds.get(old.source, Bind()).repository_path
+            renamed = []
             for name, path in paths.items():
                 # The service or its target may have been renamed in the same commit.
                 if path and not found and old.source not in paths and old.source.endswith(f"/{path}"):
-                    yield _Replacement(service, old.source, name)
+                    renamed.append(_Replacement(service, old.source, name))
                 elif granted and path not in existing and (relative := below(path, granted)):
-                    yield _Replacement(service, f"{old.source}/{relative}", name)
+                    renamed.append(_Replacement(service, f"{old.source}/{relative}", name))
+            yield from (*found, *renamed)
+            if not found and not renamed and old.source not in paths:
+                yield from _at_other_target(service, old, specs.get(service.name, ServiceSpec()))
 
 
 def _at_target(service: Service, old: Mount, spec: ServiceSpec) -> Iterator[_Replacement]:
@@ -104,14 +112,36 @@ def _at_target(service: Service, old: Mount, spec: ServiceSpec) -> Iterator[_Rep
             yield _Replacement(service, old.source, mount.source)
         elif mount.source and path not in before and (relative := below(path, target)):
             yield _Replacement(service, f"{old.source}/{relative}", mount.source)
-    delivered = {
-        *project_mounts.from_labels(container.labels).bundles,
-        *(one.path for one in container.files),
-    }
+    project = project_mounts.from_labels(container.labels)
+    for path, database in project.databases.items():
+        if relative := below(path, target):
+            yield _Replacement(service, f"{old.source}/{relative}", _own_volume(service, database))
+        elif path == target:
+            yield _Replacement(service, old.source, _own_volume(service, database))
+            return
+    delivered = {*project.bundles, *(one.path for one in container.files)}
     kinds = {posixpath.normpath(mount.target): mount.type for mount in container.mounts}
     folders = delivered.union(path for path, kind in kinds.items() if kind != "bind")
     if target in delivered or (target not in kinds and any(below(target, path) for path in folders)):
         yield _Replacement(service, old.source)
+
+
+def _at_other_target(service: Service, old: Mount, spec: ServiceSpec) -> Iterator[_Replacement]:
+    """Yield the volume that a service gains in the commit that takes away its bind mount."""
+    mounts = spec.task_template.container.mounts
+    if any(posixpath.normpath(mount.target) == posixpath.normpath(old.target) for mount in mounts):
+        return
+    before = {mount.source for mount in service.view.task_template.container.mounts}
+    gained = [one.source for one in mounts if one.type == "volume" and not one.read_only]
+    gained = [name for name in gained if name and name not in before]
+    if gained:  # of several, any may be the one that is meant for the data
+        yield _Replacement(service, old.source, gained[0] if len(gained) == 1 else "")
+
+
+def _own_volume(service: Service, database: project_mounts.Database) -> str:
+    """Return a database's volume, or "" if that is a whole folder's, which an import would overwrite."""
+    is_own = path_volumes.path_of(stack_of(service), database.volume, path_volumes.FILE)
+    return database.volume if is_own else ""
 
 
 def _is_imported(state: ClusterState, item: _Replacement) -> bool:
@@ -159,11 +189,14 @@ def _refusal(state: ClusterState, stack: str, found: list[_Replacement], nodes: 
     if state.volumes_named(first.volume):
         flags = "--overwrite"
         place += f", which may be newer than what {first.volume} has"
+    pack = f"'tar -C {shlex.quote(first.source)} -cf data.tar .'"
+    if file := posixpath.basename(path_volumes.path_of(stack, first.volume, path_volumes.FILE)):
+        copy = shlex.join(["cp", "-p", first.source, f"import/{file}"])
+        pack = f"'mkdir -m 777 import', '{copy}' and 'tar -C import -cf data.tar .'"
     return (
         f"it keeps data in {place}, and would get the volume {first.volume} instead. To bring the data "
         f"along, run {' and '.join(stops)}, and wait until the containers have exited. Then run as root "
-        f"'tar -C {shlex.quote(first.source)} -cf data.tar .' on that node, "
-        f"and 'swarmpy volume import {flags} {first.volume} data.tar'. To leave it, run "
+        f"{pack} on that node, and 'swarmpy volume import {flags} {first.volume} data.tar'. To leave it, run "
         f"{_leave_command(first.service, [first.source])}. {ending}"
     )
 

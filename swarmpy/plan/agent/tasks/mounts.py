@@ -7,7 +7,7 @@ this appears in the stored spec.
 from __future__ import annotations
 
 import posixpath
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -53,6 +53,15 @@ class VolumeFolders:
 
 
 @dataclass(frozen=True, slots=True)
+class DatabaseLink:
+    """A link at `path` to a database file. `folders` has the owner and the file's folder in its volume."""
+
+    path: str
+    database: project_mounts.Database
+    folders: VolumeFolders
+
+
+@dataclass(frozen=True, slots=True)
 class Mounts:
     """What one task needs. `api` is "cluster" or "read-only" if it gets an API socket."""
 
@@ -66,6 +75,12 @@ class Mounts:
     mount_points: tuple[tuple[str, str], ...] = ()
     """Further paths that a bundle must have if they are within it, each with its bind source or ""."""
     folders: tuple[VolumeFolders, ...] = ()
+    databases: tuple[DatabaseLink, ...] = ()
+
+    def supplied(self, sources: MountSources) -> dict[str, str]:
+        """Return the path on the node of each file and bundle, by its path in the container."""
+        paths = [file.path for file in self.files] + [bundle.path for bundle in self.bundles]
+        return dict(zip(paths, sources.files + sources.bundles, strict=True))
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,7 +114,7 @@ def build_mounts(
         if api_socket.binds_any(mount, daemon_paths) and mount.target not in targets
     )
     project = project_mounts.from_labels(spec.labels)
-    if not (spec.files or targets or daemon_targets or project.folders):
+    if not (spec.files or targets or daemon_targets or project.folders or project.databases):
         return None
     parts = {path: project_mounts.parts_of(spec, name) for path, name in project.bundles.items()}
     bundled = {part.path for found in parts.values() for part in found}
@@ -122,6 +137,7 @@ def build_mounts(
         _bundles(parts, payloads),
         _mount_points(spec) if parts else (),
         _volume_folders(spec, project),
+        tuple(_database_links(spec, project)),
     )
 
 
@@ -148,18 +164,31 @@ def _mount_points(spec: ContainerSpec) -> tuple[tuple[str, str], ...]:
 
 
 def _volume_folders(spec: ContainerSpec, project: project_mounts.ProjectMounts) -> tuple[VolumeFolders, ...]:
-    """Return the folders to create in the volumes that the container mounts, with their owner.
-
-    A user or group that is given by name counts as root, because only the image could resolve it.
-    """
-    user, _, group = spec.user.partition(":")
-    uid, gid = (int(text) if text.isdecimal() and len(text) < 10 else 0 for text in (user, group))
+    """Return the folders to create in the volumes that the container mounts, with their owner."""
+    uid, gid = _owner(spec)
     mounted = {mount.source for mount in spec.mounts if mount.type == "volume" and mount.source}
     return tuple(
         VolumeFolders(name, paths, uid, gid, tuple(project.placeholders.get(name, {}).items()))
         for name, paths in project.folders.items()
         if name in mounted
     )
+
+
+def _database_links(spec: ContainerSpec, project: project_mounts.ProjectMounts) -> Iterator[DatabaseLink]:
+    """Yield the links to the databases whose volumes the container mounts."""
+    mounted = {mount.source for mount in spec.mounts if mount.type == "volume" and mount.source}
+    for path, database in project.databases.items():
+        if database.volume in mounted:
+            folder = posixpath.dirname(database.path)
+            folders = VolumeFolders(database.volume, (folder,) if folder else (), *_owner(spec))
+            yield DatabaseLink(path, database, folders)
+
+
+def _owner(spec: ContainerSpec) -> tuple[int, int]:
+    """Return the container's UID and GID. A name counts as root, because only the image could resolve it."""
+    user, _, group = spec.user.partition(":")
+    uid, gid = (int(text) if text.isdecimal() and len(text) < 10 else 0 for text in (user, group))
+    return uid, gid
 
 
 def with_mounts(config: Mapping[str, Any], mounts: Mounts, sources: MountSources) -> dict[str, Any]:
@@ -172,10 +201,9 @@ def with_mounts(config: Mapping[str, Any], mounts: Mounts, sources: MountSources
     }
     host = config["HostConfig"]
     existing = [item | redirected.get(item["Target"], {}) for item in host.get("Mounts", ())]
-    paths = [file.path for file in mounts.files] + [bundle.path for bundle in mounts.bundles]
     files = [
         {"Type": "bind", "Source": source, "Target": path, "ReadOnly": True}
-        for path, source in zip(paths, sources.files + sources.bundles, strict=True)
+        for path, source in mounts.supplied(sources).items()
     ]
     return {**config, "HostConfig": {**host, "Mounts": [*existing, *files]}}
 
