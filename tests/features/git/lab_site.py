@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import json
 import os
+import re
+import shlex
 import shutil
 import subprocess
 import sys
@@ -14,9 +16,9 @@ from pathlib import Path
 import pytest
 
 from swarmpy.lab import lab as labs
-from swarmpy.lab import nodes
+from swarmpy.lab import layout, nodes
 from swarmpy.lab.layout import CLIENT, REGISTRY
-from tests.e2e.cluster import Cluster, wait_until
+from tests.e2e.cluster import WEB_1, Cluster, wait_until
 from tests.features.git.server import Project
 
 RECEIVER = """
@@ -104,3 +106,38 @@ def site(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Site]:
             shutil.copy(nodes.log_path(lab, node, "daemon"), tmp_path / f"{node.name}.log")
         labs.down(lab.name, print)
         receiver.wait()
+
+
+def shell(site: Site, service: str, script: str) -> str:
+    """Return the output of a script in the service's container, or "" if none runs."""
+    for node in ("m1", "w1"):
+        listed = site.cluster.engine("ps", "-q", "-f", f"name={service}.", node=node, check=False)
+        for container in listed.stdout.split():
+            command = ("exec", container, "sh", "-c", f"exec 2>&1; {script}")
+            return site.cluster.engine(*command, node=node, check=False).stdout
+    return ""
+
+
+def follow_advice(site: Site, log: str, folder: Path, service: str = "shop_db") -> None:
+    """Run the commands that bring the data along."""
+    advice = log.partition("To bring the data along")[2].partition("To leave it")[0]
+    advice = re.sub(r" (data\.tar|new\.tar|old|import(?! --))\b", rf" {folder}/\1", advice)
+    [node] = re.findall(r"--node (\w+)", advice)
+    for command in map(shlex.split, re.findall("'(.*?)'", advice)):
+        if command[0] == "swarmpy":
+            site.run(*command[1:])
+        else:
+            site.cluster.exec_on(node, *command)
+        if "scale" in command:
+            wait_until(lambda: not site.cluster.container_ids(service, node), 30, "it has exited")
+    site.run("stack", "follow", "shop")
+
+
+def publish(site: Site, folder: Path, name: str, content: str) -> None:
+    """Leave an image with a layer of its own in the registry, and on no node."""
+    (folder := folder / f"image-{content}").mkdir()
+    (folder / "proof").write_text(content)
+    (folder / "Dockerfile").write_text(f"FROM {WEB_1}\nCOPY proof /proof\n")
+    image = f"registry:{layout.REGISTRY_PORT}/{name}"
+    for command in (("build", "-q", "-t", image, str(folder)), ("push", "-q", image), ("rmi", image)):
+        site.cluster.engine(*command, node="m1", seconds=90)

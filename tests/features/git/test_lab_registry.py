@@ -14,7 +14,7 @@ from swarmpy.lab import lab as labs
 from swarmpy.lab import layout, nodes
 from tests.e2e.cluster import WEB_1, wait_until
 from tests.features.git import limited_registry
-from tests.features.git.lab_site import Site, site
+from tests.features.git.lab_site import Site, publish, site
 
 __all__ = ["site"]
 
@@ -51,16 +51,6 @@ def limit(site: Site, tmp_path: Path) -> Iterator[Path]:
         yield switch
         if nodes.init_process(lab, server):
             labs.kill(lab, server, "node")
-
-
-def publish(site: Site, folder: Path, name: str, content: str) -> None:
-    """Leave an image with a layer of its own in the registry, and on no node."""
-    (folder := folder / f"image-{content}").mkdir()
-    (folder / "proof").write_text(content)
-    (folder / "Dockerfile").write_text(f"FROM {WEB_1}\nCOPY proof /proof\n")
-    image = f"registry:{layout.REGISTRY_PORT}/{name}"
-    for command in (("build", "-q", "-t", image, str(folder)), ("push", "-q", image), ("rmi", image)):
-        site.cluster.engine(*command, node="m1", seconds=90)
 
 
 def test_a_commit_changes_only_what_was_pushed(

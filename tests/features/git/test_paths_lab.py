@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import re
-import shlex
 from pathlib import Path
 
 import pytest
 
 from tests.e2e.cluster import WEB_1, wait_until
-from tests.features.git.lab_site import Site, site
+from tests.features.git.lab_site import Site, follow_advice, shell, site
 
 __all__ = ["site"]
 
@@ -49,31 +48,6 @@ FILES = {
     "a": "one\n",
     "large": "x" * (11 << 20),
 }
-
-
-def shell(site: Site, service: str, script: str) -> str:
-    """Return the output of a script in the service's container, or "" if none runs."""
-    for node in ("m1", "w1"):
-        listed = site.cluster.engine("ps", "-q", "-f", f"name={service}.", node=node, check=False)
-        for container in listed.stdout.split():
-            command = ("exec", container, "sh", "-c", f"exec 2>&1; {script}")
-            return site.cluster.engine(*command, node=node, check=False).stdout
-    return ""
-
-
-def follow_advice(site: Site, log: str, folder: Path) -> None:
-    """Run the commands that bring the data along."""
-    advice = log.partition("To bring the data along")[2].partition("To leave it")[0]
-    advice = re.sub(r" (data\.tar|new\.tar|old)\b", rf" {folder}/\1", advice)
-    [node] = re.findall(r"--node (\w+)", advice)
-    for command in map(shlex.split, re.findall("'(.*?)'", advice)):
-        if command[0] == "swarmpy":
-            site.run(*command[1:])
-        else:
-            site.cluster.exec_on(node, *command)
-        if "scale" in command:
-            wait_until(lambda: not site.cluster.container_ids("shop_db", node), 30, "it has exited")
-    site.run("stack", "follow", "shop")
 
 
 @pytest.mark.parametrize("site", [1], indirect=True)
