@@ -721,6 +721,7 @@ class UpdateUser(Command, frozen=True, kw_only=True, tag="update-user"):
     remove_grants: tuple[str, ...] = ()
     expires_at: int | None = None
     rotation: Rotation | None = None
+    resume: bool = False
 
 
 class RemoveUser(Command, frozen=True, kw_only=True, tag="remove-user"):

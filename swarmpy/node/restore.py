@@ -8,6 +8,8 @@ from __future__ import annotations
 import asyncio
 from dataclasses import dataclass
 
+from msgspec.structs import replace
+
 from swarmpy.model.commands import JoinNode
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument, Unavailable
 from swarmpy.model.ids import random_id
@@ -21,12 +23,14 @@ from swarmpy.pki.authorization import RevocationList
 from swarmpy.pki.ca import CertificateAuthority
 from swarmpy.pki.errors import PkiError
 from swarmpy.pki.identity import IdentityHolder, NodeIdentity, make_key_and_csr
+from swarmpy.pki.tokens import Random, make_token, parse_token
 from swarmpy.plan.admission.cluster import require_cluster
 from swarmpy.plan.agent.tasks.container import CLUSTER_LABEL, NODE_LABEL
 from swarmpy.plan.cluster.ca_rotation import authorities
 from swarmpy.plan.levels import FEATURE_LEVEL
 from swarmpy.plan.restore import restore
 from swarmpy.ports import EngineError, RemoteError, RestoreRequest, TransportError
+from swarmpy.state.changes import Put
 from swarmpy.state.cluster_state import ClusterState
 
 PROBE_TIMEOUT = 3.0
@@ -66,7 +70,9 @@ async def prepare(deps: NodeDependencies, request: RestoreRequest, hostname: str
         listen_port=listening[1],
         feature_level=FEATURE_LEVEL,
     )
-    state = restore(deps.clock.now(), request.state, manager, address, request.grace, rules_of(deps.features))
+    renewed = with_new_tokens(cluster, deps.entropy.token)
+    state = request.state.with_changes([Put(renewed)], request.state.version, request.state.at)
+    state = restore(deps.clock.now(), state, manager, address, request.grace, rules_of(deps.features))
     if not request.force:
         await _require_managers_gone(deps, request.state, identity)
     record = MembershipRecord(
@@ -78,6 +84,27 @@ async def prepare(deps: NodeDependencies, request: RestoreRequest, hostname: str
         managers=((node_id, address),),
     )
     return RestoredCluster(record, identity, state)
+
+
+def with_new_tokens(cluster: Cluster, random: Random) -> Cluster:
+    """Replace the join tokens, which may have been rotated since the backup, and those of a CA rotation."""
+
+    def renewed(token: str) -> str:
+        return token and make_token(parse_token(token).digest, random)
+
+    rotation = cluster.root_rotation
+    if rotation is not None:
+        rotation = replace(
+            rotation,
+            worker_token=renewed(rotation.worker_token),
+            manager_token=renewed(rotation.manager_token),
+        )
+    return replace(
+        cluster,
+        worker_token=renewed(cluster.worker_token),
+        manager_token=renewed(cluster.manager_token),
+        root_rotation=rotation,
+    )
 
 
 async def _former_node_id(deps: NodeDependencies, state: ClusterState, cluster: Cluster) -> str:

@@ -369,6 +369,8 @@ def _user(old: Any, new: Any) -> AuditEntry:
     fields: Fields = {"user": (new or old).name, "id": (new or old).id}
     if new is None:
         return AuditEntry("user removed", fields)
+    if old is not None and old.is_suspended and old.with_suspension(on=False).credentials == new.credentials:
+        return AuditEntry("user resumed", fields)
     if old is not None and old.credentials != new.credentials:
         return AuditEntry("user token rotated" if new.credentials else "user token revoked", fields)
     fields |= {"role": new.role, "stacks": ",".join(new.stacks), "grants": ",".join(new.grants)}

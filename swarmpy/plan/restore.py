@@ -63,6 +63,7 @@ def restore(
         *_unconfirmed_volumes(now, state),
         *replicas.mark_unconfirmed(state),
         *(Put(_suspended(address)) for address in state.addresses),
+        *(Put(user.with_suspension(on=True)) for user in state.users if user.credentials),
         *_abandoned_snapshots(state),
         *(Put(_outdated_checkpoint(item)) for item in state.checkpoints),
         *(Put(retire(task, now, TaskState.REMOVE)) for task in state.one_off_tasks()),

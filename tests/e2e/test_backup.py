@@ -95,6 +95,9 @@ def test_cluster_serves_again_after_all_managers_are_destroyed(
     assert "version=1" in wait_for_response(cluster, CLIENT, f"{address('w2')}:8080")
 
     cluster.start("m1", "node")  # with nothing left of its membership
+    refused = cluster.swarmpy("join", "--token", token, reconnect[-1], node="m1", check=False)
+    assert "this token is not current" in refused.stderr
+    token = cluster.swarmpy("join-token", "-q", "worker", node="w2").stdout.strip()
     cluster.swarmpy("join", "--token", token, reconnect[-1], node="m1")
     cluster.swarmpy("service", "scale", "-d", "web=3", node="w2")
     cluster.wait_running("web", 3, via="w2", seconds=60)

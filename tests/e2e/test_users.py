@@ -154,5 +154,6 @@ def test_a_token_survives_ca_rotation_autolock_and_restore(pair: Cluster, tmp_pa
         pair.kill("m1", "daemon")
         pair.exec_on("m1", "sh", "-c", "rm -r /var/lib/swarmpy/*")
         pair.start("m1", "daemon")
-        pair.swarmpy("restore", *backup)
+        assert "swarmpy user resume ci\n" in pair.swarmpy("restore", *backup).stdout
+        pair.swarmpy("user", "resume", "ci")
         check()

@@ -150,6 +150,8 @@ async def become_manager(
         manager["receivers_removed"] = True
     if len(state.addresses):
         manager["addresses_suspended"] = sorted(item.name for item in state.addresses)
+    if users := sorted(user.name for user in state.users if user.credentials):
+        manager["users_suspended"] = users
     if cluster.snapshots is not None:
         manager["snapshots_suspended"] = True
     return manager

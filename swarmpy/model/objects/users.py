@@ -4,8 +4,13 @@ from __future__ import annotations
 
 from typing import Literal
 
+from msgspec.structs import replace
+
 from swarmpy.model.codec import StrictStruct
 from swarmpy.model.objects.base import Object
+
+SUSPENDED = "suspended:"
+"""Precedes the digest of a credential that a restore has suspended, so that no version accepts it."""
 
 
 class Credential(StrictStruct, frozen=True):
@@ -32,6 +37,19 @@ class User(Object, frozen=True, kw_only=True, tag="user"):
     """The hosts that its docker contexts dial, which the managers' certificates must name."""
     stacks_added: tuple[tuple[str, int], ...] = ()
     """The stacks that it was given after its creation, and when (cluster time, ns)."""
+
+    @property
+    def is_suspended(self) -> bool:
+        """Whether it has credentials, and all are suspended."""
+        return bool(self.credentials) and all(one.digest.startswith(SUSPENDED) for one in self.credentials)
+
+    def with_suspension(self, *, on: bool) -> User:
+        """Return the user with its credentials suspended, or valid again."""
+        prefix = SUSPENDED if on else ""
+        changed = (
+            replace(one, digest=prefix + one.digest.removeprefix(SUSPENDED)) for one in self.credentials
+        )
+        return replace(self, credentials=tuple(changed))
 
 
 class StackGrants(Object, frozen=True, kw_only=True, tag="grant"):

@@ -9,6 +9,7 @@ from swarmpy.api.errors import HttpError
 from swarmpy.model import user_tokens
 from swarmpy.model.errors import ClusterError
 from swarmpy.model.objects import User
+from swarmpy.model.objects.users import SUSPENDED
 from swarmpy.pki.rate_limit import Rate, RateLimiter, source_key
 from swarmpy.ports import Clock, ControlPlane, ManagersView
 from swarmpy.ports.audit import log_audit
@@ -20,6 +21,8 @@ _MESSAGES = {
     "unknown": "invalid token or certificate: it was replaced or its user was removed; ask an admin for a "
     "new one",
     "replaced": "this token or certificate was replaced, and its grace period is over: use the new one",
+    "suspended": "this user is suspended, because the cluster was restored: an admin can run 'swarmpy user "
+    "resume' on a manager",
     "expired": "this user has expired: an admin can extend it with 'swarmpy user update --expires'",
 }
 
@@ -41,6 +44,8 @@ def credential_digest(authorization: str, certificate: bytes) -> str:
 
 def check(state: ClusterState, digest: str, now: int) -> tuple[User | None, str]:
     """Return the credential's user, if it has one, and why it is refused, or "" if it is valid."""
+    if user := state.user_with(SUSPENDED + digest):
+        return user, "suspended"
     if (user := state.user_with(digest)) is None:
         return None, "unknown" if digest else "missing"
     if 0 < user.expires_at <= now:

@@ -46,6 +46,7 @@ class _Update(_Body, frozen=True, kw_only=True):
     add_grants: tuple[str, ...] = ()
     remove_grants: tuple[str, ...] = ()
     expires_in: _Duration | None = None
+    resume: bool = False
 
 
 class _Rotate(_Body, frozen=True, kw_only=True):
@@ -210,6 +211,8 @@ class UsersApi:
         retiring = [one.expires_at for one in user.credentials if one.expires_at > now]
         if 0 < user.expires_at <= now:
             status = "expired"
+        elif user.is_suspended:
+            status = "suspended"
         elif is_active:
             status = "active"
         else:

@@ -101,6 +101,12 @@ def update(parsed: ParsedArgs) -> int:
     return 0
 
 
+def resume(parsed: ParsedArgs) -> int:
+    """End the suspension of users, continuing after failures."""
+    client = Client(parsed.host)
+    return remove_each(parsed.args, lambda name: client.call("POST", _path(name), {"Resume": True}))
+
+
 def _followed_stack(client: Client, reference: str) -> str:
     """Return the stack whose commits are deployed as this user, or ""."""
     user = client.get(_path(reference))

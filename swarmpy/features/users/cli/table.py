@@ -89,6 +89,13 @@ GROUP = CommandGroup(
             flags=(FORMAT, Flag("quiet", BOOL, "Only display IDs", short="q")),
         ),
         Command(
+            "resume",
+            "Accept the tokens of one or more users again, after a restore",
+            f"{_HANDLERS}:resume",
+            args="USER [USER...]",
+            count=(1, -1),
+        ),
+        Command(
             "rm",
             "Remove one or more users, and end their sessions",
             f"{_HANDLERS}:rm",

@@ -80,6 +80,8 @@ def _updated(user: User, command: c.UpdateUser) -> User:
         grants=_edited("grant", () if promoted else user.grants, command.add_grants, command.remove_grants),
         expires_at=user.expires_at if command.expires_at is None else command.expires_at,
     )
+    if command.resume and user.is_suspended:
+        user = user.with_suspension(on=False)
     if (rotation := command.rotation) is None:
         return user
     retiring = (
