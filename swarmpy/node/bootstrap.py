@@ -81,10 +81,14 @@ def _with_autolock(created: Cluster, entropy: Entropy) -> Cluster:
 
 
 def with_features(
-    created: NewCluster, request: InitRequest, description: NodeDescription, features: Iterable[Feature]
+    created: NewCluster,
+    request: InitRequest,
+    description: NodeDescription,
+    data_address: str,
+    features: Iterable[Feature],
 ) -> NewCluster:
     """Return the cluster with the settings that `request` has for features. Raises InvalidArgument."""
-    first = Node(id=created.node_id, description=description)
+    first = Node(id=created.node_id, description=description, data_address=data_address)
     configured = created.cluster
     for feature in features:
         configured = feature.configure_cluster(configured, first, request)

@@ -188,7 +188,9 @@ class Node:
             engine_info = await self._check_engine()
             description = await bootstrap.first_description(self._deps.sockets, _hostname(engine_info))
             created = bootstrap.cluster(self._deps.clock, self._deps.entropy, request)
-            created = bootstrap.with_features(created, request, description, self._deps.features)
+            created = bootstrap.with_features(
+                created, request, description, data_address or advertised[0], self._deps.features
+            )
             await preflight.check_features(self._deps, created.cluster)
             membership = MembershipRecord(
                 node_id=created.node_id,

@@ -112,6 +112,8 @@ class Handler(BaseHTTPRequestHandler):
             cluster.pools += body["Add"]
             cluster.next()
             return 200, None
+        if path == "/swarmpy/v1/underlay":
+            return 200, self.server.underlay
         if path == "/swarmpy/v1/acme":
             return 200, None
         if path == "/swarmpy/v1/explain":
@@ -228,6 +230,7 @@ class FakeDaemon(socketserver.ThreadingMixIn, socketserver.UnixStreamServer):
         self.lock = threading.Lock()
         self.hold_streams: threading.Event | None = None
         self.streaming = threading.Event()
+        self.underlay: dict[str, Any] = {"Mode": "plain"}
         self.explanation: Any = {}
         self.examination: Any = {}
         self.host = f"unix://{path}"

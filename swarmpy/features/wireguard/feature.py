@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from swarmpy.ports import InitRequest
 
 logger = logging.getLogger(__name__)
+_USE_PLAIN = ". With --underlay plain it needs none, but traffic between nodes is then not encrypted"
 
 
 class WireGuard(Feature):
@@ -42,7 +43,10 @@ class WireGuard(Feature):
         from swarmpy.plan.rules import Rules
 
         return Rules(
-            commands=commands.COMMANDS, amendments=(commands.amend,), problems=(problems.tunnel_problems,)
+            commands=commands.COMMANDS,
+            amendments=(commands.amend,),
+            problems=(problems.tunnel_problems,),
+            risks=(problems.cleartext,),
         )
 
     def manager_part(self, manager: ManagerContext) -> ManagerPart:
@@ -65,9 +69,7 @@ class WireGuard(Feature):
         return [UnderlayApi(api), PeersApi(api)]
 
     def configure_cluster(self, cluster: Cluster, first: Node, request: InitRequest) -> Cluster:
-        """Return the cluster with the requested underlay."""
-        if request.underlay == tunnels.UnderlaySpec():
-            return cluster
+        """Return the cluster with the requested underlay, or else the one that suits its address."""
         from swarmpy.features.wireguard.plan.admission import for_new_cluster
 
         return for_new_cluster(cluster, first, request.underlay)
@@ -75,7 +77,8 @@ class WireGuard(Feature):
     async def check_cluster(self, cluster: Cluster) -> None:
         """Check that this node can run the cluster's tunnel, if there is one."""
         if cluster.wireguard is not None:
-            await self._check(cluster.wireguard)
+            is_new = not cluster.created_at
+            await self._check(cluster.wireguard, _USE_PLAIN if is_new else "")
 
     async def answer_join(self, refusal: Mapping[str, Any]) -> Mapping[str, Any]:
         """Confirm that this node can run the tunnel whose settings the leader has sent."""
@@ -84,11 +87,13 @@ class WireGuard(Feature):
         await self._check(decode_lenient(tunnels.WireGuard, refusal["wireguard"]))
         return {"wireguard": True}
 
-    async def _check(self, settings: tunnels.WireGuard) -> None:
+    async def _check(self, settings: tunnels.WireGuard, advice: str = "") -> None:
         try:
             await self._open_port().check(settings)
         except NetworkError as error:
-            raise FailedPrecondition(f"this node cannot use the WireGuard underlay: {error}") from None
+            raise FailedPrecondition(
+                f"this node cannot use the WireGuard underlay: {error}{advice}"
+            ) from None
 
     async def remove_leftovers(self) -> None:
         """Remove the device and its rules."""

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from swarmpy.cli.commands.node import add
 from swarmpy.cli.commands.swarm import underlay
 from tests.cli.conftest import Run
 from tests.cli.fake_swarm_daemon import FakeDaemon
@@ -47,6 +48,19 @@ def test_join_warns_if_the_tunnel_stays_down(swarmpy: Run, daemon: FakeDaemon, m
     monkeypatch.setattr(daemon.cluster, "info", with_tunnel)
     done = swarmpy("join", "--token", daemon.cluster.tokens["Worker"], "192.0.2.1:2377")
     assert (done.code, "Allow UDP" in done.err) == (0, later == "down")
+
+
+def test_init_names_the_port_of_a_tunnel(swarmpy: Run, daemon: FakeDaemon) -> None:
+    daemon.cluster.active = False
+    daemon.underlay = {"Mode": "wireguard", "Port": 51820}
+    assert "open 51820/udp" in swarmpy("init").out
+
+
+def test_node_add_passes_on_the_warning_of_a_join(capsys: pytest.CaptureFixture[str]) -> None:
+    progress = add._Progress("w1")
+    progress.step("Joining")
+    progress.output("Warning: no manager answers through the tunnel")
+    assert "w1: Warning: no manager answers" in capsys.readouterr().err
 
 
 def test_join_reads_its_token_from_a_file_or_stdin(swarmpy: Run, daemon: FakeDaemon, tmp_path: Path) -> None:

@@ -10,20 +10,24 @@ from itertools import combinations, permutations
 import pytest
 from msgspec.structs import replace
 
+from swarmpy.features.wireguard.feature import WireGuard
 from swarmpy.features.wireguard.plan import config
 from swarmpy.features.wireguard.plan import endpoints as agent
-from swarmpy.features.wireguard.plan.problems import tunnel_problems
+from swarmpy.features.wireguard.plan.admission import for_new_cluster
+from swarmpy.features.wireguard.plan.problems import cleartext, tunnel_problems
 from swarmpy.model import commands as c
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument
 from swarmpy.model.lifecycle import NodeState, Role
 from swarmpy.model.network.host_usage import HostAddress, HostRoute, HostUsage
 from swarmpy.model.network.tunnels import PeerReport, TunnelReport, UnderlaySpec
+from swarmpy.node import bootstrap
 from swarmpy.plan.admission.admit import admit
 from swarmpy.plan.diagnostics.explain import explain
 from swarmpy.plan.network.tables import affected_networks, build_table
 from swarmpy.plan.nodes.status import has_same_address
 from swarmpy.plan.problem_types import Facts
 from swarmpy.plan.restore import restore
+from swarmpy.ports import InitRequest
 from swarmpy.state.changes import Put
 from tests.features.rules import RULES
 from tests.plan.harness import PlanHarness, make_node, spec
@@ -327,3 +331,50 @@ def test_the_mtu_follows_the_paths_unless_it_is_set(h):
     h.update_underlay(mtu=0)
     h.settle()
     assert h.table().mtu == 1370
+
+
+PUBLIC = "93.184.216.34"
+"""Only the planner sees it."""
+
+
+@pytest.mark.parametrize(
+    ("address", "mode", "has_tunnel"),
+    [
+        (PUBLIC, None, True),
+        ("2a01:4f8::1", None, True),
+        (PUBLIC, "plain", False),
+        *((private, None, False) for private in ("10.0.0.5", "100.64.0.5", "fd00::5", "127.0.0.1")),
+        ("10.0.0.5", "wireguard", True),
+    ],
+)
+def test_a_new_cluster_on_a_public_address_gets_wireguard(address, mode, has_tunnel):
+    first = replace(node("m1", "192.0.2.1"), data_address=address)
+    cluster = for_new_cluster(Tunnels().state.cluster, first, UnderlaySpec(mode=mode))
+    assert bool(cluster.wireguard and cluster.wireguard.active) == has_tunnel
+
+
+def test_public_addresses_without_wireguard_are_a_risk_until_the_switch():
+    tunnels = Tunnels("m1 w1")
+
+    def risks():
+        return list(cleartext(Facts(tunnels.now, tunnels.now, tunnels.state, "m1", frozenset(), {})))
+
+    assert not risks()
+    tunnels.put(Put(replace(node("w1", "192.0.2.2", PUBLIC), data_address="192.0.2.2")))
+    assert not risks()
+    tunnels.put(Put(node("w1", "192.0.2.2", PUBLIC)))
+    [risk] = risks()
+    assert "w1" in risk.detail
+    assert "51820/udp" in risk.fix
+    assert "--underlay wireguard" in risk.fix
+    assert tunnels.state.cluster.wireguard is None
+    tunnels.enabled()
+    assert not risks()
+
+
+@pytest.mark.parametrize("address", [PUBLIC, "10.0.0.5"])
+def test_init_decides_by_the_address_that_overlays_would_use(address):
+    created = bootstrap.NewCluster("m1", Tunnels().state.cluster, None)
+    description = node("m1", "192.0.2.1").description
+    made = bootstrap.with_features(created, InitRequest(), description, address, [WireGuard(None, None)])
+    assert (made.cluster.wireguard is not None) == (address == PUBLIC)

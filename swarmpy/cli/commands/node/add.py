@@ -292,7 +292,7 @@ class _Progress:
         assert self._writer
         if line.startswith(_STEP_PREFIX):
             self.step(line.removeprefix(_STEP_PREFIX))
-        elif line.startswith("WARNING"):
+        elif line.startswith(("WARNING", "Warning:")):
             self._writer.report(f"{self._host}: {line}")
         elif sys.stdout.isatty():
             self._writer.update_line(self._host, self._step, f": {escape_control(' '.join(line.split()))}")

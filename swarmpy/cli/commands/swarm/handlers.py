@@ -107,6 +107,7 @@ def init(parsed: ParsedArgs) -> int:
     except (ConnectionLostError, RequestTimeoutError) as error:
         raise CommandError(error.message + _remaining_steps(parsed)) from None
     echo(f"Swarm initialized: current node ({node}) is now a manager.\n")
+    underlay.print_port(client)
     _print_join_command(client, node, "worker")
     echo("To add a manager to this swarm, run 'swarmpy join-token manager' and follow the instructions.")
     if parsed.get_bool("autolock"):

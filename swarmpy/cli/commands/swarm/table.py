@@ -135,7 +135,8 @@ UNDERLAY_FLAGS = (
     Flag(
         "underlay",
         choice("plain", "wireguard"),
-        'What carries overlay traffic between nodes ("plain", "wireguard"; swarmpy extension)',
+        'What carries overlay traffic between nodes ("plain", or "wireguard", the default on a public '
+        "address; swarmpy extension)",
     ),
     Flag("wireguard-mtu", UINT32, "MTU of the tunnel, or 0 to follow the paths (swarmpy extension)"),
     Flag("wireguard-port", UINT32, "UDP port of the tunnel, 51820 unless given (swarmpy extension)"),

@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable
 from typing import Any
 
-from swarmpy.cli.format.output import warn
+from swarmpy.cli.format.output import echo, warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.client.api import Client
 from swarmpy.client.outage import outlast_outage
@@ -24,6 +24,13 @@ JOIN_TIMEOUT = 20.0
 def read_spec(parsed: ParsedArgs) -> dict[str, Any]:
     """Return the given flags as a request body."""
     return {field: parsed.values[flag] for flag, field in _FIELDS.items() if parsed.has(flag)}
+
+
+def print_port(client: Client) -> None:
+    """Say which port a new cluster's tunnel needs, if it has one."""
+    status = client.get(PATH)
+    if status["Mode"] == "wireguard":
+        echo(f"WireGuard encrypts the traffic between nodes: open {status['Port']}/udp between them.\n")
 
 
 def await_tunnel(client: Client) -> None:

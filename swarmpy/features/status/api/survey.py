@@ -132,7 +132,8 @@ class Survey:
             yield
             risks += (risk for risk in source(facts) if findings.concerns(state, risk, self._stack))
         return problems, [
-            {"kind": one.kind, "name": one.name, "label": one.label} for one in worst_first(risks)
+            {"kind": one.kind, "name": one.name, "label": one.label, "fix": one.fix}
+            for one in worst_first(risks)
         ]
 
     async def _without_leader(self, state: ClusterState, error: str) -> Json:

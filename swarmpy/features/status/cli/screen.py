@@ -20,6 +20,8 @@ MAX_DETAILED = 4
 MAX_PROBLEMS = 8
 """So that it stays one screen, later problems lose their details, and the rest are only counted."""
 _DETAILED = ("open", "unknown", "note")
+_LEAKS = ("cleartext", "network-mode")
+"""The risks that are spelled out, once each, because they expose traffic already."""
 _ONLY_A_POINTER = re.compile(
     r"see (the causes with )?'[^']*'|run 'swarmpy doctor' on \S+|run '[^']*' to see why"
 )
@@ -107,6 +109,9 @@ def _facts(cluster: Json) -> Iterator[tuple[str, str]]:
             yield "Snapshot", f"none: swarmpy snapshot {command}"
     if cluster["current"] and cluster["admin"]:
         yield "Risks", f"{_risks(cluster['risks'])}: swarmpy doctor --cluster"
+        leaks = {risk["kind"]: risk for risk in cluster["risks"] or () if risk["kind"] in _LEAKS}
+        for risk in leaks.values():
+            yield "", f"{risk['name']}: {risk['label']}. Fix: {risk['fix']}"
 
 
 def _nodes(nodes: list[Json]) -> str:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from ipaddress import ip_address
 
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument
 from swarmpy.model.network import addressing
@@ -13,6 +14,11 @@ from swarmpy.state.cluster_state import ClusterState
 DEFAULT_POOLS, DEFAULT_PREFIX = ("198.19.0.0/17", "172.16.0.0/16"), 20
 """Clear of the default pools of overlays and Engines, of common LANs, and of Tailscale's 100.64.0.0/10."""
 MIN_PREFIX, MAX_PREFIX = 16, 26
+
+
+def is_public(node: Node) -> bool:
+    """Return whether the plain underlay would reach the node at an address of the internet."""
+    return bool(pools.canonical(node.plain_vtep)) and ip_address(node.plain_vtep).is_global
 
 
 def choose_subnet(state: ClusterState, requested: str) -> str:

@@ -55,6 +55,8 @@ def new_settings(state: ClusterState, spec: UnderlaySpec) -> WireGuard | None:
 
 def for_new_cluster(cluster: Cluster, first: Node, spec: UnderlaySpec) -> Cluster:
     """Return a new cluster with its underlay, clear of its node's routes. Raises InvalidArgument."""
+    if spec.mode is None and addresses.is_public(first):
+        spec = replace(spec, mode="wireguard")
     settings = new_settings(ClusterState(cluster=cluster).with_changes([Put(first)]), spec)
     return replace(cluster, wireguard=settings and replace(settings, active=True))
 
