@@ -132,8 +132,8 @@ FIELDS: dict[str, Reader] = {
     ),
     "network_mode": lenient(
         checked(
-            lambda text: text in ("", "host", "bridge", "default"),
-            "only `host` is supported, so the service joins `networks`",
+            re.compile(r"|host|none|bridge|default|(service|container):.*").fullmatch,
+            "only `host` and `none` are supported, so the service joins `networks`",
         )
     ),
     "scale": lenient(integer()),
@@ -229,7 +229,9 @@ def _cpu_quota(service: Section, spec: Json) -> Any:
     return max(service["cpu_quota"], 0) * 10**9 // (service.get("cpu_period") or CPU_PERIOD) or None
 
 
-def _host_network(service: Section, spec: Json) -> Any:
+def _network_mode(service: Section, spec: Json) -> Any:
+    if service["network_mode"] == "none":
+        return [{"Target": "none"}]
     if service["network_mode"] != "host":
         return dig(spec, "TaskTemplate.Networks")
     if service.get("networks") or service.get("ports"):
@@ -264,7 +266,7 @@ _EQUIVALENTS: dict[str, tuple[str, Callable[[Section, Json], Any]]] = {
         lambda service, _: service["mem_swappiness"] or None,  # Compose takes 0 for unset
     ),
     "memswap_limit": ("TaskTemplate.Resources.SwapBytes", _swap),
-    "network_mode": ("TaskTemplate.Networks", _host_network),
+    "network_mode": ("TaskTemplate.Networks", _network_mode),
     "restart": ("TaskTemplate.RestartPolicy", _restart),
     "scale": ("Mode", _scale),
     "security_opt": (f"{_CONTAINER}.Privileges", _privileges),

@@ -18,7 +18,7 @@ from swarmpy.compose.readers import Section
 from swarmpy.compose.scope import Scope, omit_empty
 from swarmpy.compose.service import PREDEFINED_NETWORKS, service_networks
 from swarmpy.model import platforms
-from swarmpy.model.compose_terms import UNSUPPORTED_KEYS
+from swarmpy.model.compose_terms import SHARED_NETWORK, UNSUPPORTED_KEYS
 from swarmpy.model.labels import ROUTES_LABEL
 from swarmpy.model.labels.routes import NOT_HTTP
 from swarmpy.model.limits import MAX_ALIASES
@@ -51,11 +51,16 @@ def convert(project: Project, scope: Scope, specs: dict[str, Json], warnings: li
             Aliases=aliases[name][:MAX_ALIASES],
             Platform=platform,
             **inherited[name],
-            Unsupported=[key for key in UNSUPPORTED_KEYS if service.get(key)],
+            Unsupported=_unsupported(service),
             MayComplete=not service.get("restart") and not service.get("deploy"),
             RoutePort=ROUTES_LABEL in spec["Labels"] and _only_port(service),
         )
     return result
+
+
+def _unsupported(service: Section) -> list[str]:
+    shared = [SHARED_NETWORK] if ":" in service.get("network_mode", "") else []
+    return [*shared, *(key for key in UNSUPPORTED_KEYS if service.get(key))]
 
 
 def _only_port(service: Section) -> int:

@@ -43,7 +43,7 @@ from swarmpy.compose.readers import (
 )
 from swarmpy.compose.scope import DEFAULT_NETWORK_KEY, NAME_KEY
 from swarmpy.model import platforms
-from swarmpy.model.compose_terms import UNSUPPORTED_KEYS
+from swarmpy.model.compose_terms import SHARED_NETWORK, UNSUPPORTED_KEYS
 from swarmpy.model.syntax import grammar
 
 _UNSUPPORTED = "Swarm services do not support it"
@@ -343,7 +343,7 @@ SERVICE_FIELDS: dict[str, Reader] = {
     **unused("attach develop"),  # they concern Compose's terminal, and its `watch`
     "external_links": _external_links,
     "pull_policy": _pull_policy,
-    **dict.fromkeys(UNSUPPORTED_KEYS, as_written),
+    **dict.fromkeys(sorted(UNSUPPORTED_KEYS.keys() - {SHARED_NETWORK}), as_written),
     **ignored("cgroup cgroupns_mode ipc", _UNSUPPORTED, "private"),
     **ignored("oom_kill_disable use_api_socket", _UNSUPPORTED, "false"),
     **ignored("volume_driver", _UNSUPPORTED, "local"),

@@ -50,7 +50,7 @@ def convert(project: Project, namespace: str) -> Stack:
     for name, service in project.model["services"].items():
         spec = _add_service(name, service, scope, stack)
         on_host = not service.get("networks") and spec["TaskTemplate"]["Networks"] == [{"Target": "host"}]
-        if on_host:
+        if on_host or service.get("network_mode") == "none":
             continue
         for key, attachment in service_networks(service).items():
             networks.setdefault(key, scope.definition("networks", key, attachment.where))
@@ -95,6 +95,9 @@ def _add_service(name: str, service: Section, scope: Scope, stack: Stack) -> dic
     named["image"] = image_name(name, service, scope.namespace)
     spec = service_spec(name, named, scope)
     stack.applied += equivalents.apply(name, service, spec, stack.warnings)
+    if service.get("network_mode") == "none" and spec["EndpointSpec"].pop("Ports", None):
+        text = f"services.{name}.ports is ignored: the service has `network_mode: none`"
+        stack.warnings.append(message(service.at("ports"), text))
     if first := stack.locations.get(f"service/{spec['Name']}"):
         raise ComposeError(
             service.where, f"service {quote(spec['Name'])} is also defined at {first}; rename one"

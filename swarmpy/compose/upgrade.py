@@ -26,8 +26,8 @@ def explain_updates(stack: Stack, namespace: str, deployed: Mapping[str, Json]) 
         if applied.service in deployed and _was_ignored(applied, deployed[applied.service]):
             yield message(
                 applied.where,
-                f"service {applied.service} is updated to apply `{applied.key}`, which swarmpy 0.2.0 and "
-                "`docker stack deploy` ignore",
+                f"service {applied.service} is updated to apply `{applied.key}`, which earlier versions of "
+                "swarmpy and `docker stack deploy` ignore",
             )
     if not stack.uses_name:
         return
@@ -46,7 +46,7 @@ def explain_updates(stack: Stack, namespace: str, deployed: Mapping[str, Json]) 
 
 def _was_ignored(applied: Applied, old: Json) -> bool:
     value = dig(old, applied.path)
-    if applied.key == "network_mode":  # stored attachments have IDs, and the host's has no aliases
+    if applied.key == "network_mode":  # stored attachments have IDs, and `host` and `none` no aliases
         return any(attachment.get("Aliases") for attachment in value or ())
     if applied.key == "scale":
         return bool(dig(old, "Mode.Replicated.Replicas") == 1 != dig(applied.after, "Replicated.Replicas"))

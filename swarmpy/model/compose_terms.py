@@ -72,7 +72,11 @@ _FLAGS = {
     r"--(gateway|subnet)": r"`\1` under `ipam.config`",
 }
 _COMMAND = re.compile(r"('(?:swarmpy|docker) [^']*')")
+SHARED_NETWORK = "network_mode: service:NAME"
+"""Stands for each `network_mode` that names a service or a container."""
 UNSUPPORTED_KEYS = {
+    SHARED_NETWORK: "remove it, and reach the other service by its name. For a VPN, put this service only on "
+    "a network with `internal: true` and use the VPN's service as its proxy, or run both in one container",
     "pre_start": "make each step a service with `deploy: {mode: replicated-job}`, and name it under "
     "`depends_on` with `condition: service_completed_successfully`",
     "provider": "create that resource yourself, remove this service, and pass its address in a variable",

@@ -92,7 +92,7 @@ def template_references(template: TaskTemplate) -> Iterator[Reference]:
     yield from (
         ("network", network.target)
         for network in template.networks
-        if network.target not in ("bridge", "host")
+        if network.target not in ("bridge", "host", "none")
     )
     yield from ((file.kind, file.id) for file in template.container.files)
 

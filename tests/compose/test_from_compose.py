@@ -8,11 +8,14 @@ import os
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from swarmpy.compose import ComposeError, Stack, convert, explain_updates, load
 from swarmpy.compose.equivalents import dig
 from swarmpy.model.commands import CreateService
 from swarmpy.plan.admission.admit import admit
+from swarmpy.plan.levels import FEATURE_LEVEL
+from swarmpy.state.changes import Put
 from tests.compose.samples import bodies, container, service, stack_of, write
 from tests.plan.harness import PlanHarness
 
@@ -28,6 +31,7 @@ def named_stack(*texts: str, **environ: str) -> Stack:
 def stored(stack: Stack) -> dict[str, Any]:
     """The first service's spec as a cluster returns it, by name."""
     stage = PlanHarness()
+    stage.put(Put(replace(stage.state.cluster, feature_level=FEATURE_LEVEL)))
     stage.create_network("shop_default")
     stage.put(
         *admit(stage.now, stage.state, CreateService(id="a", spec=json.dumps(stack.services[0])), {})[0]
@@ -51,6 +55,7 @@ def stored(stack: Stack) -> dict[str, Any]:
     ("", "mem_swappiness: 10", "TaskTemplate.Resources.MemorySwappiness", 10),
     ("", "cpu_quota: 50000", "TaskTemplate.Resources.Limits.NanoCPUs", 500_000_000),
     ("", "network_mode: host", "TaskTemplate.Networks", [{"Target": "host"}]),
+    ("", "network_mode: none", "TaskTemplate.Networks", [{"Target": "none"}]),
     ("", "scale: 3", "Mode", {"Replicated": {"Replicas": 3}}),
     ("labels: [b=own]", "label_file: labels", f"{CONTAINER}.Labels", {"a": "1", "b": "own", "com.docker.stack.namespace": "shop"}),
 ])  # fmt: skip
@@ -69,7 +74,7 @@ def test_a_key_is_applied_and_explained_once(kept: str, key: str, path: str, exp
     ("", "tmpfs: {a: b}"), ("", "tmpfs: ['${U:?}']"), ("volumes: [/tmp]", "tmpfs: /tmp/"), ("", "group_add: ['']"),
     ("", "security_opt: [apparmor=mine]"), ("", "security_opt: [seccomp=missing]"), ("", "label_file: missing"),
     ("", "memswap_limit: 1g"), ("cpus: 1", "cpu_quota: 5000"), ("", "scale: many"), ("deploy: {replicas: 1}", "scale: 2"),
-    ("deploy: {mode: global}", "scale: 2"), ("ports: [80]", "network_mode: host"), ("", "network_mode: service:b"),
+    ("deploy: {mode: global}", "scale: 2"), ("ports: [80]", "network_mode: host"),
     ("deploy: {restart_policy: {delay: 1s}}", "restart: 'no'"),
 ])  # fmt: skip
 def test_a_key_that_cannot_be_applied_is_still_only_a_warning(kept: str, key: str) -> None:

@@ -1681,7 +1681,9 @@ def followed_dockerfiles(text: str) -> None:
         assert not any("\n" in classic.with_directory_target(line) for line in rewritten.classic_body)
 
 
-@target(_joined("web=", "api", "=", "a.test", "*", "/b", ",port=80", ",tls=off", ";"))
+@target(
+    _joined("web=", "api", "=", "a.test", "*", "/b", ",port=80", ",tls=off", ",allow=all", ",deny=::1", ";")
+)
 def followed_routes(text: str) -> None:
     with suppress(ClusterError):
         stored_routes.changed({"web": "a.test"}, [], [text])

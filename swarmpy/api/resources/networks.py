@@ -38,7 +38,7 @@ from swarmpy.model.specs import NetworkSpec, compact_json, network_view, normali
 from swarmpy.plan.access.roles import DEPLOY, READ
 from swarmpy.plan.admission.network import PREDEFINED_NAMES, is_only_used_by_stopping_tasks, without_removed
 from swarmpy.plan.admission.network import create as create_network
-from swarmpy.plan.allocator.attachments import SERVICE_PREDEFINED
+from swarmpy.plan.allocator.attachments import PREDEFINED
 from swarmpy.plan.lookup import references
 from swarmpy.state.cluster_state import ClusterState
 
@@ -113,7 +113,7 @@ class NetworksApi:
     async def inspect(self, request: web.Request) -> web.Response:
         """GET /networks/{id}."""
         verbose = body.strict_flag(request, "verbose")
-        if request.query.get("scope") == "swarm" and request.match_info["id"] in SERVICE_PREDEFINED:
+        if request.query.get("scope") == "swarm" and request.match_info["id"] in PREDEFINED:
             return await self._inspect_predefined(request.match_info["id"])
         state = await self._state()
         item = await self._find(state, request)

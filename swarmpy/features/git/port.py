@@ -49,6 +49,8 @@ class LoadOptions(msgspec.Struct, frozen=True, kw_only=True):
     compose_env_files: bool = False
     provided: dict[str, str] = {}
     """swarmpy's own variables. They are interpolated, and are no part of `.env`."""
+    withheld: frozenset[tuple[str, str]] = frozenset()
+    """For a preview, the path and name of production's credentials, as in `FollowSettings.entries`."""
     erased: dict[str, str] = {}
     """While new variables are tried, the stored ones that they leave out."""
     commit: str = ""
@@ -77,6 +79,7 @@ class LoadOptions(msgspec.Struct, frozen=True, kw_only=True):
             env=env,
             compose_env_files=status.origin_of(state, follow).compose_env_files,
             provided={preview_hosts.VARIABLE: follow.host} if follow.parent else {},
+            withheld=variables.credentials(settings) if follow.parent else frozenset(),
             commit=commit,
             branch=follow.branch,
             grants=tuple(map(str, owner.grants)),

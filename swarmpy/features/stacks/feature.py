@@ -25,6 +25,7 @@ class Stacks(Feature):
     @staticmethod
     def rules() -> Rules:
         """Return the commands on releases, and the record of other commands in a stack's history."""
+        from swarmpy.features.stacks.plan import shared_networks
         from swarmpy.features.stacks.plan.releases import admission, problems
         from swarmpy.plan.rules import Rules
 
@@ -32,6 +33,7 @@ class Stacks(Feature):
             commands=admission.COMMANDS,
             recorders=(admission.with_record,),
             problems=(problems.release_problems,),
+            risks=(shared_networks.risks,),
         )
 
     def manager_part(self, manager: ManagerContext) -> ManagerPart:

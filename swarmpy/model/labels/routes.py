@@ -23,7 +23,8 @@ MAX_LIST = 100
 """Values of an option that can be repeated."""
 MAX_REQUESTS = 10_000
 NONE = "none"
-"""The value that takes back `max-requests`, or the `deny` options before it."""
+RESTRICTIONS = {"allow": "all", "basic-auth": NONE, "deny": NONE, "rate-limit": NONE}
+"""The options that a route keeps when a flag gives it again, each with the value that lifts it."""
 DEFAULT_IDLE_TIMEOUT, MAX_IDLE_TIMEOUT = 300, 24 * 3600
 DEFAULT_HOLD_TIMEOUT, MAX_HOLD_TIMEOUT = 30, 300
 ANY_HOST = "*"
@@ -95,6 +96,11 @@ class Route(NamedTuple):
         return not (self.redirect or self.maintenance)
 
     @property
+    def is_protected(self) -> bool:
+        """Whether some clients are refused."""
+        return bool(self.allow or self.basic_auth or self.deny)
+
+    @property
     def address(self) -> str:
         """HOST[/PATH], which is unique in the cluster."""
         return self.host + self.path.rstrip("/")
@@ -144,6 +150,14 @@ class Settings(NamedTuple):
 def best_host(name: str, hosts: Container[str]) -> str:
     """Return the one of the routes' `hosts` that serves a name, or ""."""
     return next((host for host in (name, f"*.{name.partition('.')[2]}", ANY_HOST) if host in hosts), "")
+
+
+def serving(routes: Sequence[Route], wanted: Route) -> Route | None:
+    """Return the one of `routes` that gets the requests for the address of `wanted`."""
+    host = best_host(wanted.host, {route.host for route in routes})
+    path = wanted.path.rstrip("/") + "/"
+    matching = (one for one in routes if one.host == host and path.startswith(one.path.rstrip("/") + "/"))
+    return max(matching, key=lambda route: len(route.path), default=None)
 
 
 def _quoted(text: str) -> str:
@@ -312,12 +326,12 @@ _OPTIONS: dict[str, Callable[[str], Any]] = {
     "rate-limit": _rate_limit,
     "eject": _switch,
     "max-requests": _max_requests,
-    "deny": lambda text: text if text == NONE else _network(text),
+    "deny": _network,
     "after": _service_name,
 }
 OPTIONS = tuple(_OPTIONS)
 REPEATABLE = ("allow", "basic-auth", "deny")
-EDITABLE = ("maintenance", "max-requests", "deny")
+EDITABLE = ("maintenance", "max-requests", *RESTRICTIONS)
 """The options that, given without any other, change an existing route instead of replacing it."""
 
 
@@ -343,14 +357,15 @@ def from_options(options: Iterable[tuple[str, str]]) -> Route:
     for key, text in options:
         if key not in _OPTIONS:
             raise ValueError(f"{_quoted(key)} is not a route option: use {', '.join(_OPTIONS)}")
+        name = key.replace("-", "_")
+        if RESTRICTIONS.get(key) == text:
+            values.pop(name, None)
+            continue
         try:
             value = _OPTIONS[key](text)
         except ValueError as error:
             raise ValueError(str(error) if key in ("host", "path") else f"{key}: {error}") from None
-        name = key.replace("-", "_")
-        if key == "deny" and value == NONE:
-            value = ()
-        elif key in REPEATABLE:
+        if key in REPEATABLE:
             value = (*values.get(name, ()), value)
             if len(value) > MAX_LIST:
                 raise ValueError(f"{key} is given more than {MAX_LIST} times: use fewer")
@@ -369,18 +384,29 @@ def from_options(options: Iterable[tuple[str, str]]) -> Route:
     return route
 
 
-def edit(route: Route, text: str) -> Route | None:
-    """Return `route` with the options in a valid `text`, or None unless it has some and all are EDITABLE.
+def lifted(text: str) -> list[str]:
+    """Return the restrictions that one route's valid text lifts."""
+    options = split_options(text)
+    return [key for key, value in RESTRICTIONS.items() if (key, value) in options]
 
-    `deny` adds to the route's list.
-    """
-    named = [(key, value) for key, value in split_options(text) if key not in ("host", "path")]
-    if not named or any(key not in EDITABLE for key, _ in named):
+
+def inherit(route: Route, old: Route | None, lifts: Container[str] = ()) -> Route:
+    """Return `route` with each restriction of `old` that it neither sets nor `lifts`. `deny` adds up."""
+    if old is None:
+        return route
+    if "deny" not in lifts:
+        route = route._replace(deny=tuple(dict.fromkeys(old.deny + route.deny)))
+    names = (key.replace("-", "_") for key in RESTRICTIONS if key not in lifts)
+    return route._replace(**{name: getattr(route, name) or getattr(old, name) for name in names})
+
+
+def edit(route: Route, text: str) -> Route | None:
+    """Return `route` with the options in a valid `text`, or None unless it has some and all are EDITABLE."""
+    named = {key for key, _ in split_options(text)} - {"host", "path"}
+    if not named or not named.issubset(EDITABLE):
         return None
-    given = parse_route(text)
-    if ("deny", NONE) not in named:
-        given = given._replace(deny=tuple(dict.fromkeys(route.deny + given.deny)))
-    fields = {key.replace("-", "_") for key, _ in named}
+    given = inherit(parse_route(text), route, lifted(text))
+    fields = (key.replace("-", "_") for key in named)
     return route._replace(**{name: getattr(given, name) for name in fields})
 
 

@@ -372,6 +372,8 @@ def _networks(subject: Subject, struct: service.ServiceSpec | task.TaskTemplate)
     owner = subject.owner
     state = subject.owner.state
     for attachment in struct.networks:
+        if attachment.target == "none":
+            continue
         found = state.networks.get(attachment.target) or state.network_named(attachment.target)
         if not (stack_of(found) == owner.stack if found else owner.owns_name(attachment.target)):
             yield Grant("network", found.name if found else attachment.target)
@@ -406,11 +408,16 @@ def _count(number: int) -> list[Grant]:
     return [Grant("replicas", str(number))] if number > DEFAULT_REPLICAS else []
 
 
+def private_listener(spec: service.ServiceSpec, target: int) -> str:
+    """Return the database or developer's tool that is probably behind a container's port, or ""."""
+    image = repository_of(spec.task_template.container.image)
+    store = "a data store" if image.rpartition("/")[2] in databases.OTHER_STORES else ""
+    return databases.listening_on(target, image) or developer_tools.listening_on(target, image) or store
+
+
 def _objection_to_port(spec: service.ServiceSpec, target: int, protocol: str) -> str:
     """Return why a container's port should not be published. Nobody can tell from a file that it is safe."""
-    image = repository_of(spec.task_template.container.image)
-    private = databases.listening_on(target, image) or developer_tools.listening_on(target, image)
-    if private:
+    if private := private_listener(spec, target):
         return (
             f"could put {private} on the internet: remove it from `ports`. Services reach each other by "
             "name, and you can use 'swarmpy port-forward'"

@@ -5,15 +5,16 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Iterator
 
 from swarmpy.model.errors import AlreadyExists, FailedPrecondition, InvalidArgument
-from swarmpy.model.labels.routes import Settings, parse_settings
+from swarmpy.model.labels.routes import LABEL, Settings, lifted, parse_settings, split_routes
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.network import addressing
 from swarmpy.model.objects import Service
 from swarmpy.model.specs import EndpointSpec, Port, ServiceSpec, SwarmSpec
 from swarmpy.plan.allocator import ports
-from swarmpy.plan.allocator.attachments import uses_ingress
+from swarmpy.plan.allocator.attachments import PREDEFINED, uses_ingress
 from swarmpy.plan.canary.staging import runs_other_program
 from swarmpy.plan.canary.status import wants_canary
+from swarmpy.plan.levels import require_gate
 from swarmpy.plan.lookup.routes import cluster_settings, is_waiting, taken
 from swarmpy.plan.network import host_conflicts
 from swarmpy.plan.orchestrator.slots import new_task
@@ -33,10 +34,12 @@ def check_service(state: ClusterState, spec: ServiceSpec) -> None:
     _check_published(_numbers(settings), spec.name, spec.ports)
     if not spec.routes:
         return
-    if any(network.target in ("host", "bridge") for network in spec.task_template.networks):
+    if any(network.target in PREDEFINED for network in spec.task_template.networks):
         raise InvalidArgument(
-            "a service on the host or bridge network cannot have routes: use an overlay network, or none"
+            "a service on the network host, bridge or none cannot have routes: use an overlay network"
         )
+    if any(key != "deny" for text in split_routes(spec.labels[LABEL]) for key in lifted(text)):
+        require_gate(state, "route labels that lift a restriction")
     if state.ingress_network() is None:
         raise FailedPrecondition(
             "routes need the ingress network: create one with 'swarmpy network create --ingress NAME'"

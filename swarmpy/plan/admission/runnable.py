@@ -26,7 +26,7 @@ from swarmpy.model.specs import (
     Ulimit,
 )
 from swarmpy.plan.agent.network.endpoints import OPTION_PREFIX
-from swarmpy.plan.allocator.attachments import SERVICE_PREDEFINED
+from swarmpy.plan.allocator.attachments import PREDEFINED
 
 MAX_SIGNAL = 64
 MAX_HOSTNAME_LENGTH = 64
@@ -245,7 +245,7 @@ def _is_ip(text: str) -> bool:
 
 
 def _check_network(network: NetworkAttachment) -> None:
-    if network.aliases and network.target in SERVICE_PREDEFINED:
+    if network.aliases and network.target in PREDEFINED:
         raise InvalidArgument(
             f"aliases require an overlay network: the {network.target} network has no service discovery"
         )

@@ -42,6 +42,7 @@ from swarmpy.plan.canary import obstacles, staging
 from swarmpy.plan.canary.status import ROLLED_BACK
 from swarmpy.plan.declaration import Admitted, Declaration, Permission
 from swarmpy.plan.dependencies import holds
+from swarmpy.plan.levels import require_gate
 from swarmpy.plan.lookup import references
 from swarmpy.plan.lookup.needs import affects_routes
 from swarmpy.plan.orchestrator.autoscale_policy import adopt_spec
@@ -403,31 +404,26 @@ def resolve_networks(state: ClusterState, raw: dict[str, Any]) -> None:
     resolved: list[dict[str, Any]] = []
     for item in requested:
         reference = str(item.get("Target", ""))
-        target = (
-            reference
-            if reference in attachments.SERVICE_PREDEFINED
-            else _resolve_network(state, reference).id
-        )
+        target = reference if reference in attachments.PREDEFINED else _resolve_network(state, reference).id
         if any(target == other["Target"] for other in resolved):
             network = state.networks.get(target)
             name = network.name if network is not None else target
             raise InvalidArgument(f"service cannot be attached to network {name} more than once")
         resolved.append({**item, "Target": target})
-    predefined = [entry["Target"] for entry in resolved if entry["Target"] in attachments.SERVICE_PREDEFINED]
+    predefined = [entry["Target"] for entry in resolved if entry["Target"] in attachments.PREDEFINED]
     if predefined and len(resolved) > 1:
         raise InvalidArgument(
             f"the {predefined[0]} network cannot be combined with other networks: remove the other "
             "networks from the service"
         )
+    if predefined == ["none"]:
+        require_gate(state, "services on the network none")
+        if (raw.get("EndpointSpec") or {}).get("Ports"):
+            raise InvalidArgument("a service on the network none cannot publish ports: remove them")
     task["Networks"] = resolved
 
 
 def _resolve_network(state: ClusterState, reference: str) -> Network:
-    if reference in attachments.PREDEFINED:
-        raise InvalidArgument(
-            f"a service cannot be attached to the network {reference!r}: use an overlay network, host or "
-            "bridge"
-        )
     network = references.network(state, reference)
     if network.view.ingress:
         raise InvalidArgument(

@@ -11,8 +11,6 @@ from swarmpy.state.cluster_state import ClusterState
 
 PREDEFINED = frozenset({"bridge", "host", "none"})
 """Networks built into every Engine, which the cluster does not manage."""
-SERVICE_PREDEFINED = frozenset({"bridge", "host"})
-"""The predefined networks that a service can use."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from msgspec.structs import replace
 
 from swarmpy.model.commands import AnyCommand
-from swarmpy.model.labels.routes import OFF, Route, best_host
+from swarmpy.model.labels.routes import OFF, Route, serving
 from swarmpy.model.objects import Service
 from swarmpy.model.specs import service_view
 from swarmpy.plan.declaration import Admitted
@@ -52,10 +52,10 @@ def loosened(before: Sequence[Route], after: Sequence[Route], elsewhere: Iterabl
     served = [route for route in before if not route.redirect]
     moved = {route.address: route for route in elsewhere if not route.redirect}
     for address, route in {one.address: one for one in (*before, *after)}.items():
-        new = _serving(after, route)
+        new = serving(after, route)
         if new is None or new.redirect:
             continue
-        old = _serving(served, route)
+        old = serving(served, route)
         if old is None or old.address != address:
             old = moved.get(address, old)
         if old is not None:
@@ -66,14 +66,6 @@ def loosened(before: Sequence[Route], after: Sequence[Route], elsewhere: Iterabl
             continue
         if losses:
             yield f"route {address} is less protected: {', '.join(losses)}"
-
-
-def _serving(routes: Sequence[Route], wanted: Route) -> Route | None:
-    """Return the one of `routes` that gets the requests for the address of `wanted`."""
-    host = best_host(wanted.host, {route.host for route in routes})
-    path = wanted.path.rstrip("/") + "/"
-    matching = (one for one in routes if one.host == host and path.startswith(one.path.rstrip("/") + "/"))
-    return max(matching, key=lambda route: len(route.path), default=None)
 
 
 def _access_losses(old: Route, new: Route) -> Iterator[str]:

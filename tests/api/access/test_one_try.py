@@ -37,7 +37,6 @@ async def test_the_second_try_succeeds(team: Team) -> None:
     code, output = await team.deploy_file("swarmpy", team.ci, PROJECT)
     assert code == 1
     for advice in (
-        "PostgreSQL on the internet",
         "another stack's data",
         "secret create shop_key",
         "`x-routes`",
@@ -51,9 +50,10 @@ async def test_the_second_try_succeeds(team: Team) -> None:
     ]
     await team.run("swarmpy", team.admin, *shlex.split(command), "port=8000")
     await team.ci.call("POST", "/secrets/create", {"Name": "shop_key", "Data": "eA=="})
-    fixed = PROJECT.replace('"15432:5432"', "").replace('"443:443"', "").replace("name: billing_data", "")
+    fixed = PROJECT.replace('"443:443"', "").replace("name: billing_data", "")
     code, output = await team.deploy_file("swarmpy", team.ci, fixed)
     assert code == 0, output
+    assert "port 15432 is not published, as it would expose PostgreSQL" in output
 
 
 async def test_a_database_port_alone_gets_no_command(team: Team) -> None:

@@ -7,7 +7,8 @@ from swarmpy.cli.commands.service.flags import create_flags, update_flags
 from swarmpy.cli.commands.service.update import apply_update_flags
 from swarmpy.cli.main import main
 from swarmpy.cli.parser.definitions import CommandError
-from swarmpy.model.labels.routes import LABEL
+from swarmpy.client.api import Client
+from swarmpy.model.labels.routes import LABEL, RESTRICTIONS
 from tests.cli.parsing import parsed
 
 
@@ -39,8 +40,8 @@ def test_switching_maintenance_keeps_the_routes_other_options():
 
     assert set(add("a.test/x,maintenance=true").split(",")) == {*before.split(","), "maintenance=true"}
     assert add("host=a.test,path=/x, maintenance=false") == before
-    assert add("a.test/x,port=82,maintenance=true") == "a.test/x,port=82,maintenance=true"
-    assert add("a.test/x;b.test,maintenance=true") == "a.test/x; b.test,maintenance=true"
+    assert add("a.test/x,port=82,maintenance=true") == "a.test/x,port=82,maintenance=true,allow=192.0.2.0/24"
+    assert add("a.test/x;b.test,maintenance=true") == "a.test/x,allow=192.0.2.0/24; b.test,maintenance=true"
 
 
 def test_max_requests_and_deny_edit_a_route_and_can_be_taken_back():
@@ -61,7 +62,28 @@ def test_max_requests_and_deny_edit_a_route_and_can_be_taken_back():
         add(*(f"deny=192.0.2.{n}" for n in range(101)))
 
 
-@pytest.mark.parametrize("option", ["max-requests=0", "max-requests=10001", "max-requests=", "deny=a.test"])
+@pytest.mark.parametrize(
+    "option", ["allow=10.0.0.0/8", f"basic-auth=ann:$6$salt${'x' * 86}", "deny=::1/128", "rate-limit=5/s"]
+)
+def test_a_restriction_stays_until_it_is_lifted(option, monkeypatch):
+    key = option.partition("=")[0]
+    spec = build_spec(parsed(create_flags(), "--route", f"a.test,port=80,{option}", "i"))
+
+    def add(route):
+        apply_update_flags(spec, parsed(update_flags(), "--route-add", route))
+        return [set(one.split(",")) for one in spec["Labels"][LABEL].split("; ")]
+
+    assert add("a.test,port=81,compress=true") == [{"a.test", "port=81", "compress=true", option}]
+    assert add("a.test/below;b.test")[1:] == [{"a.test/below", option}, {"b.test"}]
+    assert add(f"a.test,{key}={RESTRICTIONS[key]}")[0] == {"a.test", "port=81", "compress=true"}
+    monkeypatch.setattr(Client, "get", lambda *_: [{"Spec": spec | {"Name": "old"}}])
+    moved = build_spec(parsed(create_flags(), "--route", "a.test/below,after=old", "i"))
+    assert option in moved["Labels"][LABEL]
+
+
+@pytest.mark.parametrize(
+    "option", ["allow=none", "max-requests=0", "max-requests=10001", "max-requests=", "deny=a.test"]
+)
 def test_a_bad_limit_is_refused(option, capsys):
     assert main(["service", "update", "--route-add", f"a.test,{option}", "web"])
     assert f"{option.partition('=')[0]}: " in capsys.readouterr().err

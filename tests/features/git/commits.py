@@ -65,7 +65,7 @@ class Commits(Releases):
         self.follow()
 
     def follow(self, *added, removed=(), **settings):
-        routes = stored_routes.changed(self.stored, added, removed)
+        routes = stored_routes.changed(self.stored, added, removed, stored_routes.undeclared(self.state, "s"))
         options = FollowSettings(branch="main", routes=routes, **settings)
         self.submit(c.FollowStack(stack="s", repository=GitRepository(url="git.test:s"), settings=options))
         self.stored = routes

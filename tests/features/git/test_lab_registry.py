@@ -72,9 +72,9 @@ def test_a_commit_changes_only_what_was_pushed(
     site.follow("shop", "--route", f"{ROUTE},{LOGIN}")
     [database] = site.cluster.tasks("shop_db")
     publish(site, tmp_path, "db:17", "new")
-    with subtests.test("a route that is given again"):
+    with subtests.test("a password that is lifted"):
         warning = "route shop.test is less protected: basic-auth is dropped"
-        assert warning in site.run("stack", "follow", "--route", f"{ROUTE},compress=true", "shop")
+        assert warning in site.run("stack", "follow", "--route", f"{ROUTE},basic-auth=none", "shop")
         timeline = ("explain", "--since", "1h", "shop")
         wait_until(lambda: warning in site.cluster.swarmpy(*timeline, check=False).stdout, 60, "it is listed")
     site.run("stack", "follow", "--route-rm", "shop.test", "shop")

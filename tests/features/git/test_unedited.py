@@ -93,8 +93,8 @@ def test_an_admin_can_store_a_catch_all_route(commits):
 @pytest.mark.parametrize("text", [ANCHORED, EXTENDED, LABELLED])
 def test_a_route_overrides_the_files_and_its_copies(commits, text):
     commits.follow("web=shop.test")
-    assert "services.web.x-routes, including its `allow`" in commits.push(text)
-    assert routes(commits) == {"s_web": "shop.test,port=81"}
+    assert "services.web.x-routes, but keep its `allow`" in commits.push(text)
+    assert routes(commits) == {"s_web": "shop.test,port=81,allow=10.0.0.0/8"}
 
 
 @pytest.mark.parametrize("text", [ANCHORED, EXTENDED])

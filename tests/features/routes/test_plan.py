@@ -78,7 +78,7 @@ def test_an_unclear_port_is_refused_if_running_tasks_show_it():
         ("", publishing(443), "port 443 cannot both serve routes and be published by service new"),
         ("", publishing(80, "host"), "port 80 cannot both"),
         ("b.test", {"Mode": {"ReplicatedJob": {}}}, r"\(--route\) cannot be used with mode"),
-        ("b.test", {"template": {"Networks": [{"Target": "host"}]}}, "host or bridge network"),
+        ("b.test", {"template": {"Networks": [{"Target": "host"}]}}, "host, bridge or none"),
     ],
 )
 def test_conflicts_are_refused(routes, extra, message):

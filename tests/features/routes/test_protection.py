@@ -75,7 +75,7 @@ class Site(Releases):
 
     def __init__(self):
         self.timeline = []
-        super().__init__(level=5)
+        super().__init__()
 
     def put(self, *changes):
         old = self.state

@@ -517,7 +517,7 @@ def test_targets_are_stored_as_ids_in_task_template() -> None:
         (["back", "id-back"], InvalidArgument, "service cannot be attached to network back more than once"),
         (["ingress"], InvalidArgument,
          'Service cannot be explicitly attached to the ingress network "ingress"'),
-        (["none"], InvalidArgument, "cannot be attached to the network 'none'"),
+        (["none", "bridge"], InvalidArgument, "the none network cannot be combined"),
         (["bridge", "back"], InvalidArgument, "cannot be combined with other networks"),
     ],
 )  # fmt: skip

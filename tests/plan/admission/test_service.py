@@ -247,7 +247,7 @@ GPU = {"Kind": "gpu", "Value": "UUID2"}
         (task(Runtime="attachment"), InvalidArgument, "unsupported runtime"),
         (task(Networks=[{"Target": "n"}]), NotFound, "network n not found"),
         (spec(Networks=[{"Target": "n"}]), NotFound, "network n not found"),
-        (task(Networks=[{"Target": "none"}]), InvalidArgument, "cannot be attached to the network 'none'"),
+        (task(Networks=[{"Target": "none"}, {"Target": "host"}]), InvalidArgument, "cannot be combined"),
         (
             task(Networks=[{"Target": "host"}, {"Target": "bridge"}]),
             InvalidArgument,

@@ -37,15 +37,19 @@ def apply_route_flags(spec: dict[str, Any], parsed: ParsedArgs) -> None:
         if current.pop(address, None) is None:
             raise CommandError(f"--route-rm: {address} is not a route of the service; it has: {present}")
     texts = [*parsed.get_list("route"), *parsed.get_list("route-add")]
+    before = list(current.values())
     added: list[Route] = []
     for text in texts:
         route = routes.parse_route(text)
-        if route.address in current and (edited := routes.edit(current[route.address], text)):
-            if len(edited.deny) > routes.MAX_LIST:
-                raise CommandError(
-                    f"--route-add: {route.address} would deny more than {routes.MAX_LIST} networks: "
-                    "begin with deny=none, and give fewer, larger ones"
-                )
+        old = current.get(route.address) or _predecessor(route, parsed.host) or routes.serving(before, route)
+        edited = routes.edit(current[route.address], text) if route.address in current else None
+        route = edited or routes.inherit(route, old, routes.lifted(text))
+        if len(route.deny) > routes.MAX_LIST:
+            raise CommandError(
+                f"--route-add: {route.address} would deny more than {routes.MAX_LIST} networks: "
+                "begin with deny=none, and give fewer, larger ones"
+            )
+        if edited:
             current[route.address] = edited
         else:
             current.pop(route.address, None)
@@ -53,6 +57,19 @@ def apply_route_flags(spec: dict[str, Any], parsed: ParsedArgs) -> None:
     labels[routes.LABEL] = routes.format_routes([*current.values(), *added])
     if not labels[routes.LABEL]:
         del labels[routes.LABEL]
+
+
+def _predecessor(route: Route, host: str) -> Route | None:
+    """Return the route that this one takes over from the service that its `after` names."""
+    from swarmpy.client.api import Client
+    from swarmpy.model.labels import routes
+
+    if not route.after:
+        return None
+    for service in Client(host).get("/services"):
+        if service["Spec"]["Name"] == route.after:
+            return routes.serving(routes.routes_of(service["Spec"].get("Labels") or {}), route)
+    return None
 
 
 def _setting(name: str, metavar: str, help_text: str) -> Flag:

@@ -93,6 +93,23 @@ class StoredEnvFiles:
             text = f"env_file {path} is not committed: store it with `{command}`"
             problems.add(compose.ComposeError(where, text))
 
+    def report_withheld(self, project: compose.Project) -> None:
+        """Add an error for production's credentials that a preview would replace by nothing or a default."""
+        options = self._options
+        used = {("", name) for name in names_referred_to(project) - project.problems.required.keys()}
+        for path in (_relative(file.path) for file in project.env_files):
+            places = (path, "") if path == self._dotenv else (path,)
+            used.update(entry for entry in options.withheld if entry[0] in places)
+        lacking: dict[str, list[str]] = {}
+        for path, name in sorted(used & options.withheld):
+            if name not in (options.env.files.get(path, ()) if path else options.variables):
+                lacking.setdefault(path, []).append(name)
+        for path, names in lacking.items():
+            command = self.command("set", "--path", path) if path else self.command("set")
+            values = " ".join(f"{name}=VALUE" for name in names)
+            text = "a preview must not run without the credentials that production stores: give previews"
+            project.problems.add(compose.ComposeError("", f"{text} their own with `{command} {values}`"))
+
     def supply_secrets(self, project: compose.Project) -> None:
         """Give each secret the content that is stored for its `file`, and report those that have none.
 
@@ -106,9 +123,11 @@ class StoredEnvFiles:
                 continue
             path = _relative(secret["file"])
             content = self._options.env.secret_files.get(path)
-            if content is None and key in needed and not os.path.isabs(path) and not os.path.lexists(path):
+            is_absent = not os.path.isabs(path) and not os.path.lexists(path)
+            if content is None and key in needed and (is_absent or (path, "") in self._options.withheld):
+                reason = "is not committed" if is_absent else "is stored only for production"
                 command = self.command("set", "--path", path, "--value-file", "FILE", "--no-deploy")
-                text = f"the file {path} of secret {quote(key)} is not committed: store it with `{command}`"
+                text = f"the file {path} of secret {quote(key)} {reason}: store it with `{command}`"
                 project.problems.add(compose.ComposeError(secret.at("file"), text))
                 self.missing[path] = secret.at("file")
                 content = b"missing"  # so that loading goes on to the next error

@@ -146,6 +146,7 @@ def _load_files(options: LoadOptions, env_files: StoredEnvFiles, problems: Probl
         )
     finally:
         env_files.report_missing(problems)  # a missing file may be the cause of another error
+    env_files.report_withheld(project)
     env_files.supply_secrets(project)
     stored_routes.apply(project, options)
     return project

@@ -6,7 +6,7 @@ from swarmpy import compose
 from swarmpy.compose import routes as file_routes
 from swarmpy.compose.errors import message, quote
 from swarmpy.compose.readers import Section
-from swarmpy.features.git.plan.stored_routes import by_address
+from swarmpy.features.git.plan.stored_routes import by_address, lifts
 from swarmpy.features.git.port import LoadOptions
 from swarmpy.model.labels import routes
 
@@ -28,18 +28,55 @@ def apply(project: compose.Project, options: LoadOptions) -> None:
     for key, service in services.items():
         if key in options.routes:
             wanted = _with_port(routes.parse(options.routes[key]), written[key])
+            wanted = _with_restrictions(wanted, key, written, options)
         else:
             wanted = tuple(route for route in written[key] if route.address not in taken)
         if wanted == written[key]:
             continue
         if written[key]:
             text = f"the stack's stored routes override services.{key}.{file_routes.KEY}"
-            if any(route.allow or route.basic_auth for route in written[key] if route not in wanted):
-                text += ", including its `allow` and `basic-auth`"
-            elif any(route.deny for route in written[key] if route not in wanted):
-                text += ", including its `deny`"
+            if any(route.is_protected for route in written[key]):
+                text += ", but keep its `allow`, `basic-auth` and `deny` unless they set or lift them"
             project.warnings.append(message(service.at(file_routes.KEY), text))
         _set_routes(service, wanted)
+
+
+def _with_restrictions(
+    given: tuple[routes.Route, ...],
+    key: str,
+    written: dict[str, tuple[routes.Route, ...]],
+    options: LoadOptions,
+) -> tuple[routes.Route, ...]:
+    """Give a service's stored routes the restrictions of those that they replace.
+
+    A protected path below a stored route stays a route, or its requests would fall to the stored one.
+    """
+    lifted = lifts(options.routes)
+    declared = {route.address: route for found in written.values() for route in found}
+    result = {}
+    for route in given:
+        replaced = _moved_to(route, written[key])
+        old = declared.get(route.address) or routes.serving(replaced, route)
+        result[route.address] = kept = routes.inherit(route, old, lifted[route.address])
+        for below in replaced:
+            if below.is_protected and below.address not in lifted and routes.serving(given, below) == route:
+                result[below.address] = routes.inherit(below, kept)
+    return tuple(result.values())
+
+
+def _moved_to(stored: routes.Route, written: tuple[routes.Route, ...]) -> list[routes.Route]:
+    """Return the file's routes for the host that most likely stands for the stored one, with that host."""
+
+    def likeness(route: routes.Route) -> tuple[bool, ...]:
+        is_namesake = route.host.partition(".")[0] == stored.host.partition(".")[0]
+        return route.host == stored.host, is_namesake, route.is_protected
+
+    served = [route for route in written if not route.redirect]
+    if stored.redirect or not served:
+        return []
+    host = max(served, key=likeness).host
+    same_host = (route for route in served if route.host == host)
+    return [route._replace(host=stored.host, tls=stored.tls, secret=stored.secret) for route in same_host]
 
 
 def _with_port(

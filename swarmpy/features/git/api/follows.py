@@ -124,7 +124,7 @@ class FollowsApi:
                 await self._retry(old, changes)
                 return render.json_response(reply | {"branch": old.branch})
             repository = self._repository(old.repository, changes)
-            settings = self._settings(old.settings or FollowSettings(), changes)
+            settings = self._settings(state, name, old.settings or FollowSettings(), changes)
             listing = await self._ports().repositories.list_branches(repository)
             repository = replace(repository, host_key=repository.host_key or listing.host_key)
             settings = replace(settings, branch=settings.branch or listing.default_branch or "main")
@@ -211,12 +211,15 @@ class FollowsApi:
         )
         return replace(new, private_key=private.decode(), public_key=public.decode())
 
-    def _settings(self, old: FollowSettings, changes: _Changes) -> FollowSettings:
+    def _settings(
+        self, state: ClusterState, stack: str, old: FollowSettings, changes: _Changes
+    ) -> FollowSettings:
         if changes.settings.keys() & {"env", "preview_env"}:
             raise HttpError(400, "env files are no settings: use POST /swarmpy/v1/stacks/{name}/env")
         if "routes" in changes.settings:
             raise HttpError(400, "routes are no settings: use add_routes and remove_routes")
-        routes = stored_routes.changed(old.routes, changes.add_routes, changes.remove_routes)
+        running = stored_routes.undeclared(state, stack)
+        routes = stored_routes.changed(old.routes, changes.add_routes, changes.remove_routes, running)
         limits = body.convert(BuildLimits, msgspec.to_builtins(old.limits) | changes.limits)
         new = body.convert(FollowSettings, msgspec.to_builtins(old) | changes.settings)
         secret = old.webhook_secret

@@ -62,6 +62,7 @@ def _follow(now: int, state: ClusterState, command: c.FollowStack) -> Admitted:
         return [Put(replace(old, repository=repository), "deploy key")], c.Result(id=old.id)
     settings.check(command.settings)
     old_routes = old.settings.routes if old.settings else {}
+    stored_routes.check_gate(state, command.settings.routes)
     stored_routes.check_unclaimed(Owner(state, old.id), old_routes, command.settings.routes)
     user = _deployer(state, old.id)
     new = replace(old, repository=command.repository, settings=command.settings, user_id=user.id, error="")

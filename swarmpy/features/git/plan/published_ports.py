@@ -5,11 +5,11 @@ from __future__ import annotations
 from swarmpy.features.git.plan import status
 from swarmpy.features.git.plan.deployment import Json
 from swarmpy.features.stacks.plan.obstacles import Obstacles
+from swarmpy.features.stacks.plan.ports import has_had_route, is_approved
 from swarmpy.model.labels import ROUTES_LABEL
 from swarmpy.model.specs import Port, compact_json, service_view
-from swarmpy.plan.access.fields import PORT_KINDS, Need, needs_grant, port_grant
-from swarmpy.plan.access.ownership import Owner, specs_of
-from swarmpy.plan.releases import history, specs
+from swarmpy.plan.access.fields import PORT_KINDS, Need, needs_grant
+from swarmpy.plan.access.ownership import Owner
 
 MAX_LISTED = 4
 """The ports of one service that the note names."""
@@ -32,16 +32,13 @@ def leave_out(owner: Owner, services: list[Json], commit: str) -> list[str]:
     is_routed = has_route(owner, services) or _runs_with_route(owner, commit)
     if not is_routed and not _may_have_closed_ports(owner):
         return []
-    deployed = (spec for service in owner.own_services for spec in specs_of(service))
-    open_now = {_identity(spec.name, port) for spec in deployed for port in spec.ports}
     listed = []
     for spec in services:
         view = service_view(compact_json(spec))
         kept = []
         omitted = []
         for raw, port in zip(spec.get("EndpointSpec", {}).pop("Ports", ()), view.ports, strict=True):
-            is_open = owner.has_grant(port_grant(port)) or _identity(view.name, port) in open_now
-            if is_open or (not is_routed and needs_grant(port)):
+            if is_approved(owner, view.name, port) or (not is_routed and needs_grant(port)):
                 kept.append(raw)
             else:
                 omitted.append(port)
@@ -59,25 +56,13 @@ def first_notes(owner: Owner, services: list[Json]) -> list[str]:
 
 def _may_have_closed_ports(owner: Owner) -> bool:
     """Versions before 0.7.0 recorded none, so a route in the stack's history counts too."""
-    if owner.state.follows[owner.stack].has_closed_ports:
-        return True
-    releases = history.releases_of(owner.state, owner.stack)
-    kept = {spec.id: spec for one in releases for spec in history.specs_of(owner.state, one).values()}
-    return any(service_view(specs.text_of(spec)).routes for spec in kept.values())
+    return owner.state.follows[owner.stack].has_closed_ports or has_had_route(owner)
 
 
 def _runs_with_route(owner: Owner, commit: str) -> bool:
     """Return whether the commit runs with a route now. Its ports must not keep an admin from removing it."""
     is_running = status.running_commit(owner.state, owner.state.follows[owner.stack]) == commit
     return is_running and any(service.view.routes for service in owner.own_services)
-
-
-def _identity(service: str, port: Port) -> tuple[str, int, str]:
-    """A fixed port stays the same one if another service takes it over."""
-    protocol = port.protocol.lower() or "tcp"
-    if port.published_port:
-        return "", port.published_port, protocol
-    return service, port.target_port, protocol
 
 
 def _numbers(ports: list[Port]) -> str:

@@ -8,9 +8,12 @@ from collections.abc import Iterable, Iterator, Mapping
 from swarmpy.model.errors import InvalidArgument
 from swarmpy.model.labels import routes
 from swarmpy.model.objects import FollowSettings
+from swarmpy.model.specs import service_view
 from swarmpy.plan.access.ownership import Owner
+from swarmpy.plan.levels import require_gate
 from swarmpy.plan.lookup.routes import taken
-from swarmpy.plan.releases import route_protection
+from swarmpy.plan.releases import history, route_protection, specs
+from swarmpy.state.cluster_state import ClusterState
 
 _SERVICE = re.compile(r"[A-Za-z0-9._-]{1,63}")
 _FORM = "write SERVICE=ROUTE, as in web=shop.example.com or web=shop.example.com,port=8000"
@@ -44,23 +47,69 @@ def by_address(stored: Mapping[str, str]) -> dict[str, tuple[str, routes.Route]]
     return {one.address: (service, one) for service, text in stored.items() for one in routes.parse(text)}
 
 
-def changed(stored: Mapping[str, str], added: Iterable[str], removed: Iterable[str]) -> dict[str, str]:
+def lifts(stored: Mapping[str, str]) -> dict[str, list[str]]:
+    """Return the restrictions that each route lifts, and so does not take from the Compose file."""
+    texts = (text for value in stored.values() for text in routes.split_routes(value))
+    return {routes.parse_route(text).address: routes.lifted(text) for text in texts}
+
+
+def check_gate(state: ClusterState, stored: Mapping[str, str]) -> None:
+    """Raise FailedPrecondition if a manager of the previous release could not read the routes."""
+    if any(lifts(stored).values()):
+        require_gate(state, "stored routes that lift a restriction")
+
+
+def changed(
+    stored: Mapping[str, str],
+    added: Iterable[str],
+    removed: Iterable[str],
+    running: Mapping[str, routes.Route] | None = None,
+) -> dict[str, str]:
     """Return the routes after `--route` and `--route-rm`. Raises InvalidArgument.
 
-    A new route replaces the one with its host and path, whichever service that had.
+    A new route replaces the one with its host and path, whichever service that had. It keeps the restrictions
+    of that one, and of the one that is `running`.
     """
     present = by_address(stored)
     for address in {_address_to_remove(text, present) for text in removed}:
         del present[address]
+    lifted = {address: keys for address, keys in lifts(stored).items() if address in present}
     new: dict[str, tuple[str, routes.Route]] = {}
-    for service, found in map(parse, added):
+    for flag in added:
+        service, found = parse(flag)
+        own = [route for name, route in present.values() if name == service]
+        given = lifts({service: flag.partition("=")[2]})
         for route in found:
-            if new.setdefault(route.address, (service, route)) != (service, route):
-                raise InvalidArgument(f"invalid --route: {route.address} is given twice: keep one")
-    by_service: dict[str, list[routes.Route]] = {}
-    for service, route in (present | new).values():
-        by_service.setdefault(service, []).append(route)
-    return {service: routes.format_routes(found) for service, found in by_service.items()}
+            address = route.address
+            old = present[address][1] if address in present else routes.serving(own, route)
+            kept = routes.inherit(route, (running or {}).get(address), given[address])
+            kept = routes.inherit(kept, old, given[address])
+            if new.setdefault(address, (service, kept)) != (service, kept):
+                raise InvalidArgument(f"invalid --route: {address} is given twice: keep one")
+            lifted[address] = sorted({*lifted.get(address, ()), *given[address]})
+    by_service: dict[str, list[str]] = {}
+    for address, (service, route) in (present | new).items():
+        options = [*((key, routes.RESTRICTIONS[key]) for key in lifted[address]), *routes.options_of(route)]
+        by_service.setdefault(service, []).append(",".join([address, *map("=".join, options)]))
+    return {service: "; ".join(texts) for service, texts in by_service.items()}
+
+
+def undeclared(state: ClusterState, stack: str) -> dict[str, routes.Route]:
+    """Return the running routes by address, without the restrictions that the stack's files gave them.
+
+    Those come with each commit. The others were set by hand, or are another stack's that `after` takes over.
+    """
+    found = {route.address: route for service in state.services for route in service.requested.view.routes}
+    last = next((one for one in history.lineage(state, stack) if one.source == "deploy"), None)
+    if last is None or (last.user_id and last.user_id not in state.users):
+        return found  # `stack unfollow` removes the user, and the stored routes that were part of its commits
+    for spec in history.specs_of(state, last).values():
+        for declared in service_view(specs.text_of(spec)).routes:
+            if route := found.get(declared.address):
+                differing = {key for key, _ in {*routes.options_of(route)} - {*routes.options_of(declared)}}
+                same = routes.RESTRICTIONS.keys() - differing
+                found[route.address] = routes.inherit(routes.Route(route.host), route, same)
+    return found
 
 
 def _address_to_remove(text: str, present: Mapping[str, tuple[str, routes.Route]]) -> str:
@@ -80,9 +129,14 @@ def loosened(owner: Owner, settings: FollowSettings | None, new: Mapping[str, st
     """Describe the stored routes that have less protection than those that they replace."""
     old = settings.routes if settings else {}
     running = [route for service in owner.own_services for route in service.requested.view.routes]
+    lifted = lifts(new)
     for service, text in new.items():
         before = routes.parse(old[service]) if service in old else ()
-        yield from route_protection.loosened(before, routes.parse(text), running)
+        after = [
+            routes.inherit(one, routes.serving(running, one), lifted[one.address])
+            for one in routes.parse(text)
+        ]
+        yield from route_protection.loosened(before, after, running)
 
 
 def check_unclaimed(owner: Owner, old: Mapping[str, str], new: Mapping[str, str]) -> None:

@@ -15,6 +15,7 @@ from swarmpy.model.commands import ChangeVariables
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument, NotFound
 from swarmpy.model.kinds import SERVICE
 from swarmpy.model.objects import EnvSettings, Follow, FollowSettings
+from swarmpy.plan.access.masking import suggests_credential
 from swarmpy.plan.lookup.stacks import owned
 from swarmpy.plan.problem_types import MINUTE, Facts, Problem
 from swarmpy.state.cluster_state import ClusterState
@@ -42,6 +43,12 @@ def _store(
     if previews:
         return replace(settings, preview_variables=values, preview_env=unless_default)
     return replace(settings, variables=values, env=unless_default)
+
+
+def credentials(settings: FollowSettings) -> frozenset[tuple[str, str]]:
+    """Return the path and name of each credential that production stores. A secret's file is one."""
+    entries = settings.entries(previews=False)
+    return frozenset((path, name) for path, name, _ in entries if not name or suggests_credential(name))
 
 
 def reads_dotenv(values: dict[str, str], env: EnvSettings, *, previews: bool) -> bool:

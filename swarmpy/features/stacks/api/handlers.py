@@ -21,6 +21,7 @@ from swarmpy.features.images.port import BlobStore
 from swarmpy.features.stacks.api import nodes
 from swarmpy.features.stacks.api.apply import MAX_MESSAGE_LENGTH, apply, apply_as_release
 from swarmpy.features.stacks.plan import deploy as stacks
+from swarmpy.features.stacks.plan import ports, shared_networks
 from swarmpy.features.stacks.plan.deploy.model import optional_key_ids, render_step
 from swarmpy.features.stacks.streams import with_external_volumes, with_hidden_files, with_layer_databases
 from swarmpy.model.commands import CreateNetwork
@@ -102,13 +103,17 @@ class StacksApi:
     async def check(self, request: web.Request) -> web.Response:
         """Report all that a deployer's stack lacks, before its images are built. This changes nothing."""
         params = body.convert(_DeployBody, await body.read_large_object(request, MAX_BODY_BYTES))
-        stack = _stack(request.match_info["name"], params)
+        stack = await self._read_stack(request, params)
         if (user := restricted_user()) is not None:
             try:
                 await self._prepare(user, stack, params)
             except stacks.StackError as error:
                 return error_response(error, [])
         return render.json_response({})
+
+    async def _read_stack(self, request: web.Request, params: _DeployBody) -> stacks.Stack:
+        stack = _stack(request.match_info["name"], params)
+        return ports.without_private(await self._context.unfiltered_control().read_state(), stack)
 
     async def _prepare(self, user: User, stack: stacks.Stack, params: _DeployBody) -> stacks.Stack:
         from swarmpy.features.stacks.plan import access
@@ -121,7 +126,7 @@ class StacksApi:
         """Validate all objects, then apply them unless ?plan=true. An error identifies the failing object."""
         dry_run = body.strict_flag(request, "plan")
         params = body.convert(_DeployBody, await body.read_large_object(request, MAX_BODY_BYTES))
-        stack = _stack(request.match_info["name"], params)
+        stack = await self._read_stack(request, params)
         number = None
         control = self._context.unfiltered_control()
         user = restricted_user()
@@ -170,14 +175,15 @@ class StacksApi:
         """Apply the steps, and return the number of their release if they make one.
 
         A deployment that changes nothing is a release only if the last release did not succeed, or if it
-        lacks a variable that the last one had.
+        lacks a variable that the last one had, or if it changes which `network_mode` is ignored.
         """
         last = history.latest(state, name)
         unproven = last is None or last.state == "failed" or (last.state == "running" and params.atomic)
         has_fewer = params.variables is not None and not params.variables.issuperset(
             history.variables_in_use(state, name) or ()
         )
-        if not (unproven or has_fewer or any(step.command for step in steps)):
+        has_other_modes = shared_networks.differ(state, name, _optional_keys(params))
+        if not (unproven or has_fewer or has_other_modes or any(step.command for step in steps)):
             await apply(self._context, steps, applied)
             return None
         release = Release(

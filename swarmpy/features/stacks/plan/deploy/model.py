@@ -190,7 +190,13 @@ def optional_key_ids(optional: Mapping[str, OptionalKeys]) -> tuple[str, ...]:
     found = {
         key_id(service, value)
         for service, keys in optional.items()
-        for value in ("", keys.platform, *keys.start_after, *(alias.name for alias in keys.aliases))
+        for value in (
+            "",
+            keys.platform,
+            *keys.start_after,
+            *keys.unsupported,
+            *(one.name for one in keys.aliases),
+        )
     }
     return tuple(sorted(found))
 

@@ -24,7 +24,7 @@ from swarmpy.plan.access.roles import restricted
 from swarmpy.plan.admission.volume import departures
 from swarmpy.plan.admission.volume.shared import obsolete_warnings
 from swarmpy.plan.admission.volume.warnings import definition_conflicts
-from swarmpy.plan.allocator.attachments import SERVICE_PREDEFINED
+from swarmpy.plan.allocator.attachments import PREDEFINED
 from swarmpy.plan.orchestrator import update
 from swarmpy.plan.orchestrator.autoscale_policy import policy_of
 from swarmpy.plan.orchestrator.modes.registry import mode_of
@@ -272,7 +272,7 @@ def _check_references(draft: Draft, spec: ServiceSpec) -> None:
         )
         raise StackError("service", spec.name, NotFound(message))
     for network in spec.task_template.networks:
-        known = network.target in SERVICE_PREDEFINED or network.target in state.networks
+        known = network.target in PREDEFINED or network.target in state.networks
         if not known and state.network_named(network.target) is None:
             command = f"swarmpy network create -d overlay {network.target}"
             message = f"network {network.target} not found; create it with '{command}'"

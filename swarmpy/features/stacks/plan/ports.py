@@ -1,0 +1,74 @@
+"""Leaves out the ports that a Compose file publishes for development, in a stack that has a route."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from swarmpy.features.stacks.plan.deploy.model import OptionalKeys, Remarks, Stack
+from swarmpy.model.specs import Port, ServiceSpec, compact_json, parse_spec, service_view
+from swarmpy.plan.access.fields import port_grant, private_listener
+from swarmpy.plan.access.ownership import Owner, specs_of
+from swarmpy.plan.releases import history, specs
+from swarmpy.state.cluster_state import ClusterState
+
+
+def is_approved(owner: Owner, service: str, port: Port) -> bool:
+    """Return whether a port is granted to the stack, or open now."""
+    deployed = (spec for one in owner.own_services for spec in specs_of(one))
+    open_now = (_identity(spec.name, one) for spec in deployed for one in spec.ports)
+    return owner.has_grant(port_grant(port)) or _identity(service, port) in open_now
+
+
+def _identity(service: str, port: Port) -> tuple[str, int, str]:
+    """A fixed port stays the same one if another service takes it over."""
+    protocol = port.protocol.lower() or "tcp"
+    if port.published_port:
+        return "", port.published_port, protocol
+    return service, port.target_port, protocol
+
+
+def has_had_route(owner: Owner) -> bool:
+    """Return whether a release in the stack's history has a route."""
+    releases = history.releases_of(owner.state, owner.stack)
+    kept = {spec.id: spec for one in releases for spec in history.specs_of(owner.state, one).values()}
+    return any(service_view(specs.text_of(spec)).routes for spec in kept.values())
+
+
+def without_private(state: ClusterState, stack: Stack) -> Stack:
+    """Return the stack of a `stack deploy` without the new ports that would expose something private.
+
+    A followed stack leaves out more. In both, removing the last route opens no port.
+    """
+    owner = Owner(state, stack.name)
+    if not any(service_view(text).routes for text, _ in stack.services) and not has_had_route(owner):
+        return stack
+    services = []
+    remarks = {}
+    for text, auth in stack.services:
+        view = service_view(text)
+        spec = parse_spec(text)
+        warnings = []
+        for index, port in reversed(list(enumerate(view.ports))):
+            harm = _harm(view, port, stack.optional.get(view.name, OptionalKeys()))
+            if harm and not port.host_ip and not is_approved(owner, view.name, port):
+                del spec["EndpointSpec"]["Ports"][index]
+                warnings.append(
+                    f"port {port.published_port or port.target_port} is not published, as it would {harm}. "
+                    f"To open it to everyone, run 'swarmpy grant add {stack.name} {port_grant(port)}' and "
+                    "deploy again"
+                )
+        if warnings:
+            remarks[view.name] = Remarks(warnings=tuple(reversed(warnings)))
+        services.append((compact_json(spec) if warnings else text, auth))
+    return replace(stack, services=tuple(services), remarks=remarks)
+
+
+def _harm(spec: ServiceSpec, port: Port, keys: OptionalKeys) -> str:
+    if listener := private_listener(spec, port.target_port):
+        return f"expose {listener}"
+    for route in spec.routes:
+        # Where only the image knows the route's port, it may be any.
+        is_target = (route.port or keys.route_port) in (0, port.target_port)
+        if is_target and route.is_protected and not route.redirect and port.protocol.lower() in ("", "tcp"):
+            return f"bypass the protection of route {route.address}"
+    return ""

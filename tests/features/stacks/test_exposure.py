@@ -1,0 +1,96 @@
+"""`stack deploy` opens no private port, and does not ignore `network_mode`, against an in-memory cluster."""
+
+import asyncio
+import re
+
+import pytest
+
+from swarmpy.cli.main import main
+from tests.features.stacks.api_harness import finish, stack
+from tests.features.stacks.deploy_command import deploy
+
+__all__ = ["deploy"]  # a fixture
+
+SHOP = """services:
+  web: {image: "app:1", ports: ["8080:80", "2222:22"], x-routes: ["shop.test,allow=10.0.0.0/8"]}
+  cache: {image: "redis:7", ports: ["6379:6379"]}
+"""
+UNROUTED = SHOP.replace(', x-routes: ["shop.test,allow=10.0.0.0/8"]', "")
+
+
+def published(rig):
+    return {port.published_port for one in rig.control.current.services for port in one.view.ports}
+
+
+async def swarmpy(rig, *words):
+    return await asyncio.to_thread(main, ["-H", f"unix://{rig.socket}", *words])
+
+
+async def test_private_ports_stay_closed_until_the_advice_is_followed(rig, deploy):
+    code, plan = await deploy("--plan", text=SHOP)
+    assert (code, plan.count("is not published")) == (0, 2)
+    _, output = await deploy(text=SHOP)
+    assert "would expose Redis" in output
+    assert "would bypass the protection of route shop.test" in output
+    assert published(rig) == {2222}
+    await deploy(text=UNROUTED.replace('"8080:80", ', ""))
+    assert published(rig) == {2222}
+    assert (await stack(rig, "rollback", "-d", "shop"))[0] == 0
+    await finish(rig)
+    assert published(rig) == {2222}
+    for command in re.findall("run 'swarmpy (grant .*?)'", output):
+        assert await swarmpy(rig, *command.split()) == 0
+    await deploy(text=SHOP)
+    assert published(rig) == {2222, 6379, 8080}
+
+
+@pytest.mark.parametrize(
+    ("files", "expected"),
+    [
+        ([UNROUTED], {2222, 6379, 8080}),
+        ([UNROUTED, SHOP], {2222, 6379, 8080}),
+        ([SHOP.replace(",allow=10.0.0.0/8", "")], {2222, 8080}),
+        ([SHOP.replace("6379:6379", "192.0.2.1:6379:6379")], {2222, 6379}),
+        ([SHOP.replace("6379:6379", "0.0.0.0:6379:6379")], {2222}),
+        ([SHOP.replace("redis:7", "own:1")], {2222}),
+        ([SHOP.replace("2222:22", "9000:9000")], set()),
+        ([SHOP.replace("2222:22", "9000:9000").replace("shop.test", "shop.test,port=80")], {9000}),
+    ],
+)
+async def test_which_ports_are_published(rig, deploy, files, expected):
+    for text in files:
+        code, output = await deploy(text=text)
+        assert code == 0, output
+    assert published(rig) == expected
+
+
+@pytest.mark.parametrize("mode", ["service:vpn", "container:vpn"])
+async def test_a_shared_network_is_refused_or_else_a_risk(rig, deploy, capfd, mode):
+    async def status():
+        await swarmpy(rig, "status")
+        return " ".join(capfd.readouterr().out.split())
+
+    plain = "services: {vpn: {image: 'vpn:1'}, app: {image: 'app:1'}}"
+    shared = plain.replace("'app:1'", f"'app:1', network_mode: '{mode}'")
+    code, output = await deploy(text=shared)
+    assert (code, "`internal: true`" in output, len(rig.control.current.services)) == (1, True, 0)
+    await deploy(text=plain)
+    code, output = await deploy(text=shared)
+    assert (code, "is skipped: it is not supported" in output) == (0, True)
+    assert "shop_app: Ignored network_mode. Fix: remove it" in await status()
+    await deploy(text=plain)
+    assert "network_mode" not in await status()
+
+
+async def test_none_is_applied_to_a_running_service_and_takes_no_port_or_route(rig, deploy, capfd):
+    await deploy(text="services: {app: {image: 'app:1'}}")
+    _, output = await deploy(text="services: {app: {image: 'app:1', network_mode: none}}")
+    assert "is updated to apply `network_mode`" in output
+    [attachment] = rig.control.current.service_named("shop_app").view.task_template.networks
+    assert attachment.target == "none"
+    for flag, error in (
+        ("--publish-add=81:80", "cannot publish"),
+        ("--route-add=a.test", "cannot have routes"),
+    ):
+        assert await swarmpy(rig, "service", "update", "-d", flag, "shop_app") == 1
+        assert error in capfd.readouterr().err
