@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
+import asyncio
+
 import pytest
 
 from swarmpy.adapters.docker.decoding import container_from_inspect
+from swarmpy.agent import volumes
 from swarmpy.api.volumes import image_volumes
+from swarmpy.model.streams.volumes import Mark
 from tests.node.usage_harness import Sampled
+from tests.node.volume_harness import Database
 
 
 def test_requested_mounts_are_not_image_volumes() -> None:
@@ -36,3 +41,19 @@ def test_nodes_report_their_tasks_volumes_and_a_failed_node_reports_nothing(faul
         assert found.missing.keys() <= {tasks["w2"].node_id}
 
     cluster.run(scenario)
+
+
+def test_only_a_volume_that_has_expired_and_has_no_container_is_removed(monkeypatch) -> None:
+    monkeypatch.setattr(volumes, "EXPIRY_INTERVAL", 5.0)
+    db = Database()
+
+    async def scenario() -> None:
+        await db.deploy()
+        storage = db.box(db.source).volumes
+        for name, until in {"data": 1, "expired": 1, "recent": 1 << 62, "lasting": 0}.items():
+            storage.content.setdefault(name, b"x")
+            storage.marks[name] = Mark(at=0, node="", until=until)
+        await asyncio.sleep(10)
+        assert set(storage.content) == {"data", "wal", "recent", "lasting"}
+
+    db.run(scenario)
