@@ -41,7 +41,7 @@ class Client(AcmeClient):
 
 class Cluster(Routed):
     def __init__(self, ca, **settings):
-        super().__init__(level=3, email=None, agreed=True, **settings)
+        super().__init__(email=None, agreed=True, **settings)
         self.ca, self.records, self.dead, self.dies = ca, set(), [], False
 
     def configure(self, **settings):

@@ -49,7 +49,7 @@ class Cluster(Outages):
     """One task of `web`, which could run anywhere."""
 
     def __init__(self):
-        super().__init__(level=6)
+        super().__init__()
         self.deploy(spec("web", template={"Resources": {"Reservations": {"MemoryBytes": 2 * GIB}}}))
         [self.task] = self.slots("web")
         self.home = self.task.node_id.removeprefix("node-")

@@ -21,7 +21,7 @@ ID = "o" * 25
 
 class Harness(SharingHarness):
     def __init__(self):
-        super().__init__(level=4)
+        super().__init__()
         self.describe_nodes(feature_level=4)
 
     def describe_nodes(self, **fields):
