@@ -1,4 +1,4 @@
-"""A stored value that is also a word of swarmpy's own messages."""
+"""A stored value that is also a word of swarmpy's own messages, or that a message has altered."""
 
 import zlib
 
@@ -7,6 +7,7 @@ import pytest
 from swarmpy.features.git.adapter.wording import phrases_with
 from swarmpy.features.git.leader.log import BuildLog
 from swarmpy.features.stacks.plan.deploy.services import file_not_found
+from swarmpy.model import status_text
 from swarmpy.plan.access.masking import Mask
 from swarmpy.plan.volume_lifecycle.image_volumes import describe_kept
 
@@ -40,3 +41,33 @@ def test_a_phrase_without_another_word_reveals_nothing():
     mask = Mask(["other"])
     mask.keep_wording(["other", " other ", ": other", "other.txt"])
     assert mask.apply_to_message("invalid: other in other.txt") == "invalid: *** in ***.txt"
+
+
+async def test_advice_about_an_images_path_can_be_copied():
+    log = await log_with("postgres")
+    advice = describe_kept(["/var/lib/postgresql/data"])
+    assert log.mask(advice) == advice
+    assert log.mask("postgres://app:postgres@db/postgres -ppostgres") == "***://app:***@db/*** -p***"
+
+
+@pytest.mark.parametrize(
+    ("secret", "text", "expected"),
+    [
+        ('a"b\\c', r'exec: "PW=a\"b\\c"', 'exec: "PW=***"'),
+        ('it\'s "so"', repr('it\'s "so"'), "'***'"),
+        ("0123456789", "cut 012345...6789, and 0123…", "cut ***...***, and ***…"),
+        ("0123456789", "0123 and 6789 are too little", "0123 and 6789 are too little"),
+        ("x" * 20 + "y" * 30, f"cut at '{'x' * 20}{'y' * 15}'", "cut at '***'"),
+        ("first line\n  second line\n", "first line second line", "*** ***"),
+        ("Zq7marked", "in /srv/Zq7marked", "in /srv/***"),
+    ],
+)
+def test_escaped_and_shortened_values(secret, text, expected):
+    assert Mask([secret]).apply(text) == expected
+
+
+def test_a_masked_error_keeps_its_meaning():
+    mask = Mask(["memory", "container", "source", "exit"])
+    assert status_text.is_memory_kill(mask.apply_to_message("task: non-zero exit (137): out of memory"))
+    assert status_text.failed_health_check(mask.apply_to_message("unhealthy container"))
+    assert status_text.lacks_bind_source(mask.apply_to_message("bind source path does not exist: /a"))
