@@ -46,7 +46,7 @@ def make_node(
 ) -> Node:  # fmt: skip
     description = NodeDescription(
         hostname=name, nano_cpus=int(cpus * 1e9), memory_bytes=memory,
-        **{"os": "linux", "architecture": "x86_64", **description_fields},
+        **{"os": "linux", "architecture": "x86_64", "boot_id": "boot", **description_fields},
     )  # fmt: skip
     spec = json.dumps({"Labels": labels or {}, "Role": role.api_name, "Availability": availability})
     status = NodeStatus(state=state, address="192.0.2.1", since=since)

@@ -35,7 +35,7 @@ async def run(leader: LeaderContext) -> None:
 
 
 def _concerns(old: ClusterState, new: ClusterState) -> bool:
-    if old.bind_sources is not new.bind_sources:
+    if old.bind_sources is not new.bind_sources or (new.bind_sources and old.nodes is not new.nodes):
         return True
     if old.nodes is not new.nodes or old.cluster is not new.cluster or old.services is not new.services:
         return any(binds.awaited_paths(new, task) for task in new.unassigned_tasks())

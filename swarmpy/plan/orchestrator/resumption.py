@@ -133,7 +133,7 @@ def _node_obstacle(state: ClusterState, task: Task) -> str:
         return "its node has left or shut down"
     if (task.job or not task.slot) and not _is_welcome(task, node):  # any other waits for its turn to move
         return "its node is drained, or no longer meets the constraints"
-    if node.description.boot_id != task.labels[RESUMABLE_LABEL]:
+    if task.labels[RESUMABLE_LABEL] not in ("", node.description.boot_id):  # 0.2.0 reported none
         return "its node has rebooted"
     if node.description.unconfirmed:
         return "it may have been replaced after the backup that the cluster was restored from"

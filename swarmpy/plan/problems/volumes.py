@@ -29,7 +29,7 @@ def left_volume_problems(facts: Facts) -> Iterator[Problem]:
             detail=f"its data in {volume.kept_for.path}, for which only its image declares a volume, stayed "
             f"on node {volume.node_name}",
             fix=f"once that node is up, go back with 'swarmpy volume use --node {volume.node_name} "
-            f"{volume.name}'; to make the service wait instead, mount a named volume",
+            f"{volume.name}'",
             link="volumes",
             stack=service.view.labels.get(NAMESPACE_LABEL, ""),
             occurred_at=volume.updated_at,

@@ -283,7 +283,7 @@ def _is_required_by(state: ClusterState, volume: Volume, user: VolumeUser) -> bo
     if replicas.active(state, volume.name):  # the other copy takes its users over
         return True
     if service is None or not user.slot:
-        return bool(user.slot) and not volume.kept_for and affinity_of(state, None) == AUTO
+        return bool(user.slot) and affinity_of(state, None) == AUTO
     task = new_task(state.at, state, service, user.slot, origin="volume")
     if volume.kept_for:
         mounts = data.classify(state, task)

@@ -16,14 +16,14 @@ from swarmpy.model.commands import ReportBindSources
 from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.labels.volumes import NONE
 from swarmpy.model.lifecycle import TaskState
-from swarmpy.model.objects import BindContent, BindSource, Service, Task
+from swarmpy.model.objects import BindContent, BindSource, Node, Service, Task
 from swarmpy.model.streams.bind_sources import Source
 from swarmpy.plan import constraints, levels
-from swarmpy.plan.nodes.status import is_reachable
+from swarmpy.plan.nodes.status import has_same_address, is_reachable
 from swarmpy.plan.volumes import data
 from swarmpy.plan.volumes.affinity import affinity_of, has_one_replica, spreads_on_purpose
 from swarmpy.plan.volumes.mounts import node_name, user_of
-from swarmpy.state.changes import Change, Put
+from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.cluster_state import ClusterState
 
 MAX_TASKS = 200
@@ -167,9 +167,22 @@ def next_survey(state: ClusterState) -> ReportBindSources | None:
     paths = {path for task in tasks for path in awaited_paths(state, task)}
     unknown = (item for item in state.bind_sources if item.content == "unknown")
     paths.update([item.path for item in unknown if is_reachable(state.nodes.get(item.node_id))][:MAX_TASKS])
+    lost = (item for item in state.bind_sources if not is_reachable(state.nodes.get(item.node_id)))
+    for item in lost:
+        asked = {other.node_id for other in state.bind_sources_at(item.path)}
+        if any(node.id not in asked and _has_rejoined(state, item, node) for node in state.nodes):
+            paths.add(item.path)
     if not paths:
         return None
     return ReportBindSources(paths=tuple(sorted(paths)), tasks=tuple(task.id for task in tasks), sources={})
+
+
+def _has_rejoined(state: ClusterState, item: BindSource, node: Node) -> bool:
+    """Return whether `node` is the lost node of a source in use, under a new ID. A restore does that."""
+    lost = state.nodes.get(item.node_id)
+    if not item.users or node.hostname != item.node_name or is_reachable(lost) or not is_reachable(node):
+        return False
+    return lost is None or has_same_address(lost, node)
 
 
 def admit(state: ClusterState, survey: ReportBindSources) -> list[Change]:
@@ -182,7 +195,14 @@ def admit(state: ClusterState, survey: ReportBindSources) -> list[Change]:
             blank = new_record(state, path, node_id)
             old = state.bind_sources.get(blank.id)
             new = replace(old or blank, content=_content(source), digest=source.digest[:64])
-            if new != old and (old is not None or new.content != "empty"):
+            former = [
+                one for one in _records(state, [path]) if _has_rejoined(state, one, state.nodes[node_id])
+            ]
+            if former and new.content == "filled":
+                users = {user for item in (new, *former) for user in item.users}
+                new = replace(new, users=tuple(sorted(users)))
+                changes += [Delete("bind-source", item.id, "its node has joined again") for item in former]
+            if new != old and (old is not None or former or new.content != "empty"):
                 changes.append(Put(new, f"node {new.node_name} was asked for {path}"))
     tasks = filter(None, map(state.tasks.get, survey.tasks))
     return [*changes, *(Put(replace(task, binds_surveyed=True), "its binds were surveyed") for task in tasks)]

@@ -218,15 +218,6 @@ def _is_data_mount(mount: Mount) -> bool:
     return mount.type != "bind" or may_be_data(mount)
 
 
-def location(state: ClusterState, task: Task, item: Storage) -> str:
-    """Return the ID of the node that has the slot's current files, or "" if there is no such node."""
-    if item.kind == "remote":
-        return ""
-    copies = state.bind_sources_at(item.source) if item.is_path else state.volumes_named(item.source)
-    own = [copy.node_id for copy in copies if user_of(task) in copy.users]
-    return own[0] if own and task.slot else task.node_id
-
-
 def other_users(state: ClusterState, task: Task, item: Storage) -> list[tuple[Service, bool]]:
     """Return the other services that mount the same source, each with whether it can write there."""
     found = []

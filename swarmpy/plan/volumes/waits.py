@@ -50,9 +50,9 @@ def with_last_resort(state: ClusterState, task: Task, wait: Wait) -> Wait:
         if nodes and not any(constraints.node_matches((text,), node) for node in nodes):
             flags += ["--constraint-rm", shlex.quote(text).replace("'", '"')]
     command = f"swarmpy service update {' '.join(flags)} {task.service_name}"
-    return Wait(
-        wait.text, f"{wait.remedy}; or let it start regardless of the data with '{command}'", is_complete=True
-    )
+    risk = "even without that data or beside another writer"
+    remedy = f"{wait.remedy}; or start it {risk} with '{command}', and set the affinity back once it runs"
+    return Wait(wait.text, remedy, is_complete=True)
 
 
 def is_blocked(task: Task) -> bool:

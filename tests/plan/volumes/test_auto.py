@@ -134,7 +134,7 @@ def test_task_does_not_start_with_only_some_of_its_volumes(cluster):
         cluster.deploy(stateful(name, mounts=[mount(name)], template=on(node)))
     [warning] = cluster.deploy(stateful(image="both", mounts=[mount("aaa"), mount("bb")]))
     assert "to be on one node: run 'swarmpy volume move" in warning
-    assert reason(cluster).partition("; or let it start")[0] in warning
+    assert reason(cluster).partition("; or start it even")[0] in warning
 
 
 def test_drain_takes_the_volume_along_and_stops_the_task_only_for_the_hold(cluster):

@@ -14,7 +14,7 @@ from swarmpy.model.labels.volumes import LABEL
 from swarmpy.model.lifecycle import NodeState, TaskState
 from swarmpy.model.streams.bind_sources import Source
 from swarmpy.plan import levels
-from swarmpy.plan.volumes import data
+from swarmpy.plan.volumes import binds, data
 from swarmpy.state.changes import Delete, Put
 from tests.plan.harness import spec
 from tests.plan.nodes.outages import Outages
@@ -149,6 +149,29 @@ def test_the_command_in_status_starts_it_without_the_data(kind, loss):
     assert h.where() not in ([], [home])
 
 
+@pytest.mark.parametrize("kind", WITH_DATA)
+def test_after_that_command_the_new_data_is_protected_again(kind):
+    case = WITH_DATA[kind]
+    h, home = started(**case)
+    lose(h, home, answers=True)
+    follow_status(h)
+    if "path" in case:
+        report(h, OTHER, case["path"])
+    [new] = h.slots()
+    raw = json.loads(h.service("db").spec)
+    h.deploy(json.dumps(raw | {"Labels": {LABEL: "auto"}}))
+    h.connect(home)
+    h.settle()
+    if kind == "anonymous":
+        report(h, OTHER, "/0", declared=True)
+    assert [task.id for task in h.slots()] == [new.id]
+    before = {item.source for item in data.classify(h.state, h.slots()[0])}
+    h.submit(c.RestartService(service=new.service_id))
+    h.settle()
+    assert [task.node_id for task in h.slots()] == [new.node_id]
+    assert {item.source for item in data.classify(h.state, h.slots()[0])} == before
+
+
 @pytest.mark.parametrize("answers", [False, True])
 @pytest.mark.parametrize("kind", FAILING_OVER)
 def test_no_task_waits_for_scratch_files(kind, answers):
@@ -241,6 +264,19 @@ def test_a_constraint_moves_the_task_only_to_a_copy(removed):
     h.deploy(stateful(mounts=[bind()], template=on("w3")))
     h.deploy(stateful(mounts=[bind()], image="app:2"))
     assert h.where() == ["w3"]
+
+
+@pytest.mark.parametrize(("source", "nodes"), [(FILLED, 1), (Source(), 0)])
+def test_a_node_that_joins_again_is_asked_for_the_folder(source, nodes):
+    h, home = started(stateful(mounts=[bind()]))
+    node = h.state.nodes[f"node-{home}"]
+    h.remove_node(home)
+    h.settle()
+    h.sources[home] = {PATH: source}
+    h.put(Put(replace(node, id="rejoined")))
+    h.settle()
+    assert [task.node_id for task in h.slots() if task.node_id] == ["rejoined"] * nodes
+    assert binds.next_survey(h.state) is None
 
 
 def test_services_of_a_stack_start_on_one_folder():
@@ -354,6 +390,19 @@ def test_data_on_a_node_that_is_too_old_is_waited_for(case, default):
     assert len(h.where()) == 1
 
 
+def test_a_task_goes_on_when_its_node_first_reports_a_boot_id():
+    h = before_the_gate()
+    for host in HOSTS:
+        h.set_node(host, about={"boot_id": ""})
+    _, home = started(stateful(), h=h)
+    [task] = h.slots()
+    h.set_node(home, about={"swarmpy_version": "0.2.0", "feature_level": 1})
+    lose(h, home)
+    h.connect(home, boot_id="first", swarmpy_version=levels.VERSION, feature_level=levels.FEATURE_LEVEL)
+    h.settle()
+    assert [item.id for item in h.slots()] == [task.id]
+
+
 @pytest.mark.parametrize("kind", ["empty", "cache", "replicas", "none", "read-only", "several writers"])
 def test_other_tasks_leave_a_node_that_is_too_old(kind):
     h, home = started(**FAILING_OVER[kind], h=before_the_gate())
@@ -384,6 +433,26 @@ def test_the_upgrade_protects_running_tasks_without_touching_them(kind):
     assert h.where() == [home]
     assert {item.source for item in data.classify(h.state, h.slots()[0])} == before
     assert "" not in before
+
+
+@pytest.mark.parametrize("case", [*WITH_DATA.values(), *REMOTE.values()])
+def test_the_same_spec_and_a_rollback_are_admitted_after_the_upgrade(case):
+    h, _ = started(**case, h=before_the_gate())
+    raw = json.loads(case["text"])
+    raw["TaskTemplate"]["ContainerSpec"]["Env"] = ["RELEASE=2"]
+    _, home = started(**case | {"text": json.dumps(raw)}, h=h)
+    before = [task.id for task in h.slots()]
+    open_gate(h)
+    h.deploy(json.dumps(raw))
+    assert [task.id for task in h.slots()] == before
+    service = h.service("db")
+    h.submit(
+        c.UpdateService(service=service.id, version=service.version, spec=service.spec, rollback="previous")
+    )
+    h.settle()
+    [task] = h.running(service.id)
+    assert task.view.container.env == ()
+    assert case in REMOTE.values() or h.where() == [home]
 
 
 def test_each_replica_keeps_the_anonymous_volume_that_it_had_before_the_upgrade():

@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from swarmpy.features.maintenance.plan.cluster import Cluster, Json, Node
 from swarmpy.model.labels import ROUTES_LABEL
 from swarmpy.model.reasons import ProblemReason
+from swarmpy.model.storage import is_node_local
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,10 +57,8 @@ def _mounts(template: Json) -> list[Json]:
 
 def _is_local(mount: Json) -> bool:
     driver = (mount.get("VolumeOptions") or {}).get("DriverConfig") or {}
-    options = driver.get("Options") or {}
-    is_remote = "addr=" in options.get("o", "") or options.get("type") in ("nfs", "nfs4", "cifs", "tmpfs")
     is_named = mount.get("Type", "volume") in ("", "volume") and bool(mount.get("Source"))
-    return is_named and driver.get("Name", "") in ("", "local") and not is_remote
+    return is_named and is_node_local(driver.get("Name") or "local", driver.get("Options") or {})
 
 
 def availability_for(cluster: Cluster, node: Node) -> str:
