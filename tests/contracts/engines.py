@@ -106,7 +106,7 @@ class SimHarness:
         self.daemon.exit_container(self.daemon.find(container_id), 137)
 
     def volumes(self) -> int:
-        return sum(container.volumes for container in self.daemon.all_containers)
+        return sum(len(container.volumes) for container in self.daemon.all_containers)
 
     def under_way(self) -> int:
         return 0

@@ -1,12 +1,13 @@
-"""A model of databases on single-writer volumes, and the invariants that keep their rows.
+"""A model of databases in every kind of mount, and the invariants that keep their rows.
 
-A database appends a byte to its volume for each row. It acknowledges rows once the cluster has seen its task
+A database appends a byte to its mount for each row. It acknowledges rows once the cluster has seen its task
 running, because no client reaches it before that.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import dataclass
 
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.plan.agent.tasks.container import TASK_LABEL
@@ -15,51 +16,97 @@ from swarmpy.sim.fakes.environment import SimMachine, Simulation
 from swarmpy.state.cluster_state import ClusterState
 
 
+@dataclass(frozen=True, slots=True)
+class _Writer:
+    """A running container that keeps the rows of `database` in `disk[source]`."""
+
+    machine: SimMachine
+    container: Container
+    database: str
+    disk: dict[str, bytes]
+    source: str
+
+
 class VolumeChecker:
-    """Checks every container start, and after each round of writes that all rows still exist somewhere."""
+    """Checks every container start, and after each round of writes that all rows still exist somewhere.
+
+    It reads the Engines' mounts, and does not use the planners' classification.
+    """
 
     def __init__(self, sim: Simulation) -> None:
         self._sim = sim
         self.acknowledged: dict[str, bytes] = {}
-        """The content that clients were promised, by volume name."""
+        """What clients were promised, by volume name, bind source, or path of an image's volume."""
         self._serving: set[str] = set()
         """IDs of the tasks that the cluster has seen running."""
+        self._server: dict[str, bytes] = {}
+        """The volumes on the NFS server."""
+        self._sources: dict[str, str] = {}
+        """The source that last got a row, by database."""
+        self._cut_off: set[str] = set()
+        """IDs of the containers whose machine has been unreachable. Nothing tells it from a dead one."""
 
-    def _writers(self) -> Iterator[tuple[SimMachine, Container, str]]:
+    def _writers(self) -> Iterator[_Writer]:
         for machine in self._sim.machines.values():
             for container in machine.dockerd.containers.values():
                 if container.state == "running":
-                    for name in container.written_volumes:
-                        yield machine, container, name
+                    yield from self._mounts_of(machine, container)
+
+    def _mounts_of(self, machine: SimMachine, container: Container) -> Iterator[_Writer]:
+        declared = machine.dockerd.behaviour(container.image).volumes
+        for mount in container.mounts:
+            database = source = mount.get("Source", "")
+            disk = machine.volumes.content
+            if mount.get("ReadOnly") or not source or source.startswith("/run/"):
+                continue
+            if mount["Target"] in declared:
+                database = mount["Target"]
+            elif mount.get("Type") == "bind":
+                disk = machine.volumes.folders
+            elif "addr=" in str(mount.get("VolumeOptions")):
+                disk = self._server
+            yield _Writer(machine, container, database, disk, source)
 
     def on_container_start(self, machine: SimMachine, container: Container) -> None:
         """Check that the container has all rows, and is the only writer."""
-        for name in container.written_volumes:
-            has = machine.volumes.content.get(name, b"")
-            needs = self.acknowledged.get(name, b"")
+        for new in self._mounts_of(machine, container):
+            has = new.disk.get(new.source, b"")
+            needs = self.acknowledged.get(new.database, b"")
             if has != needs:
                 self._sim.report_violation(
                     "volume-is-current",
                     f"{container.name} started on {machine.name} with {len(has)} of the {len(needs)} rows of "
-                    f"volume {name}",
+                    f"volume {new.database}",
                 )
-            for host, other, written in self._writers():
-                if written == name and other is not container and (needs or host is machine):
+            for old in self._writers():
+                if old.database != new.database or old.container is container:
+                    continue
+                is_excused = old.disk is self._server and old.container.id in self._cut_off
+                if not is_excused and (needs or (old.disk is new.disk and old.source == new.source)):
                     self._sim.report_violation(
                         "single-writer",
-                        f"{container.name} started on {machine.name} while {other.name} runs on volume "
-                        f"{name} on {host.name}",
+                        f"{container.name} started on {machine.name} while {old.container.name} runs on "
+                        f"volume {new.database} on {old.machine.name}",
                     )
+
+    def on_restore(self) -> None:
+        """Excuse the remote volumes' writers, of which the backup may not know."""
+        self._cut_off.update(one.container.id for one in self._writers())
 
     def write_rows(self, state: ClusterState) -> None:
         """Have each database that serves clients write a row."""
         self._serving.update(task.id for task in state.tasks if task.status.state == TaskState.RUNNING)
-        for machine, container, name in list(self._writers()):
-            if container.labels.get(TASK_LABEL) in self._serving:
-                row = bytes([len(self.acknowledged.get(name, b"")) % 251])
-                self.acknowledged[name] = machine.volumes.content[name] = (
-                    self.acknowledged.get(name, b"") + row
-                )
+        machines = self._sim.machines.values()
+        powered = [item for item in machines if item.host not in self._sim.net.powered_off]
+        for one in list(self._writers()):
+            if any(self._sim.net.is_blocked(other.host, one.machine.host) for other in powered):
+                self._cut_off.add(one.container.id)
+            if one.container.labels.get(TASK_LABEL) in self._serving:
+                rows = self.acknowledged.get(one.database, b"")
+                self.acknowledged[one.database] = one.disk[one.source] = rows + bytes([len(rows) % 251])
+                self._sources[one.database] = one.source
+        disks = [self._server, *(item.volumes.content for item in machines)]
+        disks += [item.volumes.folders for item in machines]
         for name, content in self.acknowledged.items():
-            if all(machine.volumes.content.get(name) != content for machine in self._sim.machines.values()):
+            if all(disk.get(self._sources[name]) != content for disk in disks):
                 self._sim.report_violation("last-copy-is-kept", f"no node has all rows of volume {name}")

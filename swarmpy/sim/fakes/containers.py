@@ -47,6 +47,8 @@ class Behaviour:
     startable: bool = True
     listen_delay: tuple[float, float] | None = (0.0, 0.0)
     """Range of seconds from start until it listens, or None if it never does."""
+    volumes: tuple[str, ...] = ()
+    """The paths that the image declares with `VOLUME`."""
     port_delays: Mapping[int, float] = field(default_factory=dict)
     """Per-port overrides of `listen_delay`, in seconds, by TCP port."""
     statuses: tuple[tuple[float, int], ...] = ((0.0, 200),)
@@ -79,6 +81,7 @@ BEHAVIOURS = {
     "talker": Behaviour(
         output=((0.0, "stdout", "out 1"), (0.0, "stderr", "err 1"), (0.5, "stdout", "out 2")),
     ),
+    "postgis": Behaviour(volumes=("/var/lib/postgresql",)),
     "unreachable": Behaviour(reachable=False),
     "broken": Behaviour(startable=False),
     "slow": Behaviour(listen_delay=(0.5, 4.0)),
@@ -115,8 +118,8 @@ class Container:
     """Driver options by network."""
     output: list[tuple[int, str, bytes]] = field(default_factory=list, repr=False)
     """Output lines, as (time, stream, line)."""
-    volumes: int = 0
-    """Number of anonymous volumes."""
+    volumes: Mapping[str, str] = field(default_factory=dict)
+    """The names of the volumes that the Engine created for it, by path."""
     connections: int = 0
     """How many it has accepted from outside, where a scenario counts them."""
     start_time: float = 0.0
@@ -226,10 +229,15 @@ class Container:
         return next(due, 0) if self.state == "running" else 0
 
     @property
+    def mounts(self) -> list[Mapping[str, Any]]:
+        """Its mounts in the Engine's JSON, with the volumes that were created for it."""
+        created = ({"Type": "volume", "Source": name, "Target": path} for path, name in self.volumes.items())
+        return [*((self.config.get("HostConfig") or {}).get("Mounts") or ()), *created]
+
+    @property
     def written_volumes(self) -> tuple[str, ...]:
         """The names of the volumes that it mounts read-write."""
-        mounts = (self.config.get("HostConfig") or {}).get("Mounts") or ()
-        named = (mount for mount in mounts if mount.get("Type") == "volume" and mount.get("Source"))
+        named = (mount for mount in self.mounts if mount.get("Type") == "volume" and mount.get("Source"))
         return tuple(mount["Source"] for mount in named if not mount.get("ReadOnly"))
 
     def inspect(self) -> ObservedContainer:
@@ -249,7 +257,8 @@ class Container:
             finished_at=self.finished_at,
             ports=self.ports,
             sandbox=self.sandbox,
-            image_volumes=tuple(self.config.get("Volumes") or ()),
+            image_volumes=tuple(self.volumes),
+            anonymous_volumes=tuple(self.volumes.items()),
             hostname=str(self.config.get("Hostname") or self.id[:12]),
             image=self.image,
             written_volumes=self.written_volumes,

@@ -60,7 +60,7 @@ from swarmpy.sim.fakes.mounts import SimMounts
 from swarmpy.sim.fakes.oneoff import SimConsoles
 from swarmpy.sim.fakes.snapshots.restic import SimLiveVolumes, frozen_containers
 from swarmpy.sim.fakes.transport import ANONYMOUS_PEER, SimTransport
-from swarmpy.sim.fakes.volumes import SimVolumes
+from swarmpy.sim.fakes.volumes import SimBindSources, SimVolumes
 from swarmpy.sim.runtime.clock import SimEntropy
 from swarmpy.sim.runtime.network import ChannelEnd
 
@@ -180,7 +180,8 @@ class SimDependencies:
         self.engine = machine.make_engine()
         self.doctor = None
         self.volumes = SimVolumes(machine.volumes, machine.dockerd)
-        self.task_access = self.devices = self.bind_sources = None
+        self.task_access = self.devices = None
+        self.bind_sources = SimBindSources(machine.volumes)
         self.memory_counters = MemoryCounters
         self.restic = cast("Restic", machine.sim.restic)
         frozen = frozen_containers(machine.program_state)

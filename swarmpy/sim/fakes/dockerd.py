@@ -10,6 +10,7 @@ import asyncio
 import math
 import random
 from collections.abc import Callable, Coroutine, Mapping
+from hashlib import sha256
 from typing import Any, Protocol, TypeVar
 
 from swarmpy.ports import EngineError, EngineEvent, EngineUnavailableError, NameConflictError
@@ -65,6 +66,8 @@ class Dockerd(Hangable):
         self.images: set[str] = set()
         self.behaviours: dict[str, Behaviour] = {}
         self.containers: dict[str, Container] = {}
+        self.on_volume_removed: Callable[[str], object] = lambda _: None
+        """Called for each volume that is removed with its container."""
         self.networks: dict[str, str] = {}
         """Cluster network ID by name, for networks that use the swarmpy driver."""
         self.starts: list[tuple[float, str, Mapping[str, str]]] = []
@@ -225,7 +228,9 @@ class Dockerd(Hangable):
             if network not in self.networks:
                 raise EngineError(f"network {network} not found", missing=True)
         container = self.containers[key] = Container(key, name, labels, image, dict(config))
-        container.volumes = len(config.get("Volumes") or {})
+        declared = {*(config.get("Volumes") or ()), *self.behaviour(image).volumes}
+        paths = sorted(declared - {mount.get("Target") for mount in container.mounts})
+        container.volumes = {path: sha256(f"{key}{path}".encode()).hexdigest() for path in paths}
         for network, endpoint in endpoints.items():
             container.connect(network, endpoint.get("DriverOpts") or {})
         self.emit_event("create", self.containers[key])
@@ -389,7 +394,7 @@ class Dockerd(Hangable):
         if not quiet:
             self.emit_event("die", container)
 
-    def delete(self, key: str) -> None:
+    def delete(self, key: str, *, keep_volumes: bool = False) -> None:
         """DELETE /containers/{id}?force=1."""
         container = self.containers.get(key)
         if container is None:
@@ -397,6 +402,10 @@ class Dockerd(Hangable):
         if container.state == "running":
             self.exit_container(container, 137)
         self.containers.pop(key, None)
+        in_use = {name for other in self.containers.values() for name in other.written_volumes}
+        for name in container.volumes.values():
+            if not keep_volumes and name not in in_use:
+                self.on_volume_removed(name)
         self.emit_event("destroy", container)
 
     def find(self, key: str) -> Container:

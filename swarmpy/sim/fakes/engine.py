@@ -189,8 +189,8 @@ class SimEngine:
         await daemon.request(lambda: None, wait, wait)
 
     async def remove(self, container_id: str, *, keep_volumes: bool = False) -> None:
-        """Force-remove a container. Its anonymous volumes have no content to keep."""
-        await self.daemon.request(lambda: self.daemon.delete(container_id))
+        """Force-remove a container."""
+        await self.daemon.request(lambda: self.daemon.delete(container_id, keep_volumes=keep_volumes))
 
     async def events(self) -> AsyncIterator[EngineEvent]:
         """Stream new events."""

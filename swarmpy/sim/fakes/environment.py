@@ -60,6 +60,7 @@ class SimMachine:
         self.storage = SimStorage(f"{sim.seed} disk {name}")
         self.dockerd = Dockerd(sim.loop, name, f"{sim.seed} engine {name}", self.clock, sim.trace)
         self.volumes = VolumeStorage()
+        self.dockerd.on_volume_removed = lambda name: self.volumes.content.pop(name, None)
         self.replicas: SimReplicas | None = None
         """Set by a scenario whose machines have DRBD."""
         self.kernel = Kernel(sim.loop, name, f"{sim.seed} kernel {name}", sim.trace, host, sim.report_crash)

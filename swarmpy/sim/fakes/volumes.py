@@ -1,4 +1,4 @@
-"""Simulated `ports.Volumes`. A volume's content is one byte string, which is also its archive.
+"""Simulated `Volumes` and `BindSources`. A volume's content is one byte string, which is also its archive.
 
 In a pass of an incremental copy, the target sends a checksum of each block that it has, and the source
 answers with each block, or with a mark if the checksum matches.
@@ -13,6 +13,7 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 
 from swarmpy.features.checkpoints.port import CopyRecord
+from swarmpy.model.streams.bind_sources import Source
 from swarmpy.model.streams.volumes import ImportParams, LocalVolume, Mark, Pass, VolumeContainer
 from swarmpy.plan.agent.tasks.container import TASK_LABEL
 from swarmpy.plan.agent.tasks.mounts import DatabaseLink, VolumeFolders
@@ -36,7 +37,7 @@ def _digest(block: bytes) -> bytes:
 
 def mounted_volumes(container: Container) -> list[str]:
     """Return the names of the volumes that a container mounts."""
-    mounts = (container.config.get("HostConfig") or {}).get("Mounts") or ()
+    mounts = container.mounts
     return [mount["Source"] for mount in mounts if mount.get("Type") == "volume" and mount.get("Source")]
 
 
@@ -48,6 +49,8 @@ class VolumeStorage:
     labels: dict[str, dict[str, str]] = field(default_factory=dict)
     options: dict[str, dict[str, str]] = field(default_factory=dict)
     marks: dict[str, Mark] = field(default_factory=dict)
+    folders: dict[str, bytes] = field(default_factory=dict)
+    """The content of bind sources, by path."""
     staging: list[_Staging] = field(default_factory=list)
     copies: dict[str, bytes] = field(default_factory=dict)
     copy_records: dict[str, CopyRecord] = field(default_factory=dict)
@@ -101,6 +104,23 @@ class _Staging:
         if name not in self.storage.content:
             self.storage.labels[name], self.storage.options[name] = dict(target.labels), dict(target.options)
         self.storage.content[name] = self.data
+
+
+class SimBindSources:
+    """The folders in `storage`. Every other path is an empty folder."""
+
+    def __init__(self, storage: VolumeStorage) -> None:
+        self._storage = storage
+
+    async def inspect(self, path: str, *, details: bool) -> Source:
+        """Describe a folder."""
+        content = self._storage.folders.get(path, b"")
+        if not details:
+            return Source(kind="directory")
+        return Source(kind="directory", empty=not content, digest=_digest(content).hex())
+
+    async def create(self, path: str) -> None:
+        """Do nothing, because every folder exists."""
 
 
 class SimVolumes:

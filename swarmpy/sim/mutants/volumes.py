@@ -4,13 +4,28 @@ from __future__ import annotations
 
 from swarmpy.api.volumes import operations
 from swarmpy.plan.scheduler import volumes as placement
-from swarmpy.plan.volumes import sharing, survey
+from swarmpy.plan.volumes import binds, data, sharing, survey, writers
 from swarmpy.sim.mutants.base import Patch, bug
 
 
 @bug("volume-not-awaited", "a task starts elsewhere while the node with its data is down", scenario="volumes")
 def _not_awaited() -> list[Patch]:
     return [(placement, "is_pinned", lambda *_: False)]
+
+
+@bug("image-volume-not-awaited", "a task leaves the data in its image's VOLUME", scenario="volumes")
+def _image_volume_not_awaited() -> list[Patch]:
+    return [(data, "is_scratch_volume", lambda *_: True)]
+
+
+@bug("folder-not-awaited", "a task starts on another node's empty bind source", scenario="volumes")
+def _folder_not_awaited() -> list[Patch]:
+    return [(binds, "pinned_paths", lambda *_: ())]
+
+
+@bug("remote-writer-ignored", "a second task writes to an NFS volume", scenario="volumes")
+def _remote_writer_ignored() -> list[Patch]:
+    return [(writers, "remote_writers", lambda *_: iter(()))]
 
 
 @bug("marks-ignored", "a restored cluster trusts the backup about where volumes are", scenario="volumes")

@@ -70,6 +70,7 @@ class VolumeScenario(OperatedScenario):
     async def _lose_managers(self) -> None:
         """Wipe the managers' state. Their Engines keep their volumes, and perhaps their containers."""
         self.sim.trace.emit("operator", "all managers wiped")
+        self.checker.on_restore()
         managers = [machine for machine in self.sim.machines.values() if machine.role == "manager"]
         for machine in managers:
             machine.kill(power=self._rng.random() < 0.5)
@@ -104,12 +105,19 @@ class VolumeScenario(OperatedScenario):
         if nodes["reader"] != nodes["db"]:
             yield "the readers are not on the node of their database"
 
+    def _missing_image_volume(self) -> Iterator[str]:
+        if not self._state.volumes:
+            yield "the image's volume is not on record"
+
     async def main(self) -> None:
         """Form the cluster and run the rounds."""
         sim = self.sim
         sim.heal()
         await self._wait_for(self._missing_nodes)
-        self._backup = self._state  # one that knows no volume
+        # The first backup knows only the image's volume, whose random name nothing else could tell.
+        await self._attempt(partial(self._operator.deploy, application="postgis"))
+        await self._wait_for(self._missing_image_volume)
+        self._backup = self._state
         await self._settle()
         for _ in range(ROUNDS):
             length = self._duration / ROUNDS

@@ -9,19 +9,27 @@ from typing import Any
 
 from swarmpy.api.volumes.moves import VolumeMoves
 from swarmpy.api.volumes.operations import VolumeOperations
-from swarmpy.model.commands import CreateService, RemoveService, UpdateNode, UpdateService
+from swarmpy.model.commands import CreateService, RemoveService, RestartService, UpdateNode, UpdateService
 from swarmpy.model.ids import random_id
 from swarmpy.model.objects import Service
 from swarmpy.ports import ControlPlane
 from swarmpy.state.cluster_state import ClusterState
 
+_NFS = {
+    "DriverConfig": {"Name": "local", "Options": {"type": "nfs", "o": "addr=192.0.2.9", "device": ":/db"}}
+}
 APPLICATIONS: dict[str, tuple[list[dict[str, Any]], int]] = {
     "db": ([{"Source": "data", "Target": "/data"}, {"Source": "wal", "Target": "/wal"}], 1),
     "shards": ([{"Source": "shard-{{.Task.Slot}}", "Target": "/data"}], 3),
     "anonymous": ([{"Target": "/data"}], 2),
     "reader": ([{"Source": "data", "Target": "/data", "ReadOnly": True}], 2),
+    "postgis": ([], 1),
+    "mysql": ([{"Type": "bind", "Source": "/srv/mysql", "Target": "/data"}], 1),
+    "mariadb": ([{"Source": "share", "Target": "/data", "VolumeOptions": _NFS}], 1),
 }
-"""The mounts and the most replicas of each application, which is also the name of its image."""
+"""The mounts and the most replicas of each application, which is also the name of its image. The image
+`postgis` declares a `VOLUME`.
+"""
 
 Operation = Callable[[ControlPlane, ClusterState], Awaitable[None]]
 
@@ -46,6 +54,9 @@ class DatabaseOperator:
         self.operations: list[Operation] = [
             self.deploy,
             self.deploy,
+            self.restart,
+            self.roll_back,
+            self.exclude_node,
             self.rename,
             self.remove_service,
             self.set_availability,
@@ -61,12 +72,14 @@ class DatabaseOperator:
         application = name.partition("-")[0]
         rng = self._rng
         container = {"Image": f"{application}:{rng.randint(1, 3)}", "Mounts": APPLICATIONS[application][0]}
+        # With start-first, each task asks for a volume of its own from the image.
+        order = rng.choice(("stop-first", "start-first")) if container["Mounts"] else "stop-first"
         return json.dumps(
             {
                 "Name": name,
                 "TaskTemplate": {"ContainerSpec": container},
                 "Mode": {"Replicated": {"Replicas": replicas}},
-                "UpdateConfig": {"Order": rng.choice(("stop-first", "start-first"))},
+                "UpdateConfig": {"Order": order},
             }
         )
 
@@ -84,6 +97,30 @@ class DatabaseOperator:
         spec = self._spec(service.name, replicas)
         await control.submit(UpdateService(service=service.id, version=service.version, spec=spec))
 
+    def _choose(self, state: ClusterState) -> list[Service]:
+        return services_of(state, self._rng.choice(sorted(APPLICATIONS)))
+
+    async def restart(self, control: ControlPlane, state: ClusterState) -> None:
+        """Replace an application's tasks."""
+        for service in self._choose(state):
+            await control.submit(RestartService(service=service.id))
+
+    async def roll_back(self, control: ControlPlane, state: ClusterState) -> None:
+        """Return an application to its previous spec."""
+        for item in self._choose(state):
+            await control.submit(
+                UpdateService(service=item.id, version=item.version, spec=item.spec, rollback="previous")
+            )
+
+    async def exclude_node(self, control: ControlPlane, state: ClusterState) -> None:
+        """Add a constraint that sends an application's first task away, until the next deployment."""
+        for service in self._choose(state):
+            if nodes := [task.node_id for task in state.tasks_of(service.id) if task.is_healthy]:
+                spec = json.loads(service.spec)
+                spec["TaskTemplate"]["Placement"] = {"Constraints": [f"node.id!={nodes[0]}"]}
+                text = json.dumps(spec)
+                await control.submit(UpdateService(service=service.id, version=service.version, spec=text))
+
     async def rename(self, control: ControlPlane, state: ClusterState) -> None:
         """Create a service under another name, and then perhaps remove the old one."""
         application = self._rng.choice(("db", "shards"))
@@ -95,7 +132,7 @@ class DatabaseOperator:
 
     async def remove_service(self, control: ControlPlane, state: ClusterState) -> None:
         """Remove an application's service. Its data stays for the next deployment."""
-        for service in services_of(state, self._rng.choice(sorted(APPLICATIONS))):
+        for service in self._choose(state):
             await control.submit(RemoveService(service=service.id))
 
     async def set_availability(self, control: ControlPlane, state: ClusterState, *, to: str = "") -> None:
