@@ -48,7 +48,7 @@ def describe_older(versions: dict[str, str], notice: Sequence[str] = ()) -> str:
 
 
 def upgrade_notice(get: Get) -> list[str]:
-    """Return the lines about the settings that the upgrade will change, if there are any."""
+    """Return the lines about the settings and the services that the upgrade will change, if there are any."""
     labels = get("/swarm")["Spec"].get("Labels") or {}
     reported = get("/swarmpy/v1/status")["cluster"]
     stored = {setting.field: reported.get(setting.field, 0) for setting in SETTINGS}
@@ -56,9 +56,33 @@ def upgrade_notice(get: Get) -> list[str]:
         stored[AFFINITY.field] = ""  # what the API reports is not the stored value
         if THRESHOLD.chosen(labels) is None or ROTATION.chosen(labels) is None:
             stored |= _disk_settings(get)
-    changes = new_defaults.find(labels, stored, [service["Spec"] for service in get("/services")])
+    specs = {service["ID"]: service["Spec"] for service in get("/services")}
+    changes = new_defaults.find(labels, stored, list(specs.values()))
     heading = "When the last node is upgraded, these settings get their defaults, as nobody chose them."
-    return list(describe_defaults(heading, changes))
+    before = reported.get(AFFINITY.field) or AFFINITY.old
+    after = AFFINITY.chosen(labels) or AFFINITY.default
+    return [*describe_defaults(heading, changes), *_describe_waits(get, specs, before, after)]
+
+
+def _describe_waits(get: Get, specs: dict[str, Any], before: str, after: str) -> Iterator[str]:
+    """List the services that fail over until the managers have this version, and then wait."""
+    managers = (node for node in get("/nodes") if node["Spec"].get("Role") == "manager")
+    if all(node.get("Description", {}).get("SwarmpyVersion") == __version__ for node in managers):
+        return
+    names = set()
+    for task in get("/tasks"):
+        spec = specs.get(task.get("ServiceID", ""))
+        is_live = task["DesiredState"] == "running"
+        if spec and is_live and new_defaults.waits_from_now(spec, task["Spec"], before, after):
+            names.add(spec["Name"])
+    if names:
+        yield from (
+            "",
+            "These services will wait for their node, and not start elsewhere without their data:",
+        )
+        yield from (f"  {name}" for name in sorted(names))
+        yield "So will any other single replica that has written to a VOLUME of its image."
+        yield "To let one fail over: swarmpy service update --volume-affinity none SERVICE"
 
 
 def _disk_settings(get: Get) -> dict[str, Any]:

@@ -5,13 +5,16 @@ Specs are in the API's JSON, because the CLI reads them from a daemon of an earl
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping, Sequence
 from typing import Any, TypedDict
 
-from swarmpy.model.labels import ROUTES_LABEL, settings
+from swarmpy.model import storage
+from swarmpy.model.labels import ROUTES_LABEL, settings, volumes
 from swarmpy.model.labels.settings import Setting, Value
 
 Json = Mapping[str, Any]
+_PIN = re.compile(r"\s*node\.(id|hostname)\s*==[^|]*")
 
 
 class NewDefault(TypedDict):
@@ -50,6 +53,47 @@ def _concerned(setting: Setting, specs: Sequence[Json]) -> list[Json]:
     if setting is settings.REPLACEMENT:
         return [spec for spec in specs if _is_routed(spec)]
     return []
+
+
+def waits_from_now(spec: Json, template: Json, before: str, after: str) -> bool:
+    """Return whether a task with this template starts to wait for its node, when the cluster's volume
+    affinity goes from `before` to `after`. The template has mounts of the image's volumes that are kept.
+    """
+    own = (spec.get("Labels") or {}).get(volumes.LABEL)
+    replicated = _get(spec, "Mode.Replicated")
+    is_pinned = any(_PIN.fullmatch(text) for text in _get(template, "Placement.Constraints") or ())
+    if replicated is None or is_pinned or (own or after) == volumes.NONE:
+        return False
+    repository = _get(template, "ContainerSpec.Image").partition("@")[0].rpartition("/")[2].partition(":")[0]
+    mounts = _get(template, "ContainerSpec.Mounts") or ()
+    kinds = {_data_kind(mount, repository) for mount in mounts}
+    if replicated.get("Replicas", 1) > 1:
+        kinds &= {"slot"}
+    elif not mounts and storage.is_database(repository):
+        kinds = {"image"}
+    if (own or after) == volumes.PREFERRED:
+        return "bind" in kinds
+    if (own or before) in (volumes.PREFERRED, volumes.NONE):
+        return bool(kinds - {""})
+    return bool(kinds - {""}) and kinds.isdisjoint({"volume", "slot"})  # for those it waits already
+
+
+def _data_kind(mount: Json, repository: str) -> str:
+    """Classify a mount as far as its definition tells, or return "" if it holds no data."""
+    source = mount.get("Source") or ""
+    labels = _get(mount, "VolumeOptions.Labels") or {}
+    driver = _get(mount, "VolumeOptions.DriverConfig") or {}
+    options = driver.get("Options") or {}
+    is_volatile = mount.get("Type") == "tmpfs" or options.get("type") in storage.MEMORY_TYPES
+    if mount.get("ReadOnly") or is_volatile or volumes.DISPOSABLE_LABEL in labels:
+        return ""
+    if mount.get("Type") == "bind":
+        return "" if storage.is_system_path(source) or "{{" in source or source.endswith(".sock") else "bind"
+    if volumes.IMAGE_PATH_LABEL in labels:
+        return "" if storage.is_scratch_volume(mount["Target"], repository) else "image"
+    if not storage.is_node_local(driver.get("Name") or "local", options):
+        return "remote"
+    return "slot" if not source or "{{" in source else "volume"
 
 
 def _get(spec: Json, path: str) -> Any:

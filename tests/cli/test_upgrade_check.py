@@ -13,19 +13,25 @@ from swarmpy.cli import upgrade_check
 from swarmpy.client.api import Client
 from swarmpy.host.versions import PREVIOUS_RELEASE
 from swarmpy.model import new_defaults
+from swarmpy.model.commands import CreateService
 from swarmpy.model.labels import ROUTES_LABEL
 from swarmpy.model.labels.settings import SETTINGS
+from swarmpy.model.labels.volumes import IMAGE_PATH_LABEL
 from swarmpy.model.lifecycle import NodeState
 from swarmpy.plan import levels
 from swarmpy.plan.cluster.defaults import adopt
 from swarmpy.state.changes import Put
 from tests.api.conftest import rig  # noqa: F401  a fixture
 from tests.backup.command_line import api_fixture, run
+from tests.plan.harness import spec
+from tests.plan.volumes.harness import mount, stateful
 
 __all__ = ["api_fixture", "run"]
 
 UNSET = {setting.field: type(setting.parse(setting.default))() for setting in SETTINGS}
 ALL = [setting.flag for setting in SETTINGS]
+BIND = {"Type": "bind", "Source": "/srv/files", "Target": "/files"}
+FROM_IMAGE = {"Source": "0a1b", "Target": "/data", "VolumeOptions": {"Labels": {IMAGE_PATH_LABEL: "/data"}}}
 
 
 def set_cluster(api, **fields):
@@ -85,6 +91,46 @@ async def test_an_older_node_prevents_an_upgrade_unless_it_is_down(api, version,
             [Put(replace(node, description=description, status=replace(node.status, state=state)))]
         )
     assert set((await ask(api, upgrade_check.older_nodes)).values()) == ({version} if is_refused else set())
+
+
+async def test_the_services_that_will_wait_are_listed_until_the_managers_are_upgraded(api):
+    await api.control.submit(CreateService(id="files", spec=stateful("files", mounts=[BIND])))
+    await api.control.submit(CreateService(id="web", spec=spec("web")))
+    for version, listed in ((PREVIOUS_RELEASE, ["  files"]), (levels.VERSION, [])):
+        for node in api.control.current.nodes:
+            description = replace(node.description, swarmpy_version=version)
+            api.control.evolve([Put(replace(node, description=description))])
+        lines = await ask(api, upgrade_check.upgrade_notice)
+        assert [line for line in lines if line in ("  files", "  web")] == listed
+
+
+@pytest.mark.parametrize(
+    ("text", "under_auto", "under_preferred"),
+    [
+        (stateful(), False, True),
+        (stateful(replicas=2), False, False),
+        (stateful(replicas=2, mounts=[mount("data-{{.Task.Slot}}")]), False, True),
+        (stateful(mounts=[BIND]), True, True),
+        (stateful(mounts=[BIND, mount()]), False, True),
+        (stateful(mounts=[BIND], affinity="preferred"), True, True),
+        (stateful(mounts=[BIND], affinity="none"), False, False),
+        (stateful(mounts=[BIND], template={"Placement": {"Constraints": ["node.id==a"]}}), False, False),
+        (stateful(mounts=[BIND], Mode={"ReplicatedJob": {}}), False, False),
+        (stateful(mounts=[BIND | {"ReadOnly": True}]), False, False),
+        (stateful(mounts=[BIND | {"Source": "/var/run/docker.sock"}]), False, False),
+        (stateful(mounts=[mount(driver="ebs")]), True, True),
+        (stateful(mounts=[FROM_IMAGE]), True, True),
+        (stateful(mounts=[FROM_IMAGE], image="redis:7"), False, False),
+        (spec("db", image="registry:5000/postgres:17"), True, True),
+        (spec("web"), False, False),
+    ],
+)
+def test_which_services_begin_to_wait(text, under_auto, under_preferred):
+    raw = json.loads(text)
+    waits = [
+        new_defaults.waits_from_now(raw, raw["TaskTemplate"], old, "auto") for old in ("auto", "preferred")
+    ]
+    assert waits == [under_auto, under_preferred]
 
 
 def test_the_services_that_each_setting_concerns_are_named():

@@ -140,7 +140,7 @@ def _confirm(run: Rollout, cluster: Cluster, nodes: list[Node], notice: list[str
     if not run.confirm([*steps, *notice], list(filter(None, outages))):
         return False
     if notice and sys.stdin and sys.stdin.isatty():
-        print("Upgrade, and change these settings? [y/N] ", end="", flush=True)
+        print("Upgrade, with these changes? [y/N] ", end="", flush=True)
         if sys.stdin.readline().strip().lower() not in ("y", "yes"):
             raise order.Refusal("the upgrade was not confirmed")
     return True
