@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+import json
 import os
+import re
+import shlex
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
@@ -29,6 +33,18 @@ def volumes(cluster: Cluster, node: str) -> set[str]:
     return set(cluster.engine("volume", "ls", "-q", node=node).stdout.split())
 
 
+def status(cluster: Cluster) -> str:
+    """Return the problems' details. The screen has room for only four."""
+    report = json.loads(cluster.swarmpy("status", "--format", "json", check=False).stdout)
+    return "\n".join(problem["detail"] for problem in report["problems"])
+
+
+def query(cluster: Cluster, statement: str) -> str:
+    command = ("exec", "db", "psql", "-h", "127.0.0.1", "-U", "postgres", "-Atc")
+    wait_until(lambda: not cluster.swarmpy(*command, "select 1", check=False).returncode, 90, "it is up")
+    return cluster.swarmpy(*command, statement).stdout
+
+
 def wait_gone(cluster: Cluster, *nodes: str) -> None:
     for node in nodes:
         wait_until(
@@ -38,11 +54,6 @@ def wait_gone(cluster: Cluster, *nodes: str) -> None:
 
 @pytest.mark.postgres
 def test_database_that_0_3_started_keeps_the_volume_of_its_image(lab: Lab) -> None:
-    def sql(statement: str) -> str:
-        command = ("exec", "db", "psql", "-h", "127.0.0.1", "-U", "postgres", "-Atc")
-        wait_until(lambda: not cluster.swarmpy(*command, "select 1", check=False).returncode, 90, "it is up")
-        return cluster.swarmpy(*command, statement).stdout
-
     cluster = release.form(lab, release.check_out(lab.folder / "release", "0.3.0"))
     cluster.destructive = True
     flags = ("-e", "POSTGRES_PASSWORD=x", "-e", "PGPASSWORD=x", "--update-monitor", "1s")
@@ -50,7 +61,7 @@ def test_database_that_0_3_started_keeps_the_volume_of_its_image(lab: Lab) -> No
     image = postgres.push(cluster)
     cluster.create("db", *flags, image=image)
     [first] = cluster.wait_running("db", 1, seconds=90)
-    sql("create table rows as select 'kept'")
+    query(cluster, "create table rows as select 'kept'")
     release.upgrade_at_once(cluster)
     [name] = volumes(cluster, first["Node"])
     wait_until(lambda: name in cluster.docker("inspect", first["ID"]).stdout, 30, "the volume is kept")
@@ -60,21 +71,19 @@ def test_database_that_0_3_started_keeps_the_volume_of_its_image(lab: Lab) -> No
     wait_gone(cluster, first["Node"])
     cluster.docker("system", "prune", "--force", "--volumes", node=first["Node"])
     cluster.create("db", *flags, image=image)
-    assert sql("select * from rows") == "kept\n"
+    assert query(cluster, "select * from rows") == "kept\n"
     cluster.docker("service", "update", "-q", "--env-add", "A=1", "db", seconds=120)
-    assert sql("select * from rows") == "kept\n"
+    assert query(cluster, "select * from rows") == "kept\n"
 
     named = ("service", "update", "-q", "--mount-add", f"src=named,dst={postgres.DATA}")
     assert f"--leave-volume {name} " in cluster.docker(*named, "db", check=False).stderr
     cluster.kill(first["Node"], "node")
-    wait_until(lambda: any(task["Node"] != first["Node"] for task in cluster.tasks("db")), 90, "it moves")
-    assert sql("select count(*) from pg_tables where tablename = 'rows'") == "0\n"
-    assert "stayed on node" in cluster.swarmpy("doctor", "--cluster", check=False, seconds=90).stdout
+    wait_until(lambda: "which is down" in status(cluster), 90, "it waits")
+    assert cluster.tasks("db") == []
     cluster.start(first["Node"], "node")
     cluster.start(first["Node"], "daemon")  # a lab that was made without a cluster starts none
     wait_until(lambda: cluster.nodes()[first["Node"]]["Status"] == "Ready", 60, "the node is back")
-    cluster.swarmpy("volume", "use", "--node", first["Node"], name)
-    assert sql("select * from rows") == "kept\n"
+    assert query(cluster, "select * from rows") == "kept\n"
 
     cluster.swarmpy("service", "scale", "db=0")
     wait_until(lambda: not cluster.container_ids("db", first["Node"]), 60, "it has stopped")
@@ -82,7 +91,103 @@ def test_database_that_0_3_started_keeps_the_volume_of_its_image(lab: Lab) -> No
     cluster.swarmpy("volume", "export", "--node", first["Node"], name, archive)
     cluster.swarmpy("volume", "import", "--node", first["Node"], "named", archive)
     cluster.swarmpy(*named, "--leave-volume", name, "--replicas", "1", "db", seconds=120)
-    assert sql("select * from rows") == "kept\n"
+    assert query(cluster, "select * from rows") == "kept\n"
+
+
+@pytest.mark.postgres
+def test_tasks_stay_with_an_images_volume_a_folder_and_a_remote_volume(tmp_path: Path) -> None:
+    made = labs.up(f"mounts-{os.getpid()}", print, managers=1, workers=2, owned=True)
+    cluster = Cluster(made)
+    try:
+        start_on_w1(cluster, tmp_path)
+        check_daemon_away(cluster)
+        check_drain(cluster)
+        check_dead_machine(cluster)
+    finally:
+        print(status(cluster))
+        labs.down(made.name, print)
+
+
+FOLDERS = {"folder": "/run/folder", "shop_app": "/run/shop"}
+"""Bind sources by service. Each node of a lab has its own /run."""
+WITH_DATA = ("db", "remote", *FOLDERS)
+
+
+def placed(cluster: Cluster, *services: str) -> dict[str, list[str]]:
+    """Return the running containers of the services by node, from the Engines."""
+    nodes = cluster.managers + cluster.workers
+    found = {node: [key for name in services for key in cluster.container_ids(name, node)] for node in nodes}
+    return {node: keys for node, keys in found.items() if keys}
+
+
+def start_on_w1(cluster: Cluster, shared: Path) -> None:
+    """Start services that could run anywhere. The option `addr` makes a folder that all nodes see remote."""
+    for node in ("m1", "w1", "w2"):
+        cluster.exec_on(node, "mkdir", *FOLDERS.values())
+    for node in ("m1", "w2"):
+        cluster.swarmpy("node", "update", "--availability", "pause", node)
+    cluster.create("db", "-e", "POSTGRES_PASSWORD=x", "-e", "PGPASSWORD=x", image=postgres.push(cluster))
+    cluster.create("stateless", image=SLEEPER)
+    cluster.create("folder", "--mount", f"type=bind,src={FOLDERS['folder']},dst=/data", image=SLEEPER)
+    options = f'volume-opt=type=none,volume-opt=device={shared},"volume-opt=o=bind,addr=127.0.0.1"'
+    cluster.create("remote", "--mount", f"src=share,dst=/data,{options}", image=SLEEPER)
+    app = f"{{image: '{SLEEPER}', volumes: ['{FOLDERS['shop_app']}:/data']}}"
+    cluster.docker("stack", "deploy", "-c", "-", "shop", stdin=f"version: '3.8'\nservices: {{app: {app}}}")
+    for name in (*WITH_DATA, "stateless"):
+        cluster.wait_running(name, 1, seconds=90)
+    for node in ("m1", "w2"):
+        cluster.swarmpy("node", "update", "--availability", "active", node)
+    query(cluster, "create table rows as select 'kept'")
+    for name in ("remote", *FOLDERS):
+        cluster.swarmpy("exec", name, "sh", "-c", "echo kept >/data/rows")
+
+
+def check_data(cluster: Cluster) -> None:
+    assert query(cluster, "select * from rows") == "kept\n"
+    for name in ("remote", *FOLDERS):
+        cluster.wait_running(name, 1, seconds=60)
+        assert cluster.swarmpy("exec", name, "cat", "/data/rows").stdout == "kept\n"
+
+
+def check_daemon_away(cluster: Cluster) -> None:
+    before = placed(cluster, *WITH_DATA)
+    cluster.kill("w1", "daemon")
+    wait_until(lambda: len(placed(cluster, "stateless")) == 2, 90, "a task without data is replaced")
+    wait_until(lambda: all(f"none {name}'" in status(cluster) for name in WITH_DATA), 60, "the others wait")
+    print(cluster.swarmpy("status", check=False).stdout)
+    assert placed(cluster, *WITH_DATA) == before
+    cluster.start("w1", "daemon")
+    check_data(cluster)
+    assert placed(cluster, *WITH_DATA) == before
+
+
+def check_drain(cluster: Cluster) -> None:
+    """The image's volume moves, the remote one needs no move, and the folders stay."""
+    cluster.swarmpy("node", "update", "--availability", "pause", "m1")
+    drained = cluster.swarmpy("node", "update", "--availability", "drain", "w1")
+    assert "the data in /run/folder stays on node w1" in drained.stderr
+    wait_until(lambda: len(placed(cluster, "db", "remote").get("w2", ())) == 2, 90, "two tasks have left")
+    wait_until(lambda: status(cluster).count("which is drained") >= 2, 60, "the others wait")
+    print(cluster.swarmpy("status", check=False).stdout)
+    assert placed(cluster, *FOLDERS).keys() <= {"w1"}
+    for node in ("m1", "w1"):
+        cluster.swarmpy("node", "update", "--availability", "active", node)
+    check_data(cluster)
+
+
+def check_dead_machine(cluster: Cluster) -> None:
+    """The remote volume's writer is replaced. The command in `status` starts the database empty."""
+    [name] = volumes(cluster, "w2") - {"share"}
+    cluster.kill("w2", "node")
+    wait_until(lambda: [one["Node"] for one in cluster.tasks("remote")] in (["m1"], ["w1"]), 90, "it moves")
+    wait_until(lambda: "start empty with" in status(cluster), 30, "the database waits")
+    print(cluster.swarmpy("status", check=False).stdout)
+    [command, *_] = re.findall(r"start empty with 'swarmpy ([^']+)'", status(cluster))
+    print(cluster.swarmpy(*shlex.split(command)))
+    assert query(cluster, "select count(*) from pg_tables where tablename = 'rows'") == "0\n"
+    cluster.start("w2", "node")
+    wait_until(lambda: cluster.nodes()["w2"]["Status"] == "Ready", 60, "the node is back")
+    assert name in volumes(cluster, "w2")
 
 
 @pytest.mark.parametrize("node", ["m1", "w1"])
