@@ -90,10 +90,14 @@ async def test_each_right_holds_for_the_own_stack_and_its_previews_only(followed
 
 
 @pytest.mark.parametrize("stack", ["shop", CART])
-async def test_a_deployer_retries_a_commit(followed: Team, stack: str) -> None:
+async def test_a_deployer_retries_a_commit(
+    followed: Team, stack: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level("INFO", "swarmpy.audit")
     assert not followed.state.follows[stack].redeploy
     code, output = await followed.run("swarmpy", followed.ci, "stack", "follow", "--detach", stack)
     assert (code, followed.state.follows[stack].redeploy) == (0, True), output
+    assert f"stack commit retried: stack={stack} caller_user=ci" in caplog.text
 
 
 @pytest.mark.parametrize("for_previews", [False, True])

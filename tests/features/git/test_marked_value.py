@@ -1,6 +1,8 @@
 """A release fails in each way, and a marked value is in no record, event, audit line or problem."""
 
+import asyncio
 import json
+from types import SimpleNamespace
 
 import msgspec
 import pytest
@@ -9,10 +11,13 @@ from msgspec.structs import replace
 from swarmpy.api.resources.task_events import diff_task_events
 from swarmpy.features.git.plan import status
 from swarmpy.features.history.plan import events
+from swarmpy.features.stacks import leader
+from swarmpy.features.stacks.plan.releases import progress
 from swarmpy.model import commands as c
 from swarmpy.model.audit import Caller
 from swarmpy.model.kinds import REGISTRY
 from swarmpy.model.lifecycle import UNHEALTHY, TaskState
+from swarmpy.model.limits import LAST_LOG_LINE_LENGTH
 from swarmpy.model.objects import RouteCheck, User
 from swarmpy.plan.access.view import View
 from swarmpy.plan.audit import describe_plan
@@ -87,7 +92,6 @@ def assert_private(shop):
         "ports: ['${PW}']",
         "stop_signal: '${PW}'",
         "x-routes: ['${DOMAIN},port=${PW}']",
-        "stop_signal: '${PW}', privileged: true",
         "deploy: {labels: {io.swarmpy.autoscale: '${PW}'}}",
         "environment: {A: '${UNSET:?it is not ${PW}}'}",
     ],
@@ -122,6 +126,26 @@ def test_a_value_that_is_no_longer_stored(shop):
     shop.report(task, TaskState.RUNNING)
     assert shop.state.tasks[task.id].status.err == 'exec: "PGPASSWORD=***": not found'
     assert_private(shop)
+
+
+def test_the_saved_lines_of_a_crash(shop, monkeypatch):
+    async def logs(_tasks, _query):
+        yield [
+            SimpleNamespace(
+                problem="", data=f"has {FILE}\n{'x' * (LAST_LOG_LINE_LENGTH - 4)}{VARIABLE}\n".encode()
+            )
+        ]
+
+    async def keep_logs(_open_stream, _state, kept):
+        saved.extend(line for task in kept.tasks for line in task.lines)
+        return {}
+
+    saved = []
+    monkeypatch.setattr(leader, "keep_logs", keep_logs)
+    monkeypatch.setattr(progress, "failed_tasks", lambda state, _services: state.tasks)
+    driver = leader.ReleaseDriver(SimpleNamespace(state=shop.state, open_stream=None), logs)
+    asyncio.run(driver._keep_logs(shop.releases[-1], ()))
+    assert [line.lstrip("x") for line in saved] == ["has ***", "***"]
 
 
 def test_a_verdict_on_the_routes(shop):

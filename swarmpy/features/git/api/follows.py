@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from swarmpy.api import render
 from swarmpy.api import request as body
-from swarmpy.api.audit import UNAUDITED
+from swarmpy.api.audit import UNAUDITED, audit
 from swarmpy.api.context import ApiContext, restricted_user
 from swarmpy.api.errors import HttpError, plain_errors
 from swarmpy.api.router import Route, Target
@@ -92,7 +92,14 @@ class FollowsApi:
         """Declare the routes."""
         return [
             Route("GET", "/swarmpy/v1/follows", self.list_all, READ),
-            Route("POST", "/swarmpy/v1/stacks/{name}/follow", self.follow, DEPLOY, Target.STACK_OR_PREVIEW),
+            Route(
+                "POST",
+                "/swarmpy/v1/stacks/{name}/follow",
+                self.follow,
+                DEPLOY,
+                Target.STACK_OR_PREVIEW,
+                audit="stack commit retried",
+            ),
             Route("DELETE", "/swarmpy/v1/stacks/{name}/follow", self.unfollow),
             Route("GET", "/swarmpy/v1/stacks/{name}/builds", self.list_builds, READ),
             Route("GET", "/swarmpy/v1/stacks/{name}/builds/{number}", self.inspect_build, LOGS),
@@ -122,6 +129,7 @@ class FollowsApi:
         with plain_errors():
             if old.parent or restricted_user():
                 await self._retry(old, changes)
+                await audit(request, stack=name)
                 return render.json_response(reply | {"branch": old.branch})
             repository = self._repository(old.repository, changes)
             settings = self._settings(state, name, old.settings or FollowSettings(), changes)
