@@ -441,10 +441,7 @@ def test_the_same_spec_and_a_rollback_are_admitted_after_the_upgrade(case):
     raw = json.loads(case["text"])
     raw["TaskTemplate"]["ContainerSpec"]["Env"] = ["RELEASE=2"]
     _, home = started(**case | {"text": json.dumps(raw)}, h=h)
-    before = [task.id for task in h.slots()]
     open_gate(h)
-    h.deploy(json.dumps(raw))
-    assert [task.id for task in h.slots()] == before
     service = h.service("db")
     h.submit(
         c.UpdateService(service=service.id, version=service.version, spec=service.spec, rollback="previous")
@@ -453,6 +450,8 @@ def test_the_same_spec_and_a_rollback_are_admitted_after_the_upgrade(case):
     [task] = h.running(service.id)
     assert task.view.container.env == ()
     assert case in REMOTE.values() or h.where() == [home]
+    h.deploy(case["text"])
+    assert [item.id for item in h.slots()] == [task.id]
 
 
 def test_each_replica_keeps_the_anonymous_volume_that_it_had_before_the_upgrade():
