@@ -364,7 +364,8 @@ class VolumePlacement:
                 contested -= theirs.shared_names
             if user_of(other) == user_of(task) or not contested:
                 continue
-            if other.desired > TaskState.RUNNING and not other.kept:
+            is_stopping = other.desired > TaskState.RUNNING and not other.kept
+            if is_stopping and not self._goes_on_writing(other, task):
                 return Wait(f"{where}, where {user_of(other).name} is still stopping")
             if other.service_id != task.service_id and sharing.is_same_program(task, other):
                 return Wait(
@@ -373,6 +374,15 @@ class VolumePlacement:
                     "both if they can share the files",
                 )
         return None
+
+    def _goes_on_writing(self, old: Task, task: Task) -> bool:
+        """Return whether `old` is another service's, and its successor will write beside `task` anyway."""
+        service = self._state.services.get(task.service_id)
+        slot = (item for item in self._state.tasks_of(old.service_id) if item.slot_key == old.slot_key)
+        return old.service_id != task.service_id and any(
+            item.desired <= TaskState.RUNNING and contested_volumes(self._state, service, item, task)
+            for item in slot
+        )
 
     # ---- tasks that have no data yet
 
