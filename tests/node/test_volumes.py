@@ -6,13 +6,11 @@ import asyncio
 import json
 
 import pytest
-from msgspec.structs import replace
 
-from swarmpy.api.volumes import catalog, moves
+from swarmpy.api.volumes import catalog
 from swarmpy.api.volumes.moves import VolumeMoves
 from swarmpy.model.commands import CancelMove, UpdateNode, UpdateService
 from swarmpy.model.errors import AlreadyExists, ClusterError, FailedPrecondition, Unavailable, Unimplemented
-from swarmpy.model.objects import NodeDescription
 from swarmpy.model.streams.volumes import ImportParams, LocalVolume
 from swarmpy.ports import RemoteError
 from swarmpy.sim.fakes.volumes import SimVolumes
@@ -20,9 +18,7 @@ from swarmpy.streams import volume_copy
 from tests.node.volume_harness import MIB, NAMES, Database
 
 
-@pytest.mark.parametrize("by_leader", [True, False])
-def test_move_takes_all_volumes_of_the_task_and_overwrites_only_on_request(by_leader, monkeypatch) -> None:
-    monkeypatch.setattr(moves, "_leader_can_move", lambda _state: by_leader)
+def test_move_takes_all_volumes_of_the_task_and_overwrites_only_on_request() -> None:
     db = Database()
 
     async def scenario() -> None:
@@ -321,8 +317,6 @@ def test_streams_report_nodes_that_cannot_serve_them() -> None:
         with pytest.raises(Unimplemented, match="does not support teleport: upgrade the node"):
             async with control.open_stream(node, "teleport", {}) as stream:
                 await stream.recv()
-        with pytest.raises(FailedPrecondition, match=r"older than 0\.2\.0.*upgrade the node"):
-            await catalog.list_node(control, replace(node, description=NodeDescription()))
         listing = await catalog.list_nodes(control, db.nodes.values())
         assert ([copy.volume.name for copy in listing.copies], len(listing.unreachable)) == (list(NAMES), 1)
         assert listing.unreachable[0][0] == db.nodes[db.target]

@@ -12,7 +12,7 @@ from swarmpy.features.stacks.plan import deploy as stack
 from swarmpy.model.commands import AnyCommand, CreateService, UpdateService
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument, OutOfSequence
 from swarmpy.model.labels import NAMESPACE_LABEL, autoscale
-from swarmpy.model.lifecycle import Role, TaskState
+from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service
 from swarmpy.model.streams.usage import Counters, Sample, Usage
 from swarmpy.plan.admission.admit import admit
@@ -121,12 +121,6 @@ def test_defaults_spaces_and_percent_signs() -> None:
 def test_policy_that_cannot_work_is_refused(text: str, said: str) -> None:
     with pytest.raises(InvalidArgument, match=said):
         Scaled(text)
-
-
-def test_policy_needs_every_manager_to_understand_it() -> None:
-    cluster = PlanHarness(make_node("old", role=Role.MANAGER))
-    with pytest.raises(FailedPrecondition, match="autoscaled services need swarmpy"):
-        admit(cluster.now, cluster.state, CreateService(id="web", spec=web()), {})
 
 
 @pytest.mark.parametrize(

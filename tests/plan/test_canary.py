@@ -448,7 +448,12 @@ def test_a_volume_cannot_become_single_writer_during_a_canary():
     assert "only one task may write" in h.web.canary.reason
     with pytest.raises(InvalidArgument, match="only one task may write"):
         h.change(web(2, replicas=1, mounts=[DATA]))
-    h.scale(2)
+
+
+def test_a_canary_that_shares_a_volume_cannot_be_scaled_to_a_single_writer():
+    h = Canaries()
+    for version in (1, 2):
+        h.deploy(web(version, replicas=2, mounts=[DATA]))
     with pytest.raises(InvalidArgument, match="only one task may write"):
         h.scale(1)
 

@@ -32,6 +32,7 @@ NOT_REPAIRS = {
         "plan/orchestrator/update_pull.py",
         "plan/rebalance/mover.py",
         "plan/restore.py",
+        "plan/volume_lifecycle/borrowers.py",
         "plan/volume_lifecycle/holds.py",
     ),
     "it finishes what another has begun": (

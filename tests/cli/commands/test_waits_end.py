@@ -42,8 +42,6 @@ def next_state(task, now):
         return state if image == "stops-slowly" and age < 100 else TaskState.SHUTDOWN
     if image == "missing":
         return TaskState.REJECTED
-    if task.only_pulls:
-        return TaskState.COMPLETE
     if task.desired is TaskState.READY:
         return TaskState.READY
     if image == "exits" or (image == "first-exits" and task.slot_key == 1):

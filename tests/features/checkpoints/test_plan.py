@@ -35,6 +35,7 @@ class Forge(Site):
         changes, result = admit(self.now, self.state, command, {}, RULES)
         self.put(*changes)
         self.advance(0)
+        self.survey()
         return " ".join(result.warnings)
 
     def advance(self, seconds):

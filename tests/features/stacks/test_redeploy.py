@@ -6,14 +6,16 @@ import re
 
 import msgspec
 import pytest
+from msgspec.structs import replace
 
 from swarmpy.features.stacks.cli import report
 from swarmpy.features.stacks.plan.deploy import StackError
 from swarmpy.features.stacks.plan.deploy.model import render_step
 from swarmpy.model.commands import CreateFile, CreateService, RemoveService
 from swarmpy.model.kinds import REGISTRY, SECRET
-from swarmpy.model.labels import NAMESPACE_LABEL
+from swarmpy.model.labels import NAMESPACE_LABEL, volumes
 from swarmpy.model.lifecycle import NodeState
+from swarmpy.state.changes import Put
 from tests.features.stacks.harness import StackHarness, file, network, service
 
 VOLUME = {"Type": "volume", "Source": "data", "Target": "/data"}
@@ -92,6 +94,8 @@ def printed(steps, capsys):
 @pytest.mark.parametrize("seed", range(60))
 def test_output_names_exactly_the_changes_and_the_remaining_differences(seed, capsys):
     rng, stage, fresh = random.Random(seed), StackHarness(), StackHarness()
+    for one in (stage, fresh):  # `auto` refuses a second replica on a volume
+        one.put(Put(replace(one.state.cluster, spec=json.dumps({"Labels": {volumes.LABEL: "preferred"}}))))
     services, fields = generate(rng)
     stage.deploy(*services, **fields)
     services, fields = generate(rng)

@@ -54,8 +54,8 @@ def test_only_a_release_that_stays_advises_a_rollback(atomic):
     mounts = [{"Type": "volume", "Source": "data", "Target": "/data"}]
     for version in (1, "2-crash"):
         container = {"Image": f"app:{version}", "Mounts": mounts}
-        routes = {ROUTES_LABEL: "shop.test,port=80,tls=off"}
-        h.deploy(service("web", 1, container=container, labels=routes), atomic=atomic)
+        labels = {ROUTES_LABEL: "shop.test,port=80,tls=off", checkpoints.LABEL: "false"}
+        h.deploy(service("web", 1, container=container, labels=labels), atomic=atomic)
     assert "update paused" in h.releases[1].reason
     assert ("run 'swarmpy stack rollback s'" in h.releases[1].reason) is not atomic
     assert h.images() == ({"app:1"} if atomic else set())
