@@ -778,9 +778,11 @@ class ChangeVariables(Command, frozen=True, kw_only=True, tag="change-variables"
 
 
 class UnfollowStack(Command, frozen=True, kw_only=True, tag="unfollow-stack"):
-    """Stop following, and have the stack's previews removed."""
+    """Stop following, and have the stack's previews removed. Its settings stay."""
 
     stack: str
+    forget: bool = False
+    """Whether to delete the settings instead. It is refused while the stack is followed."""
 
 
 class RequestPoll(Command, frozen=True, kw_only=True, tag="request-poll"):

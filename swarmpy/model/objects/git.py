@@ -42,7 +42,7 @@ class EnvSettings(StrictStruct, frozen=True, kw_only=True):
     removed: tuple[str, ...] = ()
     """The variables that an admin has removed by name, so that a deployment may do without them."""
     secret_files: dict[str, bytes] = {}
-    """By path in the repository, the content that takes the place of a secret's `file`."""
+    """By path in the repository, the content that takes the place of a secret's or config's `file`."""
 
     def __repr__(self) -> str:
         return f"EnvSettings(files={list(self.files)!r})"
@@ -87,7 +87,8 @@ class Follow(Object, frozen=True, kw_only=True, tag="follow"):
     """A stack that follows a branch. `id` is the stack's name, and times are cluster time in ns.
 
     A preview has a `parent`, whose repository and settings it uses. An object with neither a parent nor
-    settings only keeps a deploy key until the repository can be read.
+    settings only keeps a deploy key until the repository can be read. One with settings and no `branch` has
+    been unfollowed.
     """
 
     repository: GitRepository | None = None

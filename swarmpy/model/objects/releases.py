@@ -126,6 +126,8 @@ class Release(Object, frozen=True, kw_only=True, tag="release"):
     finished: tuple[str, ...] | None = None
     """The services, other than jobs, that had run to completion when the next release began, if known."""
     route_check: RouteCheck | None = None
+    started_nothing: bool = False
+    """Whether it is known to have failed before any of its tasks could start."""
 
     @property
     def awaits_verdict(self) -> bool:

@@ -16,6 +16,12 @@ def owned(state: ClusterState, kind: Kind[Any], namespace: str) -> list[Any]:
     return [item for item in latest if item and item.view.labels.get(NAMESPACE_LABEL) == namespace]
 
 
+def is_followed(state: ClusterState, stack: str) -> bool:
+    """Return whether the commits of a branch deploy the stack."""
+    follow = state.follows.get(stack)
+    return follow is not None and bool(follow.branch)
+
+
 def judged_with(state: ClusterState, service: Service) -> Release | None:
     """Return the release that changed the service, for as long as its stack's routes are being judged."""
     releases = state.indexes["release", "judged"].get("", {}).values()

@@ -90,14 +90,12 @@ def test_capability_that_only_cancels_warns(service: dict, swarmpy: Run) -> None
     assert "--cap-add CAP_SYS_TIME only cancels" in err
 
 
-@pytest.mark.parametrize(("flags", "code"), [((), 0), (("--fail-on-rollback",), 1)])
-def test_quiet_update_reports_rollback(
-    flags: tuple[str, ...], code: int, service: dict, swarmpy: Run
-) -> None:
+@pytest.mark.parametrize("flags", [(), ("--fail-on-rollback",)])
+def test_quiet_update_reports_rollback(flags: tuple[str, ...], service: dict, swarmpy: Run) -> None:
     assert swarmpy("service", "update", "-q", "--force", *flags, "web").code == 0
     service["UpdateStatus"] = {"State": "rollback_completed", "Message": "rollback completed"}
     done = swarmpy("service", "update", "-q", "--force", *flags, "web")
-    assert (done.code, done.out, done.err.count("it was rolled back")) == (code, "web\n", 1)
+    assert (done.code, done.out, done.err.count("it was rolled back")) == (1, "web\n", 1)
     assert swarmpy("service", "rollback", "-q", "web").err == ""
 
 

@@ -327,3 +327,16 @@ def test_a_commit_replaces_a_manual_max_requests_and_adds_to_a_manual_deny():
     log = cluster.push(*limited(3, ",max-requests=9,deny=192.0.2.8"))
     assert "replaces a manual change (shop.test with max-requests=none)" in log
     assert limits(cluster) == (9, ("192.0.2.8/32", "192.0.2.7/32"))
+
+
+def test_new_settings_do_not_retry_a_commit_whose_migration_has_run():
+    h = Followed()
+    h.push(*with_migration(1, Mode=JOB))
+    h.push(member("server", "app:crash"), member("migrate", "migrate:2", Mode=JOB))
+    assert status.last_build(h.state, "s").state == "failed"
+    for value in "12":
+        assert status.rollback_holds(h.state, h.state.follows["s"])
+        h.follow(redeploy=False, repeat_running=True)
+        assert status.last_build(h.state, "s").commit == h.releases[0].commit
+        h.build(*with_migration(1, env=[f"A={value}"], Mode=JOB))
+    assert h.migrations == ["migrate:1", "migrate:2"]

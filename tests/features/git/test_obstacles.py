@@ -9,7 +9,28 @@ from swarmpy.model import stand_ins
 from swarmpy.model.errors import InvalidArgument
 from swarmpy.model.objects import Image
 from swarmpy.state.changes import Put
+from tests.features.git.commits import commits
 from tests.features.git.plan_harness import Harness, service
+
+__all__ = ["commits"]
+
+LACKING = """services:
+  proxy: {image: app, networks: [edge, own], volumes: ["/var/run/docker.sock:/var/run/docker.sock"]}
+  watch: {image: app, networks: [edge], volumes: ["/var/run/docker.sock:/var/run/docker.sock:ro"]}
+  vpn: {image: app, networks: [data], cap_add: [NET_ADMIN]}
+networks: {edge: {external: true}, data: {external: true}, own: {}}
+"""
+
+
+def test_one_try_names_all_grants_external_networks_and_socket_mounts(commits):
+    lines = commits.push(LACKING, "failed").splitlines()
+    assert [line.split(": ")[1] for line in lines if "Docker socket" in line] == [
+        "service s_proxy",
+        "service s_watch",
+    ]
+    assert [line.split()[-1] for line in lines if "not found" in line] == ["edge'", "data'"]
+    granted = lines[-1].partition("grant add s ")[2].split()
+    assert sorted(granted) == ["capability=NET_ADMIN", "network=data", "network=edge"]
 
 
 def test_one_command_has_the_grants_of_builds_and_services_but_no_stand_in():

@@ -52,6 +52,18 @@ def test_the_error_has_the_command_and_the_stored_bytes_become_the_secret(commit
     assert "is not committed" in commits.push(expected="failed")
 
 
+def test_a_config_is_stored_likewise(commits):
+    text = "services: {web: {image: app, configs: [site]}}\nconfigs: {site: {file: site.conf}}"
+    output = commits.push(text, "failed")
+    assert (
+        'of config "site" is not committed: store it with `swarmpy stack env set --path site.conf' in output
+    )
+    store(commits, path="site.conf", content=BINARY)
+    assert "no effect" not in commits.push()
+    [file] = commits.state.service_named("s_web").view.task_template.container.files
+    assert commits.state.configs[file.id].data == BINARY
+
+
 def test_it_replaces_a_committed_file_also_for_a_build_and_is_named_if_it_has_no_effect(commits):
     (commits.folder / "token").write_text("placeholder")
     (commits.folder / "Dockerfile").write_text("FROM app\n")
@@ -61,7 +73,7 @@ def test_it_replaces_a_committed_file_also_for_a_build_and_is_named_if_it_has_no
     project, _ = loader.load(LoadOptions(stack="s", env=env))
     assert (project.error, project.sections[0].secrets) == ("", {"token": BINARY})
     assert [text for text in project.warnings if "no effect" in text] == [
-        "the stored file typo has no effect on this commit: no secret names it"
+        "the stored file typo has no effect: no secret or config names it"
     ]
 
 

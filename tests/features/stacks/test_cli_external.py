@@ -3,8 +3,7 @@
 import pytest
 
 from swarmpy import compose
-from swarmpy.cli.parser.definitions import CommandError
-from swarmpy.features.stacks.cli.external import check_networks
+from swarmpy.features.stacks.cli.external import unprotected_networks
 
 
 @pytest.mark.parametrize(
@@ -20,6 +19,6 @@ def test_missing_protection_is_refused(tmp_path, setting, field, word):
         f"services: {{a: {{image: x}}}}\nnetworks: {{default: {{external: true, name: n, {setting}}}}}"
     )
     project = compose.load([str(path)], environ={})
-    check_networks(lambda: [{"Name": "n"} | field], project, "s")
-    with pytest.raises(CommandError, match=f":2: the external network n is not {word}"):
-        check_networks(lambda: [{"Name": "n"}], project, "s")
+    assert not list(unprotected_networks(lambda: [{"Name": "n"} | field], project, "s"))
+    [error] = unprotected_networks(lambda: [{"Name": "n"}], project, "s")
+    assert f":2: the external network n is not {word}" in str(error)

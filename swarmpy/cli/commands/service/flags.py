@@ -301,7 +301,7 @@ def update_flags() -> tuple[Flag, ...]:
     )
     return (
         Flag("args", COMMAND, "Service command args", field=_CONTAINER + "Args"),
-        Flag("fail-on-rollback", BOOL, "Exit with status 1 if the update is rolled back"),
+        Flag("fail-on-rollback", BOOL, "Exit with status 1 if the update is rolled back (always the case)"),
         Flag("force", BOOL, "Force update even if no changes require it"),
         Flag("image", STRING, "Service image tag", field=_CONTAINER + "Image"),
         Flag("rollback", BOOL, "Rollback to previous specification"),

@@ -36,12 +36,10 @@ from swarmpy.cli.parser.structured_values import mount_notes
 from swarmpy.cli.parser.values import parse_key_values
 from swarmpy.client.api import Client, path_segment
 from swarmpy.client.autoscale import refuse_manual_count
-from swarmpy.model.labels import NAMESPACE_LABEL, ROUTES_LABEL
 from swarmpy.model.syntax.grammar import normalize_capability
 
 _CONTAINER = "TaskTemplate.ContainerSpec"
 _GENERIC_RESOURCES = "TaskTemplate.Resources.Reservations.GenericResources"
-_FAILURE_ACTION = "UpdateConfig.FailureAction"
 _ROLLBACK_FLAGS = {"rollback", "detach", "quiet"}
 
 
@@ -103,21 +101,23 @@ def update(parsed: ParsedArgs) -> int:
     echo(reference)
     if waits:
         with warn_of_late_conflicts(client, watched, known):
-            _wait(client, reference, service["Spec"], parsed)
+            _wait(client, reference, parsed)
     return 0
 
 
-def _wait(client: Client, reference: str, spec: Spec, parsed: ParsedArgs) -> None:
+def _wait(client: Client, reference: str, parsed: ParsedArgs) -> None:
     from swarmpy.cli.commands.service.waiting.progress import wait_for_service
 
-    rolled_back = wait_for_service(
+    outcome = wait_for_service(
         client, reference, quiet=parsed.get_bool("quiet"), manual_rollback=parsed.get_bool("rollback")
     )
-    # Docker exits with 0 after a rollback that the user has configured.
-    may_affect_routes = not {ROUTES_LABEL, NAMESPACE_LABEL}.isdisjoint(spec.get("Labels") or ())
-    is_default = may_affect_routes and not get_field(spec, _FAILURE_ACTION)
-    if rolled_back and (parsed.get_bool("fail-on-rollback") or is_default):
+    if outcome.rolled_back:
         raise CommandError(f"service update rolled back: {reference} keeps its previous spec")
+    if outcome.fell_short:
+        raise CommandError(
+            f"service update incomplete: tasks of {reference} do not run its new spec: see 'swarmpy explain "
+            f"{reference}'"
+        )
 
 
 def _refuse_unset_variables(spec: Spec, parsed: ParsedArgs) -> None:

@@ -13,6 +13,7 @@ from swarmpy.compose.context import EnvFile, display_name
 from swarmpy.compose.errors import message, quote
 from swarmpy.compose.precedence import overruled
 from swarmpy.compose.problems import Problems
+from swarmpy.compose.readers import Section
 from swarmpy.compose.schema import Variable
 from swarmpy.compose.scope import NAME_KEY, is_external
 from swarmpy.compose.variables import environment_of, names_referred_to
@@ -110,31 +111,34 @@ class StoredEnvFiles:
             text = "a preview must not run without the credentials that production stores: give previews"
             project.problems.add(compose.ComposeError("", f"{text} their own with `{command} {values}`"))
 
-    def supply_secrets(self, project: compose.Project) -> None:
-        """Give each secret the content that is stored for its `file`, and report those that have none.
+    def supply_files(self, project: compose.Project) -> None:
+        """Give each secret and config the content that is stored for its `file`, and report those without.
 
         Nothing is written to the checkout, where a build's context or a mount could include it.
         """
         services = project.model["services"].values()
         users = (*services, *(service.get("build", {}) for service in services))
-        needed = {entry["source"] for user in users for entry in user.get("secrets", ())}
-        for key, secret in project.model.get("secrets", {}).items():
-            if "file" not in secret or "environment" in secret or is_external(secret):
-                continue
-            path = _relative(secret["file"])
-            content = self._options.env.secret_files.get(path)
-            is_absent = not os.path.isabs(path) and not os.path.lexists(path)
-            if content is None and key in needed and (is_absent or (path, "") in self._options.withheld):
-                reason = "is not committed" if is_absent else "is stored only for production"
-                command = self.command("set", "--path", path, "--value-file", "FILE", "--no-deploy")
-                text = f"the file {path} of secret {quote(key)} {reason}: store it with `{command}`"
-                project.problems.add(compose.ComposeError(secret.at("file"), text))
-                self.missing[path] = secret.at("file")
-                content = b"missing"  # so that loading goes on to the next error
-            if content is not None:
-                self._supplied.add(path)
-                del secret["file"]
-                secret["environment"] = Variable(path, os.fsdecode(content))
+        for kind in ("secret", "config"):
+            needed = {entry["source"] for user in users for entry in user.get(f"{kind}s", ())}
+            for key, item in project.model.get(f"{kind}s", {}).items():
+                if "file" in item and not ({"environment", "content"} & item.keys() or is_external(item)):
+                    self._supply(project.problems, f"{kind} {quote(key)}", item, is_needed=key in needed)
+
+    def _supply(self, problems: Problems, subject: str, item: Section, *, is_needed: bool) -> None:
+        path = _relative(item["file"])
+        content = self._options.env.secret_files.get(path)
+        is_absent = not os.path.isabs(path) and not os.path.lexists(path)
+        if content is None and is_needed and (is_absent or (path, "") in self._options.withheld):
+            reason = "is not committed" if is_absent else "is stored only for production"
+            command = self.command("set", "--path", path, "--value-file", "FILE", "--no-deploy")
+            text = f"the file {path} of {subject} {reason}: store it with `{command}`"
+            problems.add(compose.ComposeError(item.at("file"), text))
+            self.missing[path] = item.at("file")
+            content = b"missing"  # so that loading goes on to the next error
+        if content is not None:
+            self._supplied.add(path)
+            del item["file"]
+            item["environment"] = Variable(path, os.fsdecode(content))
 
     def dropped(self, project: compose.Project) -> set[str]:
         """Return the names that running services got through `.env`, and that are about to be erased."""
@@ -196,7 +200,7 @@ class StoredEnvFiles:
         for path in sorted(options.env.files.keys() - self._used):
             yield message("", f"the stored file {path} has no effect on this commit: no `env_file` names it")
         for path in sorted(options.env.secret_files.keys() - self._supplied):
-            yield message("", f"the stored file {path} has no effect on this commit: no secret names it")
+            yield message("", f"the stored file {path} has no effect: no secret or config names it")
 
 
 def _relative(path: str) -> str:

@@ -76,7 +76,8 @@ def load(options: LoadOptions) -> tuple[Project, Contexts]:
         stack = compose.convert(project, options.stack)
         with problems.noted():
             _check_variables(project, stack, options, env_files)
-        external.check_networks(lambda: options.networks, project, options.stack)
+        for error in external.unprotected_networks(lambda: options.networks, project, options.stack):
+            problems.add(error)
         warnings = [
             *env_files.warnings(project),
             *sources.env_warnings(project, options),
@@ -147,7 +148,7 @@ def _load_files(options: LoadOptions, env_files: StoredEnvFiles, problems: Probl
     finally:
         env_files.report_missing(problems)  # a missing file may be the cause of another error
     env_files.report_withheld(project)
-    env_files.supply_secrets(project)
+    env_files.supply_files(project)
     stored_routes.apply(project, options)
     return project
 

@@ -93,7 +93,7 @@ class EnvApi:
             old = variables.settings_of(state, stack)
             new = variables.changed(old, command)
             rules.check(new)
-            if command.deploy:
+            if command.deploy and state.follows[stack].branch:
                 repository = state.follows[stack].repository
                 assert repository is not None
                 trial = Trial(self._ports(), repository, state, old, new, advice=_ADVICE)

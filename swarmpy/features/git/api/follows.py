@@ -107,9 +107,11 @@ class FollowsApi:
         ]
 
     async def list_all(self, _request: web.Request) -> web.Response:
-        """Return the followed stacks and their previews, sorted by name."""
+        """Return the followed stacks and their previews, and the stacks that only keep settings, by name."""
         state = await self._context.control().read_state()
-        return render.json_response({"follows": [_follow(state, one) for one in state.follows if one.branch]})
+        follows = [_follow(state, one) for one in state.follows if one.branch]
+        unfollowed = [one.id for one in state.follows if one.settings and not one.branch]
+        return render.json_response({"follows": follows, "unfollowed": unfollowed})
 
     async def follow(self, request: web.Request) -> web.Response:
         """Follow a repository or change the settings, which may deploy the newest commit.
@@ -121,7 +123,7 @@ class FollowsApi:
         state = await self._context.control().read_state()
         old = state.follows.get(name) or Follow(id=name)
         last = status.last_build(state, name)
-        deploys = changes.deploys or old.settings is None
+        deploys = changes.deploys or not old.branch
         reply: render.Json = {"last_build": last.number if last else 0, "deploys": deploys}
         holds = changes.keeps_source(old) and status.rollback_holds(state, old)
         if holds:
@@ -240,17 +242,19 @@ class FollowsApi:
         return new
 
     async def unfollow(self, request: web.Request) -> web.Response:
-        """Stop following. The stack keeps running, and its previews are removed."""
+        """Stop following. The previews are removed, and the settings stay until a call with `forget`."""
         name = request.match_info["name"]
         state = await self._context.control().read_state()
         previews = [
             item.id for item in state.follows if name == item.parent or (item.parent and name == item.id)
         ]
+        forget = body.strict_flag(request, "forget")
         with plain_errors():
             await self._context.submit(
-                UnfollowStack(request_id=self._context.request_id(request), stack=name)
+                UnfollowStack(request_id=self._context.request_id(request), stack=name, forget=forget)
             )
-        return render.json_response({"previews": previews})
+        left = (await self._context.control().read_state()).follows.get(name)
+        return render.json_response({"previews": previews, "keeps_settings": bool(left and left.settings)})
 
     async def list_builds(self, request: web.Request) -> web.Response:
         """Return the stack's status and its builds, oldest first."""
@@ -277,7 +281,7 @@ class FollowsApi:
         """Poll early. The TLS listener serves this without a login, so the reply reveals nothing."""
         data = await request.read()
         follow = (await self._context.control().wait_changed(-1)).follows.get(request.match_info["name"])
-        secret = follow.settings.webhook_secret if follow and follow.settings else ""
+        secret = follow.settings.webhook_secret if follow and follow.settings and follow.branch else ""
         if not webhooks.is_signed(secret, request.headers, data):
             raise HttpError(
                 401, "invalid signature: 'swarmpy stack follow --webhook STACK' prints the secret"

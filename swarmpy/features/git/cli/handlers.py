@@ -259,13 +259,19 @@ def _print_log(text: str) -> None:
 
 def unfollow(parsed: ParsedArgs) -> int:
     """Stop following a repository."""
-    previews = Client(parsed.host).call("DELETE", _path(parsed, "follow"))["previews"]
-    for preview in previews:
+    name = parsed.args[0]
+    reply = Client(parsed.host).call("DELETE", _path(parsed, "follow"))
+    for preview in reply["previews"]:
         echo(f"Removing the preview {preview} with its volumes")
-    if parsed.args[0] in previews:
+    if name in reply["previews"]:
         echo("The next commit to its branch creates it again")
     else:
-        echo(f"Stack {parsed.args[0]} no longer follows its repository")
+        echo(f"Stack {name} no longer follows its repository")
+    if reply.get("keeps_settings"):
+        echo(
+            f"Its stored variables, files, routes and credentials stay until 'swarmpy stack rm {name}', and "
+            f"'swarmpy stack follow {name}' resumes"
+        )
     return 0
 
 

@@ -39,7 +39,7 @@ _PREVIEWS = Flag("previews", BOOL, "Act on the variables that the stack's previe
 _CHANGE_FLAGS = (
     Flag("detach", BOOL, "Exit without waiting for the deployment", short="d"),
     Flag("no-deploy", BOOL, "Only store the change, unchecked, for the next deployment"),
-    Flag("path", STRING, "Act on the env file or secret's file with this path from the repository's root"),
+    Flag("path", STRING, "Act on the env, secret or config file with this path from the repository's root"),
     _PREVIEWS,
 )
 
@@ -121,7 +121,7 @@ COMMANDS = (
     ),
     Command(
         "unfollow",
-        "Stop deploying commits and remove the previews; the stack keeps running",
+        "Stop deploying commits and remove the previews; the stack and its stored settings stay",
         f"{_HANDLERS}:unfollow",
         args="STACK",
         count=(1, 1),

@@ -20,6 +20,7 @@ from swarmpy.model.objects import Build, BuildState, Follow, Release, User
 from swarmpy.plan.access.ownership import Owner
 from swarmpy.plan.declaration import ROUTINE, AdmitStep, Admitted, Compound, Declaration, Permission
 from swarmpy.plan.diagnostics import release_outcome
+from swarmpy.plan.levels import gate_is_open, require_gate
 from swarmpy.plan.lookup.stacks import owned
 from swarmpy.plan.orchestrator import completion
 from swarmpy.plan.releases import history
@@ -67,7 +68,7 @@ def _follow(now: int, state: ClusterState, command: c.FollowStack) -> Admitted:
     user = _deployer(state, old.id)
     new = replace(old, repository=command.repository, settings=command.settings, user_id=user.id, error="")
     new = replace(new, branch=command.settings.branch, changed_at=now, requested_at=now)
-    if old.settings is None and _has_never_run(state, old.id):
+    if not old.branch and _has_never_run(state, old.id):
         new = replace(new, compose_env_files=True)
     if command.redeploy:
         new = replace(new, redeploy=True)
@@ -118,17 +119,16 @@ def _deploy_variables(ledger: Ledger, follow: Follow) -> None:
         digests = status.tried_digests(state, last) if commit == head else {}
         _start(ledger, replace(_next_build(state, follow.id, commit), head=head, digests=digests))
         return
-    serves = owned(state, SERVICE, follow.id) and not _has_only_failed(state, follow.id)
-    if last.state == "building" or (last.state == "failed" and not serves):
+    if last.state == "building" or (last.state == "failed" and not status.has_served(state, follow.id)):
         _start(ledger, _next_build(state, follow.id, head))
-
-
-def _has_only_failed(state: ClusterState, stack: str) -> bool:
-    return {release.state for release in history.releases_of(state, stack)} - {"superseded"} == {"failed"}
 
 
 def _unfollow(now: int, state: ClusterState, command: c.UnfollowStack) -> Admitted:
     follow = _find(state, command.stack)
+    if command.forget:
+        if follow.branch:
+            raise FailedPrecondition(f"stack {follow.id} follows a repository: unfollow it first")
+        return _forget(state, follow), c.Result(id=follow.id)
     ledger = Ledger(now, state)
     if follow.parent:
         _expire(ledger, follow)
@@ -139,16 +139,25 @@ def _unfollow(now: int, state: ClusterState, command: c.UnfollowStack) -> Admitt
     if last is not None and last.state == "running" and last.user_id == follow.user_id:
         # It could not be completed or rolled back on behalf of a user that is gone.
         ledger.put(replace(last, user_id=""))
-    return [*ledger.changes, *_forget(state, follow)], c.Result(id=follow.id)
+    kept = None
+    if options := follow.settings:
+        if options.routes or options.entries(previews=False) or options.entries(previews=True):
+            require_gate(state, "unfollowed stacks that keep their variables and routes")
+        if gate_is_open(state):
+            kept = replace(follow, branch="", user_id="", error="", registry_error="", skipped={})
+    return [*ledger.changes, *_forget(state, follow, kept)], c.Result(id=follow.id)
 
 
-def _forget(state: ClusterState, follow: Follow) -> list[Change]:
+def _forget(state: ClusterState, follow: Follow, kept: Follow | None = None) -> list[Change]:
+    """Delete the stack's builds and user, and replace its object with `kept`, if any."""
     keys = [("build", item.id) for item in status.builds_of(state, follow.id)]
     if follow.user_id in state.users:
         keys.append(("user", follow.user_id))
     if follow.parent and follow.id in state.grants:
         keys.append(("grant", follow.id))
-    return [Delete(kind, key, "stack unfollowed") for kind, key in (*keys, ("follow", follow.id))]
+    cause = "stack unfollowed"
+    last = Put(kept, cause) if kept else Delete("follow", follow.id, cause)
+    return [*(Delete(kind, key, cause) for kind, key in keys), last]
 
 
 def _forget_preview(_now: int, state: ClusterState, command: c.ForgetPreview) -> Admitted:
@@ -172,7 +181,7 @@ def _record_poll(now: int, state: ClusterState, command: c.RecordPoll) -> Admitt
     A listing that lacks the followed branch may be incomplete, so no preview is removed because of it.
     """
     follow = state.follows.get(command.stack)
-    if follow is None or follow.settings is None or command.at < max(follow.changed_at, follow.polled_at):
+    if follow is None or not follow.branch or command.at < max(follow.changed_at, follow.polled_at):
         return [], c.Result()
     missing = "" if follow.branch in command.heads else f"it has no branch {follow.branch}"
     follow = replace(follow, polled_at=command.at, error=(command.error or missing)[:MAX_REASON_LENGTH])

@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from swarmpy.model.grants import is_in_checkout
 from swarmpy.model.project_mounts import below
 from swarmpy.plan.access.ownership import granted_to
+from swarmpy.plan.lookup.stacks import is_followed
 from swarmpy.plan.problem_types import Facts, Problem
 from swarmpy.plan.releases.history import stack_of
 from swarmpy.state.cluster_state import ClusterState
@@ -42,6 +43,6 @@ def _claims(state: ClusterState) -> Iterator[tuple[str, str]]:
     for stack in state.grants.rows:
         yield from ((stack, one.value) for one in granted_to(state, stack) if one.kind in ("bind", "bind-ro"))
     for service in state.services:
-        if (stack := stack_of(service)) in state.follows:
+        if is_followed(state, stack := stack_of(service)):
             mounts = service.view.task_template.container.mounts
             yield from ((stack, mount.source) for mount in mounts if mount.type == "bind")

@@ -45,7 +45,7 @@ def origin_of(state: ClusterState, follow: Follow) -> Follow:
 
 def next_poll(follow: Follow) -> int | None:
     """Return when the repository is polled next, or None if this object has no polls."""
-    if follow.settings is None:
+    if follow.settings is None or not follow.branch:
         return None
     is_requested = follow.requested_at >= follow.polled_at
     return follow.polled_at + (REQUEST_DELAY if is_requested else follow.settings.interval)
@@ -85,17 +85,34 @@ def running_commit(state: ClusterState, follow: Follow) -> str:
 
 
 def rollback_holds(state: ClusterState, follow: Follow) -> bool:
-    """Return whether a person has rolled back the last commit that was tried, whatever variables changed."""
+    """Return whether the last commit that was tried is rolled back, whatever variables changed.
+
+    A failed commit counts once one of its tasks has started, because another try may migrate data again.
+    """
     builds = builds_of(state, follow.id)
     if not builds or follow.redeploy:
         return False
     pushed = next((build for build in reversed(builds) if not build.head), None)
     if pushed is None:
         return builds[-1].head != builds[-1].commit
-    was_released = bool(pushed.release) and pushed.state != "failed"
-    return is_held(state, pushed) or (
-        was_released and running_commit(state, follow) not in ("", pushed.commit)
-    )
+    if is_held(state, pushed):
+        return True
+    running = running_commit(state, follow)
+    if pushed.state != "failed":
+        return bool(pushed.release) and running not in ("", pushed.commit)
+    has_started = any(_has_started(state, build) for build in builds if build.commit == pushed.commit)
+    return has_started and has_served(state, follow.id) and (running != pushed.commit or pushed.for_images)
+
+
+def _has_started(state: ClusterState, build: Build) -> bool:
+    release = state.releases.get(build.release_id)
+    return bool(build.release) and not (release and release.started_nothing)
+
+
+def has_served(state: ClusterState, stack: str) -> bool:
+    """Return whether the stack has services, and not only from releases that have failed."""
+    outcomes = {release.state for release in history.releases_of(state, stack)} - {"superseded"}
+    return bool(owned(state, SERVICE, stack)) and outcomes != {"failed"}
 
 
 def watched_images(state: ClusterState, follow: Follow) -> dict[str, str]:
@@ -166,7 +183,7 @@ def describe(build: Build) -> str:
 def summary(state: ClusterState, follow: Follow) -> str:
     """Return what a stack follows, what became of the newest commit, and when it was last polled."""
     origin = origin_of(state, follow)
-    if origin.repository is None or origin.settings is None:
+    if origin.repository is None or not origin.branch:
         return "This preview is being removed."
     parts = [f"Follows {follow.branch} of {origin.repository.url}."]
     if last := last_build(state, follow.id):

@@ -240,7 +240,7 @@ def conflict_problems(facts: Facts) -> Iterator[Problem]:
     for follow in facts.state.follows.rows.values():
         values, env = stored(follow.settings or FollowSettings(), previews=False)
         unconfirmed = sorted(values.keys() - env.confirmed)
-        if not unconfirmed:
+        if not unconfirmed or not follow.branch:
             continue
         in_use = running(facts.state, [follow])
         names = [name for name in unconfirmed if set(in_use.get(name, {}).values()) - {values[name]}]

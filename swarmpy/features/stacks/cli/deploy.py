@@ -43,6 +43,7 @@ from swarmpy.features.stacks.cli.handlers import check_may_change, list_stack_ob
 from swarmpy.features.stacks.cli.report import Step
 from swarmpy.features.stacks.cli.request import describe_stack
 from swarmpy.features.stacks.cli.warning_log import WarningLog
+from swarmpy.model.images import LABEL as PUSHED_LABEL
 from swarmpy.model.labels import ROUTES_LABEL
 
 IMAGE_LABEL = "com.docker.stack.image"
@@ -123,7 +124,7 @@ def deploy(parsed: ParsedArgs) -> int:
             log.add(
                 f"stack {name} follows {escape_control(branch)}, whose next commit replaces this deployment"
             )
-        steps, release, known = _submit(client, project, stack, parsed, log)
+        steps, release, known, unchecked = _submit(client, project, stack, parsed, log)
         if parsed.get_bool("plan"):
             report.print_plan(steps, reveal=parsed.get_bool("reveal"))
             return 0
@@ -137,7 +138,16 @@ def deploy(parsed: ParsedArgs) -> int:
                 _wait(client, name, release, steps, known, log, quiet=parsed.get_bool("quiet"))
     if routed := {spec["Name"] for spec in stack.services if spec.get("Labels", {}).get(ROUTES_LABEL)}:
         urls.print_urls(client, routed, wait=not parsed.get_bool("detach"))
+    if unchecked:
+        raise CommandError(f"{_describe_unchecked(unchecked)}\nThe rest of the stack was applied.")
     return 0
+
+
+def _describe_unchecked(images: list[str]) -> str:
+    return (
+        f"cannot look up {', '.join(images)}, so the deployed image stays even if the tag was pushed again: "
+        "deploy again once the registry answers, or keep that image with --resolve-image changed"
+    )
 
 
 def _read_record(client: Client, name: str, stack: compose.Stack) -> dict[str, Any]:
@@ -165,19 +175,26 @@ def _unconfirmed_losses(
 
 def _submit(
     client: Client, project: compose.Project, stack: compose.Stack, parsed: ParsedArgs, log: WarningLog
-) -> tuple[list[Step], int | None, list[str]]:
-    """Build, pin and send the stack. Return the steps, the release's number and the known port conflicts."""
+) -> tuple[list[Step], int | None, list[str], list[str]]:
+    """Build, pin and send the stack. Return the steps, the release's number, the known port conflicts, and
+    the tags that may have moved unseen.
+    """
     name = parsed.args[0]
     resolve = parsed.get_str("resolve-image", "always")
     auth = _registry_auth(stack.services) if parsed.get_bool("with-registry-auth") else {}
-    external.check_networks(lambda: client.get("/networks"), project, name)
+    if errors := list(external.unprotected_networks(lambda: client.get("/networks"), project, name)):
+        raise CommandError("\n".join([*map(str, errors), "Nothing was changed."]))
     built = _build(client, project, name, parsed, log)
     existing = list_stack_objects(client, name, "/services")
     deployed = {item["Spec"]["Name"]: item["Spec"] for item in existing}
     _explain_updates(stack, name, deployed)
     own = built_images.OwnBuilds(client, existing, auth)
     reused = {} if parsed.get_bool("build") else _reuse_builds(own, project, name, stack, resolve)
-    _pin_unbuilt(own, stack.services, resolve, built, reused)
+    unchecked = _pin_unbuilt(own, stack.services, resolve, built, reused)
+    if unchecked and parsed.get_bool("plan"):
+        warn(f"Warning: {_describe_unchecked(unchecked)}")
+    elif unchecked and parsed.get_bool("atomic"):
+        raise CommandError(f"{_describe_unchecked(unchecked)}\nNothing was changed.")
     request = _request(project, name, stack, auth, parsed) | {"Warnings": sorted(log.keys)}
     if built:
         _push(own, name, stack, request, built, parsed)
@@ -189,7 +206,7 @@ def _submit(
     _warn_of_paused_updates(existing, steps)
     if not parsed.get_bool("plan"):
         own.release_names()
-    return steps, release, known
+    return steps, release, known, unchecked
 
 
 def _wait(
@@ -248,12 +265,14 @@ def _pin_unbuilt(
     resolve: str,
     built: built_images.Built,
     reused: built_images.Pins,
-) -> None:
-    """Pin every image but those that have just been `built`."""
+) -> list[str]:
+    """Pin every image but those that have just been `built`. Return what `_pin_images` does."""
     deployed = {item["Spec"]["Name"]: item["Spec"] for item in own.existing}
     ids = {item["Spec"]["Name"]: item["ID"] for item in own.existing}
-    _pin_images(own.client.host, services, deployed, own.auth, resolve, built={*built, *reused}, ids=ids)
+    own_images = {*built, *reused}
+    unchecked = _pin_images(own.client.host, services, deployed, own.auth, resolve, built=own_images, ids=ids)
     _apply_pins(services, reused)
+    return unchecked
 
 
 def _push(
@@ -370,15 +389,16 @@ def _pin_images(
     *,
     built: Collection[str] = (),
     ids: Mapping[str, str] | None = None,
-) -> None:
-    """Pin each service's image digest and platforms.
+) -> list[str]:
+    """Pin each service's image digest and platforms. Return the tags that keep a digest from their registry
+    because it no longer answers.
 
     An image whose name is unchanged keeps its deployed values unless the registry returns new ones, so a
     registry outage restarts nothing. The `built` images are left to the caller. `ids` has the IDs of the
     deployed services by name, whose stored credentials serve where `auth` has none.
     """
     lookups: dict[tuple[str, str], list[Spec]] = {}
-    kept: set[str] = set()
+    from_registry: set[str] = set()
     for spec in services:
         image = _container_spec(spec)["Image"]
         old = deployed.get(spec["Name"], {})
@@ -388,7 +408,9 @@ def _pin_images(
         # `service update --image` changes the image but not the label.
         unchanged = same_in_file and image_registry.is_pinned_from(_container_spec(old)["Image"], image)
         if unchanged:
-            kept.add(spec["Name"])
+            is_pushed = PUSHED_LABEL in (_container_spec(old).get("Labels") or ())
+            if "@" in _container_spec(old)["Image"] and "@" not in image and not is_pushed:
+                from_registry.add(spec["Name"])
             _pin_image(
                 spec,
                 _container_spec(old)["Image"],
@@ -410,14 +432,16 @@ def _pin_images(
 
     with ThreadPoolExecutor(MAX_CONCURRENT_LOOKUPS) as pool:
         results = list(pool.map(look_up, lookups))
+    unchecked = set()
     for ((image, _), specs), resolved in zip(lookups.items(), results, strict=True):
-        if resolved is None:
+        if resolved is not None:
+            for spec in specs:
+                _pin_image(spec, *resolved)
+        elif any(spec["Name"] in from_registry for spec in specs):
+            unchecked.add(image)
+        else:
             warn(f"Warning: cannot look up {image} in its registry: tasks may fail on nodes that lack it")
-            for name in (spec["Name"] for spec in specs if spec["Name"] in kept):
-                warn(f"Warning: service {name} keeps its deployed image, even if the tag has moved")
-            continue
-        for spec in specs:
-            _pin_image(spec, *resolved)
+    return sorted(unchecked)
 
 
 def _pin_image(spec: Spec, image: str, platforms: Any) -> None:

@@ -2,18 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any
 
 from swarmpy import compose
-from swarmpy.cli.parser.definitions import CommandError
 from swarmpy.compose.scope import Scope, is_external
 
 
-def check_networks(
+def unprotected_networks(
     listed: Callable[[], Iterable[Mapping[str, Any]]], project: compose.Project, namespace: str
-) -> None:
-    """Raise CommandError for a network without such protection. A missing one is left to the daemon."""
+) -> Iterator[compose.ComposeError]:
+    """Yield an error for each network without such protection. A missing one is left to the daemon."""
     scope = Scope(project.model, namespace)
     for key, definition in project.model.get("networks", {}).items():
         wanted = _protections(definition.get("internal"), definition.get("driver_opts"))
@@ -22,9 +21,10 @@ def check_networks(
         name = scope.name(key, definition)
         for network in (item for item in listed() if item["Name"] == name):
             if missing := sorted(wanted - _protections(network.get("Internal"), network.get("Options"))):
-                raise CommandError(
-                    f"{definition.where}: the external network {name} is not {' or '.join(missing)}: create "
-                    "it again with that setting, or remove the setting from the file\nNothing was changed."
+                yield compose.ComposeError(
+                    definition.where,
+                    f"the external network {name} is not {' or '.join(missing)}: create it again with that "
+                    "setting, or remove the setting from the file",
                 )
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from swarmpy.cli.format.human import escape_control, time_ago, truncate
+from swarmpy.cli.format.output import echo, warn
 from swarmpy.client.api import ApiError, Client
 
 HEADERS = {
@@ -25,6 +26,24 @@ def by_stack(client: Client) -> dict[str, dict[str, Any]]:
         return {item["stack"]: item for item in client.get("/swarmpy/v1/follows")["follows"]}
     except ApiError:
         return {}
+
+
+def forget(client: Client, name: str) -> bool:
+    """Delete the settings that an unfollowed stack has kept. Return whether it had any."""
+    try:
+        if name not in client.get("/swarmpy/v1/follows").get("unfollowed", ()):
+            return False
+    except ApiError:
+        return False
+    try:
+        client.call("DELETE", f"/swarmpy/v1/stacks/{name}/follow", query={"forget": "true"})
+    except ApiError as error:
+        if error.status != 403:
+            raise
+        warn(f"Warning: the stored variables, files and routes of {name} stay until an admin removes it")
+    else:
+        echo(f"Removing the stored variables, files, routes and credentials of {name}")
+    return True
 
 
 def cells(follow: dict[str, Any] | None) -> dict[str, str]:

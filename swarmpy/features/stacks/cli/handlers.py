@@ -114,7 +114,7 @@ def remove(parsed: ParsedArgs) -> int:
             kind: list_stack_objects(client, name, f"/{kind}s") for kind in ("service", "secret", "config")
         }
         objects["network"] = list_stack_objects(client, name, "/networks", [("scope", "swarm")])
-        if not any(objects.values()):
+        if not followed.forget(client, name) and not any(objects.values()):
             warn(f"Nothing found in stack: {name}")
         for kind, items in objects.items():
             for object_name, key in sorted(

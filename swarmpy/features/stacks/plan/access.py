@@ -11,7 +11,7 @@ from dataclasses import replace
 
 from swarmpy.features.stacks.plan.deploy import Stack, StackError, Step, binds, inherited
 from swarmpy.features.stacks.plan.deploy.bind_placement import checked_mounts
-from swarmpy.features.stacks.plan.deploy.services import file_not_found
+from swarmpy.features.stacks.plan.deploy.services import absent_networks, file_not_found, network_not_found
 from swarmpy.features.stacks.plan.obstacles import Obstacles
 from swarmpy.model.errors import NotFound, PermissionDenied
 from swarmpy.model.grants import Grant
@@ -68,6 +68,7 @@ def prepare(
             declared.add(Grant("image", repository))  # which that grant includes
     services = [service_view(text) for text, _ in stack.services]
     is_routed = has_routes(state) or any(service.routes for service in services)
+    absent: set[Grant] = set()
     for service in services:
         with obstacles.about("service", service.name):
             _check_member(state, stack.name, "service", service.name, service.labels.get(NAMESPACE_LABEL))
@@ -79,6 +80,10 @@ def prepare(
             obstacles.add_needs("service", service.name, _with_bind_advice(stack, service, mounts, needs))
             for error in _absent_files(owner, service, declared):
                 obstacles.add_error("service", service.name, error)
+            for name in absent_networks(state, service):
+                if Grant("network", name) not in declared | absent:
+                    absent.add(Grant("network", name))
+                    obstacles.add_error("service", service.name, network_not_found(name))
             check_own_ports(state, service)
     obstacles.check()
     return replace(stack, locations=obstacles.locations)

@@ -23,8 +23,8 @@ class Obstacles:
         self._stack = stack
         self.locations = locations
         self._errors: list[StackError] = []
-        self._needs: dict[Need, tuple[str, str]] = {}
-        """The needs, each with the kind and name of the first object that has it."""
+        self._needs: dict[tuple[str, str, Need], None] = {}
+        """An ordered set of needs, each after the kind and name of its object."""
         self.has_stand_ins = False
         """Whether the specs have stand-ins for missing variables. What depends on those is not reported."""
 
@@ -39,12 +39,12 @@ class Obstacles:
         """Note the grants that an object lacks."""
         for need in needs:
             if self._is_known(need.grant.value):
-                self._needs.setdefault(need._replace(field=self._setting(kind, name, need)), (kind, name))
+                self._needs[kind, name, need._replace(field=self._setting(kind, name, need))] = None
 
     @property
     def grants(self) -> list[str]:
         """The missing grants."""
-        return [str(need.grant) for need in self._needs]
+        return [str(need.grant) for _, _, need in self._needs]
 
     def _setting(self, kind: str, name: str, need: Need) -> str:
         """Return the key and line of a need if its object comes from a Compose file, or else its field."""
@@ -74,14 +74,15 @@ class Obstacles:
 
     def check(self) -> None:
         """Raise StackError if anything was noted. Several obstacles get a line each."""
-        needs = specs.distinct(self._needs)
-        if len(needs) + len(self._errors) > 1:
+        needs = specs.distinct(need for _, _, need in self._needs)
+        listed = list(self._listed(needs))
+        if len(listed) + len(self._errors) > 1:
             is_denied = needs or any(isinstance(one.error, PermissionDenied) for one in self._errors)
             kind = PermissionDenied if is_denied else InvalidArgument
-            raise StackError("stack", self._stack, kind(self._listing(needs)))
+            raise StackError("stack", self._stack, kind(self._listing(listed, needs)))
         if needs:
             sentences = filter(None, (specs.describe(needs[0]), self.remedy(needs)))
-            raise StackError(*self._needs[needs[0]], PermissionDenied(". ".join(sentences)))
+            raise StackError(*listed[0][:2], PermissionDenied(". ".join(sentences)))
         if self._errors:
             raise self._errors[0]
 
@@ -89,9 +90,15 @@ class Obstacles:
         """Return the sentence with the command that gives the grants, or "" if none is advisable."""
         return specs.grant_command(self._stack, needs)
 
-    def _listing(self, needs: list[Need]) -> str:
+    def _listed(self, needs: list[Need]) -> Iterator[tuple[str, str, Need]]:
+        """Yield one user of each grant. Where the grant is no remedy, each user has to change."""
+        for need in needs:
+            users = [one for one in self._needs if one[2].grant == need.grant]
+            yield from users if need.objection else users[:1]
+
+    def _listing(self, listed: list[tuple[str, str, Need]], needs: list[Need]) -> str:
         errors = [self._line(one.kind, one.name, one.error.message) for one in self._errors]
-        grants = [self._line(*self._needs[need], specs.describe(need)) for need in needs]
+        grants = [self._line(kind, name, specs.describe(need)) for kind, name, need in listed]
         lines = [
             f"{len(errors) + len(grants)} things are missing or refused",
             *specs.limited(errors),

@@ -70,7 +70,8 @@ def services(facts: Facts, stack: str) -> list[Json]:
 def stack_names(state: ClusterState) -> set[str]:
     """Return the stacks that have services, follow a repository or are being deployed."""
     deploying = (release.stack for release in history.running(state))
-    return {*map(history.stack_of, state.services), *state.follows.rows, *deploying} - {""}
+    followed = (follow.id for follow in state.follows if follow.branch)
+    return {*map(history.stack_of, state.services), *followed, *deploying} - {""}
 
 
 def stacks(state: ClusterState, selected: str) -> list[Json]:

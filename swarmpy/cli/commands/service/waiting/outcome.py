@@ -66,6 +66,8 @@ class OutcomeReporter:
     def __init__(self, report: Callable[[str], None], is_new: IsNew | None = None) -> None:
         self._is_new = is_new
         self.rolled_back = False
+        self.fell_short = False
+        """Whether the wait ended with slots that do not run the current spec."""
         self._report = report
         self._causes: set[str] = set()
         self._logged_tasks: set[str] = set()
@@ -138,13 +140,14 @@ class OutcomeReporter:
                 self._report(line)
 
     def shortfall(self, client: Client, status: Status) -> None:
-        """At the end of a wait that counts as a success, report whatever is not as requested."""
+        """At the end of a wait that has not failed, report whatever is not as requested."""
         if not status or status["job"]:
             return
         self.failures(client, status)
         self.warnings(status)
         problems = []
         if status["running"] + status["finished"] < status["total"]:
+            self.fell_short = True
             problems.append(f"only {status['running']} of {status['total']} tasks run its current spec")
             if status.get("outdated"):
                 problems.append(f"{status['outdated']} still on an older spec")

@@ -77,10 +77,10 @@ def wait_for_service(
     manual_rollback: bool = False,
     skip_hold: bool = False,
     now: Callable[[], float] = time.monotonic,
-) -> bool:
+) -> OutcomeReporter:
     """Wait until the service has converged and stayed stable for its monitor period, or until Ctrl-C.
 
-    Returns whether the change was rolled back, which is not news after a `manual_rollback`. Raises
+    Returns what was reported, such as a rollback, which is not news after a `manual_rollback`. Raises
     CommandError if the update or rollback is paused, if the service stalls, or if a dependency cannot meet
     its condition. `skip_hold` is for changes that apply in spite of a held update.
     """
@@ -104,7 +104,7 @@ def wait_for_service(
         if not progress.converged:
             writer.print_line("Operation continuing in background.")
             writer.print_line(f"Use `swarmpy service ps {reference}` to check progress.")
-    return progress.outcome.rolled_back
+    return progress.outcome
 
 
 def _poll(client: Client, progress: ServiceProgress) -> bool:

@@ -21,6 +21,7 @@ from swarmpy.features.stacks.plan.deploy.model import Bind, OptionalKeys, Stack,
 from swarmpy.model.project_mounts import below
 from swarmpy.model.specs import Mount, ServiceSpec, compact_json, parse_spec, service_view
 from swarmpy.model.streams.bind_sources import Source
+from swarmpy.plan.lookup.stacks import is_followed
 from swarmpy.state.cluster_state import ClusterState
 
 _TIME_ZONE_FILES = ("/etc/localtime", "/etc/timezone", "/etc/TZ")
@@ -64,7 +65,7 @@ def resolve(state: ClusterState, stack: Stack, survey: Survey) -> Resolution:
     for service in sorted(services, key=ServiceBinds.precedence):
         name = service.spec.name
         spec = parse_spec(texts[name])
-        notes = list(_leave_out_time_zones(service, spec)) if stack.name in state.follows else []
+        notes = list(_leave_out_time_zones(service, spec)) if is_followed(state, stack.name) else []
         for mount, bind in _deliverable(stack, service.spec):
             if _needs_shipping(stack.name, service, mount, bind):
                 service.mounts.remove(mount)

@@ -27,6 +27,7 @@ from swarmpy.model.objects import Service
 from swarmpy.model.specs import ServiceSpec, compact_json, service_view
 from swarmpy.plan import constraints, levels
 from swarmpy.plan.admission.placement import placement_warnings
+from swarmpy.plan.lookup.stacks import is_followed
 from swarmpy.plan.orchestrator.slots import is_template_dirty, new_task, spec_parts
 from swarmpy.plan.volumes import kept
 from swarmpy.plan.volumes.homes import home_node_id
@@ -353,8 +354,7 @@ def _completion(
     if before := old or draft.replaced.get(view.name):
         applies = completion.LABEL in before.requested.view.labels
     else:
-        follow = draft.state.follows.get(draft.stack.name)
-        applies = bool(follow and follow.branch) or _has_routes(draft)
+        applies = is_followed(draft.state, draft.stack.name) or _has_routes(draft)
     if applies:
         yield _Setting("the default for `restart`", edit, is_urgent=True)
 

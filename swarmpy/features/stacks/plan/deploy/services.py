@@ -29,6 +29,7 @@ from swarmpy.plan.orchestrator import update
 from swarmpy.plan.orchestrator.autoscale_policy import policy_of
 from swarmpy.plan.orchestrator.modes.registry import mode_of
 from swarmpy.plan.orchestrator.progress import has_exhausted_restarts
+from swarmpy.state.cluster_state import ClusterState
 
 _CONSTRAINTS = "TaskTemplate.Placement.Constraints"
 
@@ -271,12 +272,21 @@ def _check_references(draft: Draft, spec: ServiceSpec) -> None:
             f"or remove the label {IMAGE_LABEL} if it is in a registry"
         )
         raise StackError("service", spec.name, NotFound(message))
-    for network in spec.task_template.networks:
-        known = network.target in PREDEFINED or network.target in state.networks
-        if not known and state.network_named(network.target) is None:
-            command = f"swarmpy network create -d overlay {network.target}"
-            message = f"network {network.target} not found; create it with '{command}'"
-            raise StackError("service", spec.name, NotFound(message))
+    for name in absent_networks(state, spec):
+        raise StackError("service", spec.name, network_not_found(name))
+
+
+def absent_networks(state: ClusterState, spec: ServiceSpec) -> list[str]:
+    """Return the networks of a service that do not exist."""
+    names = (network.target for network in spec.task_template.networks)
+    return [
+        one for one in names if not (one in PREDEFINED or one in state.networks or state.network_named(one))
+    ]
+
+
+def network_not_found(name: str) -> NotFound:
+    """Return the error for an external network that does not exist."""
+    return NotFound(f"network {name} not found; create it with 'swarmpy network create -d overlay {name}'")
 
 
 def _resolve_files(draft: Draft, service: str, spec: dict[str, Any]) -> None:

@@ -10,8 +10,10 @@ from swarmpy.features.stacks.plan.releases import progress, retention, run_once
 from swarmpy.features.stacks.plan.releases.steps import MAX_BYTES
 from swarmpy.model.ids import derive_id
 from swarmpy.model.kinds import NETWORK
+from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Release, ReleaseSpec
 from swarmpy.plan.diagnostics import earlier_failures, release_outcome
+from swarmpy.plan.levels import gate_is_open
 from swarmpy.plan.lookup.stacks import owned
 from swarmpy.plan.releases import history, specs
 from swarmpy.state.changes import Change, Put
@@ -85,10 +87,22 @@ class Ledger:
         """Record how a release ended."""
         reason = verdict.text[:MAX_REASON_LENGTH]
         ended = replace(release, state=verdict.state, reason=reason, failed=verdict.failed)
+        if verdict.state == "failed" and gate_is_open(self.state):
+            ended = replace(ended, started_nothing=not self._may_have_started(release))
         ended = self.put(replace(ended, steps=b"", ended_at=self.now))
         if retention.is_empty(self.state, ended):
             self._expire(release.stack, set())
         return ended
+
+    def _may_have_started(self, release: Release) -> bool:
+        """Return whether a node has been told to run one of the release's tasks, and has not rejected it."""
+        return any(
+            task.created_at >= release.created_at
+            and task.desired >= TaskState.RUNNING
+            and task.status.state not in (TaskState.NEW, TaskState.PENDING, TaskState.REJECTED)
+            for service in filter(None, map(self.state.service_named, release.changed))
+            for task in self.state.tasks_of(service.id)
+        )
 
     def stack_specs(self, stack: str) -> list[ReleaseSpec]:
         """Return the present specs of the stack's services, and of its networks if it has services."""

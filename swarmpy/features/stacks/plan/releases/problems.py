@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from urllib.parse import quote
 
+from swarmpy.plan.lookup.stacks import is_followed
 from swarmpy.plan.problem_types import EVENT_LIFETIME, Facts, Problem
 from swarmpy.plan.problems.services import with_outage
 from swarmpy.plan.releases import history
@@ -18,7 +19,7 @@ def release_problems(facts: Facts) -> Iterator[Problem]:
         later = [
             item for item in history.releases_of(facts.state, release.stack) if item.number > release.number
         ]
-        is_pushed = release.source == "deploy" and release.commit and release.stack in facts.state.follows
+        is_pushed = release.source == "deploy" and release.commit and is_followed(facts.state, release.stack)
         origin = f" of commit {release.commit[:7]}" if is_pushed else ""
         remedy = "push a fix" if is_pushed else "deploy again or roll back"
         if release.restores:

@@ -21,7 +21,7 @@ from swarmpy.model.specs import ServiceSpec, service_view
 from swarmpy.plan.admission.network import without_removed
 from swarmpy.plan.canary.status import wants_canary
 from swarmpy.plan.declaration import AdmitStep
-from swarmpy.plan.lookup.stacks import owned
+from swarmpy.plan.lookup.stacks import is_followed, owned
 from swarmpy.plan.releases import history, specs
 from swarmpy.plan.volume_lifecycle.image_volumes import unkept_paths
 from swarmpy.plan.volumes.mounts import is_disposable
@@ -59,7 +59,7 @@ def _has_undone_a_deployment(state: ClusterState, current: Release) -> bool:
 
     Scripts roll back after any failed deployment, and must not take the good version away too.
     """
-    if current.source != "rollback" or current.stack in state.follows:
+    if current.source != "rollback" or is_followed(state, current.stack):
         return False
     return any(
         release.number == current.number - 1 and release.atomic and release.state == "failed"
