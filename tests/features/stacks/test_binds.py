@@ -7,10 +7,12 @@ import re
 
 import pytest
 
+from swarmpy.features.stacks.plan import access
 from swarmpy.features.stacks.plan.deploy import Bind, Stack, StackError
 from swarmpy.model.bundles import Entry
 from swarmpy.model.commands import RemoveService
 from swarmpy.model.lifecycle import NodeState, TaskState
+from swarmpy.model.objects import StackGrants
 from swarmpy.model.status_text import MISSING_SOURCE
 from swarmpy.model.streams.bind_sources import Source
 from swarmpy.state.changes import Put
@@ -386,3 +388,13 @@ def test_folder_that_no_node_has_is_shipped_and_stays_so():
 def test_folder_is_not_shipped_if_a_node_has_it_or_a_service_writes_it():
     for stage, services in ((cluster(m1=DATA), [WEB]), (cluster(), [WEB, DB])):
         assert {step.kind for step in stage.deploy(*services, binds=project_folder())} == {"service"}
+
+
+@pytest.mark.parametrize("source", [PATH, f"{PATH}/", "/app//x"])
+def test_the_grant_of_a_mount_also_covers_creating_its_source(source):
+    stage = cluster()
+    stack = Stack("s", services=(service("db", mounts=[bind(source)]),), binds={source: SHORT[PATH]})
+    with pytest.raises(StackError, match=f"grant add s bind={PATH}$"):
+        access.checked_plan(stage.state, stack, stage.steps)
+    stage.put(Put(StackGrants(id="s", grants=(f"bind={PATH}",))))
+    assert ("directory", "create") in actions(access.checked_plan(stage.state, stack, stage.steps))

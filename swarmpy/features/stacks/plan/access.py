@@ -6,6 +6,7 @@ the stack has no right to. The plan's commands are then checked like any others.
 
 from __future__ import annotations
 
+import posixpath
 from collections.abc import Callable, Collection, Iterable, Iterator
 from dataclasses import replace
 
@@ -184,7 +185,7 @@ def checked_plan(state: ClusterState, stack: Stack, plan: Callable[[Stack], list
             obstacles.check()
         raise
     for step in steps:  # creating a directory on a node is no command, so admission has not seen it
-        needed = Grant("bind", step.name)
+        needed = Grant("bind", posixpath.normpath("/" + step.name.lstrip("/")))
         if step.kind == "directory" and not owner.has_grant(needed):
             obstacles.add_needs(step.kind, step.name, [fields.Need("creating it", needed)])
     obstacles.check()
