@@ -60,7 +60,7 @@ def upgrade_notice(get: Get) -> list[str]:
     changes = new_defaults.find(labels, stored, list(specs.values()))
     heading = "When the last node is upgraded, these settings get their defaults, as nobody chose them."
     before = reported.get(AFFINITY.field) or AFFINITY.old
-    after = AFFINITY.chosen(labels) or AFFINITY.default
+    after = str(AFFINITY.chosen(labels) or AFFINITY.default)
     return [*describe_defaults(heading, changes), *_describe_waits(get, specs, before, after)]
 
 

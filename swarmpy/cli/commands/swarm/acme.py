@@ -7,6 +7,7 @@ from pathlib import Path
 from swarmpy.cli.parser.definitions import ParsedArgs
 from swarmpy.client.errors import CommandError
 from swarmpy.model import acme
+from swarmpy.model.text import decode_text
 
 PATH = "/swarmpy/v1/acme"
 _FIELDS = {
@@ -45,7 +46,7 @@ def read_settings(parsed: ParsedArgs, *, new_cluster: bool = False) -> dict[str,
 
 def _read(flag: str, path: str) -> str:
     try:
-        with Path(path).open(encoding="ascii", errors="ignore") as file:
-            return file.read(acme.MAX_BUNDLE_BYTES + 1)
+        with Path(path).open("rb") as file:
+            return decode_text(file.read(acme.MAX_BUNDLE_BYTES + 1), path)
     except OSError as error:
         raise CommandError(f"cannot read --{flag} {path}: {error.strerror}") from None

@@ -44,7 +44,7 @@ EMPTY_FILE = "/empty.env"
 """Takes the place of the `.env` in the repository, as `--env-file` does for `stack deploy`."""
 _LAZY_IMPORTS = (
     *("cronsim", "fractions", "ipaddress", "zoneinfo", "swarmpy.model.network.addressing"),
-    *("encodings.utf_16", "encodings.utf_8_sig", "encodings.ascii", "encodings.unicode_escape"),
+    *("encodings.utf_8_sig", "encodings.ascii", "encodings.unicode_escape"),
 )
 _BAD_INPUT = (compose.ComposeError, CommandError, OSError, ValueError, RecursionError, MemoryError)
 _ONLY_COMMITTED = (

@@ -14,8 +14,10 @@ from swarmpy.cli.format.human import escape_control
 from swarmpy.compose.build import Build, builds
 from swarmpy.compose.context import display_name
 from swarmpy.features.images.cli import dockerignore
+from swarmpy.features.images.cli.build_plan import read_dockerfile
 from swarmpy.features.images.plan import instructions
 from swarmpy.features.stacks.cli import git
+from swarmpy.model.text import decode_text
 
 MAX_LISTED = 10
 _PRIVATE = re.compile(r"\.git|.*\.env|\.env\.(?!example|sample|dist|template).*")
@@ -33,18 +35,17 @@ def warnings(project: compose.Project, stack: str) -> Iterator[str]:
 
 def _copied(build: Build, secrets: set[str]) -> list[str]:
     """Return the private paths that the Dockerfile copies, other than those that it names."""
-    text = build.dockerfile_inline or Path(build.dockerfile).read_text(encoding="utf-8-sig")
     sources = {
         os.path.normpath(source.lstrip("/"))
-        for one in instructions.parse(text)
+        for one in instructions.parse(read_dockerfile(build))
         if one.keyword in ("COPY", "ADD") and not any(flag.startswith("--from") for flag in one.flags)
         for source in one.paths[:-1]
     }
     ignore_file = Path(dockerignore.file_for(build.context, build.dockerfile))
-    rules = dockerignore.parse(ignore_file.read_text(encoding="utf-8-sig") if ignore_file.exists() else "")
+    ignored = decode_text(ignore_file.read_bytes(), str(ignore_file)) if ignore_file.exists() else ""
     private = (
         path
-        for path in dockerignore.select(build.context, rules)
+        for path in dockerignore.select(build.context, dockerignore.parse(ignored))
         if _PRIVATE.fullmatch(os.path.basename(path)) or os.path.join(build.context, path) in secrets
     )
     committed = git.tracked_files(build.context)
