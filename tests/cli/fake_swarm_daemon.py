@@ -112,7 +112,7 @@ class Handler(BaseHTTPRequestHandler):
             cluster.pools += body["Add"]
             cluster.next()
             return 200, None
-        if path == "/swarmpy/v1/underlay":
+        if path == "/swarmpy/v1/underlay" and self.server.underlay:
             return 200, self.server.underlay
         if path == "/swarmpy/v1/acme":
             return 200, None

@@ -56,6 +56,13 @@ def test_init_names_the_port_of_a_tunnel(swarmpy: Run, daemon: FakeDaemon) -> No
     assert "open 51820/udp" in swarmpy("init").out
 
 
+def test_init_prints_the_join_command_if_the_server_has_no_underlay(swarmpy: Run, daemon: FakeDaemon) -> None:
+    daemon.cluster.active = False
+    daemon.underlay = {}
+    done = swarmpy("init")
+    assert (done.code, "join --token" in done.out) == (0, True)
+
+
 def test_node_add_passes_on_the_warning_of_a_join(capsys: pytest.CaptureFixture[str]) -> None:
     progress = add._Progress("w1")
     progress.step("Joining")

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any
 
 from swarmpy.cli.format.output import echo, warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
-from swarmpy.client.api import Client
+from swarmpy.client.api import ApiError, Client
 from swarmpy.client.outage import outlast_outage
 
 PATH = "/swarmpy/v1/underlay"
@@ -28,9 +29,10 @@ def read_spec(parsed: ParsedArgs) -> dict[str, Any]:
 
 def print_port(client: Client) -> None:
     """Say which port a new cluster's tunnel needs, if it has one."""
-    status = client.get(PATH)
-    if status["Mode"] == "wireguard":
-        echo(f"WireGuard encrypts the traffic between nodes: open {status['Port']}/udp between them.\n")
+    with suppress(ApiError):  # the cluster exists by now, and its join command and unlock key must be printed
+        status = client.get(PATH)
+        if status["Mode"] == "wireguard":
+            echo(f"WireGuard encrypts the traffic between nodes: open {status['Port']}/udp between them.\n")
 
 
 def await_tunnel(client: Client) -> None:
