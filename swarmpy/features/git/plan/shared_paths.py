@@ -43,6 +43,7 @@ def _claims(state: ClusterState) -> Iterator[tuple[str, str]]:
     for stack in state.grants.rows:
         yield from ((stack, one.value) for one in granted_to(state, stack) if one.kind in ("bind", "bind-ro"))
     for service in state.services:
-        if is_followed(state, stack := stack_of(service)):
+        stack = stack_of(service)
+        if is_followed(state, stack):
             mounts = service.view.task_template.container.mounts
             yield from ((stack, mount.source) for mount in mounts if mount.type == "bind")

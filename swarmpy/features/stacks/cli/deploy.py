@@ -411,11 +411,8 @@ def _pin_images(
             is_pushed = PUSHED_LABEL in (_container_spec(old).get("Labels") or ())
             if "@" in _container_spec(old)["Image"] and "@" not in image and not is_pushed:
                 from_registry.add(spec["Name"])
-            _pin_image(
-                spec,
-                _container_spec(old)["Image"],
-                ensure_section(old, "TaskTemplate.Placement").get("Platforms"),
-            )
+            platforms = ensure_section(old, "TaskTemplate.Placement").get("Platforms")
+            _pin_image(spec, _container_spec(old)["Image"], platforms)
         elif image_registry.is_reference(image):
             _pin_image(spec, image_registry.with_default_tag(image), None)
         if image_registry.is_reference(image) and (
