@@ -102,6 +102,7 @@ from swarmpy.features.users.feature import Users
 from swarmpy.features.wireguard.feature import WireGuard
 from swarmpy.model.labels.devices import MAX_ENTRIES, parse_pattern
 from swarmpy.model.network.tunnels import DEVICE
+from swarmpy.model.restic import STORE_DIRECTORY
 from swarmpy.node import record
 from swarmpy.node.dependencies import Interface
 from swarmpy.node.feature import Feature, rules_of
@@ -233,7 +234,7 @@ class SystemDependencies:
             History(lambda: self._open_logs(proxies)),
             Charts(records, CgroupUsage()),
             Overview(records),
-            Snapshots(self.snapshots.restic, self.snapshots.live_volumes, blobs),
+            Snapshots(self.snapshots.restic, self.snapshots.live_volumes, blobs, self.snapshots.files),
             Replication(drbd),
             Checkpoints(lambda: make_checkpoint_ports(self.engine.client, self.volumes.replacers)),
             Memory(KernelMemory()),
@@ -325,7 +326,7 @@ class SystemDependencies:
         return await bootstrap_call(address, bundle, method, body)
 
     def wipe(self) -> None:
-        """Empty the state directory.
+        """Empty the state directory, except for stored snapshots, which may be all that is left of a cluster.
 
         The membership record goes first, so that an interrupted wipe counts as having left. The key goes
         last, so that the next init or join can detect leftovers.
@@ -339,7 +340,8 @@ class SystemDependencies:
         for entry in sorted(
             self._state_dir.iterdir(), key=lambda item: (item.name == key_dir, item.name == left_file)
         ):
-            remove_tree(entry)
+            if entry.name != STORE_DIRECTORY:
+                remove_tree(entry)
 
 
 def remove_tree(path: Path) -> bool:

@@ -92,6 +92,8 @@ class VolumeStreams:
                     if params.sizes and volume.on_disk:
                         with suppress(VolumeError):  # removed meanwhile
                             volumes[index] = replace(volume, size=await self._volumes.size(volume))
+                            copies = await self._volumes.copies_size(volume)
+                            volumes[index] = replace(volumes[index], copies_size=copies)
         for volume in volumes:
             await channel.send(vs.LIST.encode_reply(vs.ListReply(volume=volume)))
         await channel.send(vs.LIST.encode_reply(vs.ListReply(end=True)))

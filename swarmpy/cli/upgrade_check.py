@@ -6,13 +6,17 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
 from swarmpy import __version__
+from swarmpy.cli.format.human import format_bytes
 from swarmpy.client.api import ApiError
 from swarmpy.host.versions import PREVIOUS_RELEASE, is_before_previous
 from swarmpy.model import new_defaults
 from swarmpy.model.labels.settings import AFFINITY, ROTATION, SETTINGS, THRESHOLD
+from swarmpy.model.snapshots import MAX_BIND_BYTES, is_path
 
 Get = Callable[[str], Any]
 """Reads a path of a manager's API. Raises CommandError."""
+Measure = Callable[[str, str], int | None]
+"""Returns the bytes at a path of the node with an ID, or None if they are unknown."""
 TIMEOUT = 600.0
 """Seconds for a request, as nodes may have to measure their disks."""
 MAX_NAMES = 10
@@ -83,6 +87,34 @@ def _describe_waits(get: Get, specs: dict[str, Any], before: str, after: str) ->
         yield from (f"  {name}" for name in sorted(names))
         yield "So will any other single replica that has written to a VOLUME of its image."
         yield "To let one fail over: swarmpy service update --volume-affinity none SERVICE"
+
+
+def snapshot_notice(get: Get, measure: Measure = lambda _node_id, _path: None) -> list[str]:
+    """Return the lines about the data that snapshots will store once no node has the previous release."""
+    nodes = {node["ID"]: node.get("Description") or {} for node in get("/nodes")}
+    if not any(about.get("SwarmpyVersion") == PREVIOUS_RELEASE for about in nodes.values()):
+        return []
+    configured = get("/swarmpy/v1/snapshot-settings")["settings"]
+    volumes = get("/swarmpy/v1/volumes?size=1")["volumes"]
+    found = [
+        (one["name"], one["node"]["id"], one["size"]) for one in new_defaults.new_volumes(volumes, configured)
+    ]
+    found += [
+        (path, key, measure(key, path)) for path, key in new_defaults.new_binds(get("/tasks"), configured)
+    ]
+    if not found:
+        return []
+    lines = [
+        "",
+        f"Snapshots will {'also store these' if configured else 'store these hourly, on the nodes'}:",
+        "",
+    ]
+    for name, node_id, size in found:
+        amount = "size unknown" if size is None else format_bytes(size)
+        is_large = is_path(name) and (size or 0) > MAX_BIND_BYTES
+        note = ", so it is left out until you include it" if is_large else ""
+        lines.append(f"  {name} on {nodes.get(node_id, {}).get('Hostname', node_id)}: {amount}{note}")
+    return [*lines, "", "To leave some out: swarmpy snapshot configure --exclude NAME"]
 
 
 def _disk_settings(get: Get) -> dict[str, Any]:

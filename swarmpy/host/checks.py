@@ -303,7 +303,7 @@ def _restic(seen: Observed) -> Iterator[Finding]:
         )
         yield Finding("restic", "warning", message, "Install the package restic.")
     if not seen.rclone:
-        message = "rclone is not installed, so this node could take no snapshots as the leader"
+        message = "rclone is not installed, so this node could not use a configured repository as the leader"
         yield Finding("rclone", "warning", message, "Install the package rclone.")
 
 

@@ -69,7 +69,7 @@ class Watch:
 
 @dataclass(frozen=True, slots=True)
 class LeaderContext:
-    """What a loop works with. Implements `volume_lease.Control`."""
+    """What a loop works with. Implements `kept_data.Control`."""
 
     _store: Store
     _submit: Callable[..., Awaitable[Result]]

@@ -494,6 +494,7 @@ class MoveVolume(Command, frozen=True, kw_only=True, tag="move-volume"):
     node_id: str
     target: str
     overwrite: bool = False
+    skips_snapshot: bool = False
 
 
 class CancelMove(Command, frozen=True, kw_only=True, tag="cancel-move"):
@@ -957,7 +958,19 @@ class IsolateSnapshots(Command, frozen=True, kw_only=True, tag="isolate-snapshot
     """Stop giving the repository's credentials to workers. The leader sends it."""
 
 
-SnapshotCommand = ConfigureSnapshots | StartSnapshot | RecordSnapshot | IsolateSnapshots
+class PlaceSnapshots(Command, frozen=True, kw_only=True, tag="place-snapshots"):
+    """Replace the holders of a directory of the built-in repository, if they are still those in `previous`.
+
+    None deletes the record. With `when_idle`, the command is refused while a snapshot may be writing.
+    """
+
+    directory: str
+    previous: tuple[str, ...]
+    holders: tuple[str, ...] | None
+    when_idle: bool = False
+
+
+SnapshotCommand = PlaceSnapshots | ConfigureSnapshots | StartSnapshot | RecordSnapshot | IsolateSnapshots
 
 ImageCommand = RecordImage | RecordPlatforms | UntagImage | PruneImages | ExpireImages
 

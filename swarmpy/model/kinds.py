@@ -33,6 +33,7 @@ from swarmpy.model.objects import (
     Secret,
     Service,
     Snapshot,
+    SnapshotPlacement,
     StackGrants,
     StandaloneContainer,
     Task,
@@ -260,6 +261,9 @@ RELEASE_SPEC: Kind[ReleaseSpec] = Kind(
     plural="release_specs",
 )
 SNAPSHOT: Kind[Snapshot] = Kind("snapshot", Snapshot, lambda item: item.id)
+PLACEMENT: Kind[SnapshotPlacement] = Kind(
+    "snapshot-placement", SnapshotPlacement, lambda item: item.id, plural="snapshot_placements"
+)
 FOLLOW: Kind[Follow] = Kind("follow", Follow, lambda item: item.id, redacted=("repository", "settings"))
 BUILD: Kind[Build] = Kind(
     "build", Build, lambda item: f"{item.stack}/{item.number}", indexes={"stack": lambda item: (item.stack,)}
@@ -302,6 +306,7 @@ REGISTRY: dict[str, Kind[Any]] = {
         BIND_SOURCE,
         ADDRESS,
         ROUTE_HEALTH,
+        PLACEMENT,
     )
 }
 """By name, in the order in which snapshots store them."""

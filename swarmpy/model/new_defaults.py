@@ -1,17 +1,20 @@
-"""The settings that an upgrade or a restore will change, and the services that each concerns.
+"""The settings that an upgrade or a restore will change, and what they concern.
 
 Specs are in the API's JSON, because the CLI reads them from a daemon of an earlier release.
 """
 
 from __future__ import annotations
 
+import posixpath
 import re
 from collections.abc import Mapping, Sequence
 from typing import Any, TypedDict
 
-from swarmpy.model import storage
+from swarmpy.model import decoding, storage
 from swarmpy.model.labels import ROUTES_LABEL, settings, volumes
 from swarmpy.model.labels.settings import Setting, Value
+from swarmpy.model.labels.snapshots import is_excluded, matches
+from swarmpy.model.specs import Mount
 
 Json = Mapping[str, Any]
 _PIN = re.compile(r"\s*node\.(id|hostname)\s*==[^|]*")
@@ -96,7 +99,7 @@ def _data_kind(mount: Json, repository: str) -> str:
     return "slot" if not source or "{{" in source else "volume"
 
 
-def _get(spec: Json, path: str) -> Any:
+def _get(spec: Json | None, path: str) -> Any:
     value: Any = spec
     for key in path.split("."):
         value = (value or {}).get(key)
@@ -130,3 +133,32 @@ def _is_on_ingress(spec: Json) -> bool:
 def _networks(spec: Json) -> set[str]:
     attachments = _get(spec, "TaskTemplate.Networks") or spec.get("Networks") or ()
     return {attachment.get("Target", "") for attachment in attachments}
+
+
+def new_volumes(volumes: Sequence[Json], snapshots: Json | None) -> list[Json]:
+    """Return the volumes that snapshots will begin to store, in a cluster with these snapshot settings.
+
+    The previous release stored named volumes, but no image's.
+    """
+    found = []
+    for volume in volumes:
+        is_stored = bool(volume["services"]) if storage.is_anonymous(volume["name"]) else snapshots is None
+        if (
+            is_stored
+            and volume["driver"] == "local"
+            and not volume["moved_to"]
+            and not is_excluded(volume["labels"])
+        ):
+            found.append(volume)
+    return [volume for volume in found if not matches(volume["name"], _get(snapshots, "exclude") or ())]
+
+
+def new_binds(tasks: Sequence[Json], snapshots: Json | None) -> list[tuple[str, str]]:
+    """Return the sources of the writable bind mounts of running replicas, each with its node's ID."""
+    found = set()
+    for task in (one for one in tasks if one.get("Slot") and _get(one, "Status.State") == "running"):
+        for item in _get(task, "Spec.ContainerSpec.Mounts") or ():
+            mount = decoding.convert(item, Mount)
+            if mount.type == "bind" and storage.may_be_data(mount):
+                found.add((posixpath.normpath(mount.source), task["NodeID"]))
+    return sorted(key for key in found if not matches(key[0], _get(snapshots, "exclude") or ()))

@@ -7,6 +7,9 @@ from collections.abc import Mapping
 from typing import NamedTuple
 
 REQUIREMENT = "restic 0.12 or later"
+BUILT_IN = "built-in"
+"""The location of the repository on the cluster's own nodes, whose files are in their `STORE_DIRECTORY`."""
+STORE_DIRECTORY = "snapshots"
 KEEP_RULES = ("last", "hourly", "daily", "weekly", "monthly", "yearly")
 MAX_KEEP = 10_000
 DEFAULT_VERIFY_WEEKS, MAX_VERIFY_WEEKS = 12, 256
@@ -64,7 +67,7 @@ def check_location(location: str) -> None:
             raise ValueError(
                 "invalid S3 repository: use s3:https://HOST/BUCKET[/PATH], with the keys in --env-file"
             )
-    elif not location.startswith("/"):
+    elif location != BUILT_IN and not location.startswith("/"):
         raise ValueError(
             "unsupported repository: use s3:https://HOST/BUCKET, sftp:USER@HOST:/PATH, or an absolute path "
             "that is mounted on every node"

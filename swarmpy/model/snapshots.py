@@ -9,12 +9,15 @@ Each volume of each node has a repository of its own, in a directory of the main
 from __future__ import annotations
 
 import hashlib
+import hmac
 import re
 from collections.abc import Iterable, Set
+from typing import get_args
 
 import msgspec
 
 from swarmpy.model.objects import Repository, SnapshotScope, VolumeUser
+from swarmpy.model.objects.snapshots import SnapshotReason
 from swarmpy.model.specs import SECOND
 from swarmpy.model.streams.volumes import Mark
 
@@ -29,6 +32,8 @@ DATA_DIRECTORY = "_data"
 """The one directory in the restic snapshot of a volume."""
 MANIFEST_FILE = "manifest.json"
 SHORT_ID_LENGTH = 8
+MAX_BIND_BYTES = 10 * 10**9
+"""A larger bind mount is stored only if the user includes it."""
 RESTIC_ID = re.compile(r"[0-9a-f]{64}")
 SCRATCH = "scratch"
 """The directory of the repositories that last for one test or restore."""
@@ -64,9 +69,17 @@ def is_volume_directory(directory: str) -> bool:
 
 
 def within(storage: Repository, directory: str) -> Repository:
-    """Return the repository in a directory of the main one, or for "" that itself."""
-    location = f"{storage.location.rstrip('/')}/{directory}" if directory else storage.location
-    return msgspec.structs.replace(storage, location=location)
+    """Return the repository in a directory of the main one, or for "" that itself.
+
+    Built-in ones differ in their passwords, so that a node cannot pass off the keys of one as another's.
+    """
+    if not directory:
+        return storage
+    password = storage.password
+    if storage.is_built_in:
+        password = hmac.new(password.encode(), directory.encode(), "sha256").hexdigest()
+    location = f"{storage.location.rstrip('/')}/{directory}"
+    return msgspec.structs.replace(storage, location=location, password=password)
 
 
 def host_of(cluster_id: str) -> str:
@@ -98,6 +111,21 @@ class ResticSnapshot(msgspec.Struct, frozen=True, kw_only=True):
         """Return the values of its tags of the form KEY=VALUE."""
         return [tag.removeprefix(f"{key}=") for tag in self.tags if tag.startswith(f"{key}=")]
 
+    @property
+    def scope(self) -> SnapshotScope | None:
+        """The scope of a manifest, without its volumes' nodes."""
+        reasons = (one for one in get_args(SnapshotReason) if one in self.values("reason"))
+        if (reason := next(reasons, None)) is None:
+            return None
+        numbers = (int(text) for text in self.values("release") if text.isdecimal() and len(text) < 19)
+        return SnapshotScope(
+            reason=reason,
+            stack="".join(self.values("stack")),
+            volumes=tuple((name, "") for name in self.values("of")),
+            release=next(numbers, 0),
+            user_id="".join(self.values("by")),
+        )
+
 
 def erased_ids(stored: Iterable[ResticSnapshot]) -> set[str]:
     """Return the short IDs of the restic snapshots that were removed on purpose."""
@@ -124,6 +152,10 @@ class SavedVolume(msgspec.Struct, frozen=True, kw_only=True):
     mark: Mark | None = None
     directory: str = ""
     """The directory of the repository that has `restic_id`, within the main one; "" for the main one."""
+    fingerprint: str = ""
+    """As long as the volume has it, this restic snapshot has its files."""
+    cost: int = 0
+    """The CPU time (ns) that its node spent on it, if that may delay its next snapshot."""
 
 
 class SavedCluster(msgspec.Struct, frozen=True, kw_only=True):

@@ -6,9 +6,14 @@ plan/volumes/data.py classifies a task's mounts with them. They are here because
 from __future__ import annotations
 
 import posixpath
+import re
 from collections.abc import Iterable, Mapping
+from typing import TYPE_CHECKING
 
 from swarmpy.model import databases
+
+if TYPE_CHECKING:
+    from swarmpy.model.specs import Mount
 
 DEPENDENCY_FOLDERS = frozenset({"node_modules", "vendor", ".venv", "venv", ".next", ".nuxt"})
 """Folders that a build fills, so that each task should get those of its image."""
@@ -40,6 +45,30 @@ def is_node_local(driver: str, options: Mapping[str, str]) -> bool:
 def is_system_path(source: str) -> bool:
     """Return whether a bind source belongs to each node's own system. Many are mounted without `:ro`."""
     return posixpath.normpath(source) in _HOST_PATHS or _is_under(source, _HOST_TREES)
+
+
+def may_be_data(mount: Mount) -> bool:
+    """Return whether a bind mount holds data, unless its node finds a socket or a device there. A source with
+    a template names no fixed path, so it is left out.
+    """
+    return mount.may_store_data and "{{" not in mount.source and not is_system_path(mount.source)
+
+
+def is_anonymous(name: str) -> bool:
+    """Return whether the Engine made this volume name up."""
+    return re.fullmatch(r"[0-9a-f]{64}", name) is not None
+
+
+def overlaps(path: str, others: Iterable[str]) -> bool:
+    """Return whether a path is one of the others, or lies above or below one."""
+    return any(_is_under(path, [posixpath.normpath(other)]) or _is_under(other, [path]) for other in others)
+
+
+def reaches(sources: Iterable[str], path: str) -> bool:
+    """Return whether a container with these bind sources uses files at `path`. One that mounts a system
+    folder above it, as a monitor does, is taken not to.
+    """
+    return overlaps(path, (source for source in sources if not is_system_path(source)))
 
 
 def is_scratch_volume(path: str, repository: str) -> bool:

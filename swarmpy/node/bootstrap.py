@@ -68,7 +68,7 @@ def cluster(clock: Clock, entropy: Entropy, request: InitRequest) -> NewCluster:
         network_keys=KeyRing(seed=entropy.token(32).hex()),
         feature_level=FEATURE_LEVEL,
     )
-    cluster_object = defaults.adopt(cluster_object)
+    cluster_object = defaults.with_built_in_repository(now, defaults.adopt(cluster_object))
     if request.auto_lock:
         cluster_object = _with_autolock(cluster_object, entropy)
     return NewCluster(node_id, cluster_object, NodeIdentity(certificate, key, authority.cert_pem))

@@ -242,11 +242,15 @@ class Node:
     async def restore(self, request: RestoreRequest) -> tuple[str, str]:
         """Become the only manager of a cluster from a backup. Returns this node's ID and its HOST:PORT."""
         async with self._lock:
-            self._require_not_in_swarm()
+            worker = self._stranded_worker(require_cluster(request.state).id)
+            if worker is None:
+                self._require_not_in_swarm()
             engine_info = await self._check_engine()
             restored = await restore.prepare(self._deps, request, _hostname(engine_info))
             membership, unlock_key = restored.record, require_cluster(restored.state).active_unlock_key
             await preflight.check_features(self._deps, require_cluster(restored.state))
+            if worker is not None:
+                await self._abort_membership()  # its containers go on, and the new manager adopts them
             await preflight.check_disk(self._deps)
             if reason := await preflight.manager_blocker(self._deps, membership.listen):
                 raise FailedPrecondition(reason)
@@ -433,6 +437,13 @@ class Node:
             return record.has_raft_log(self._deps.disk)
         except OSError:
             return True
+
+    def _stranded_worker(self, cluster_id: str) -> ClusterMember | None:
+        """Return this node's membership if it is a worker of the cluster, and reaches no manager."""
+        member = self._member
+        if member is None or member.is_manager or member.connected or member.record.cluster_id != cluster_id:
+            return None
+        return member
 
     def _require_not_in_swarm(self) -> None:
         if self._member is not None or self._error:

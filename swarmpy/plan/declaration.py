@@ -47,6 +47,7 @@ class Permission(Enum):
     OWN_IMAGE_NAME = auto()
     OWN_STACK = auto()
     OWN_FOLLOW = auto()
+    OWN_DATA = auto()
 
 
 @dataclass(frozen=True, slots=True)

@@ -72,6 +72,9 @@ class Volumes(Protocol):
     async def size(self, volume: LocalVolume) -> int:
         """Return the bytes of disk space that the volume uses. This reads all of its directories."""
 
+    async def copies_size(self, volume: LocalVolume) -> int:
+        """Return the bytes of the copies that snapshots and checkpoints keep beside the volume."""
+
     async def is_empty(self, volume: LocalVolume) -> bool:
         """Return whether the volume has no files."""
 

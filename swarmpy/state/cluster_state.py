@@ -36,6 +36,7 @@ from swarmpy.model.objects import (
     Secret,
     Service,
     Snapshot,
+    SnapshotPlacement,
     StackGrants,
     StandaloneContainer,
     Task,
@@ -81,6 +82,7 @@ class ClusterState:
     releases: Table[Release] = field(default_factory=Table)
     release_specs: Table[ReleaseSpec] = field(default_factory=Table)
     snapshots: Table[Snapshot] = field(default_factory=Table)
+    snapshot_placements: Table[SnapshotPlacement] = field(default_factory=Table)
     follows: Table[Follow] = field(default_factory=Table)
     builds: Table[Build] = field(default_factory=Table)
     replicated_volumes: Table[ReplicatedVolume] = field(default_factory=Table)

@@ -9,11 +9,10 @@ import asyncio
 import logging
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, suppress
-from typing import Protocol
 
-from swarmpy.model.commands import AnyCommand, HoldVolume, ReleaseVolume, Result
+from swarmpy.model.commands import HoldVolume, ReleaseVolume
 from swarmpy.model.conditions import DISK_FAILURE
-from swarmpy.model.errors import ClusterError, Unavailable
+from swarmpy.model.errors import ClusterError, FailedPrecondition, Unavailable
 from swarmpy.model.limits import SICK_NODE_TIMEOUT
 from swarmpy.model.objects import Node
 from swarmpy.model.specs import SECOND
@@ -21,6 +20,8 @@ from swarmpy.plan.nodes import sickness
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.volumes.mounts import is_quiesced
 from swarmpy.state.cluster_state import ClusterState
+from swarmpy.streams.calls import OpenStream
+from swarmpy.streams.kept_data import Control, Kept, keep_volumes
 
 logger = logging.getLogger(__name__)
 
@@ -28,19 +29,6 @@ TTL = 30 * SECOND
 """The duration of a hold. It outlasts an election, and bounds the outage after this manager dies."""
 RENEW_INTERVAL = 5.0
 """Seconds between renewals."""
-
-
-class Control(Protocol):
-    """The part of `ControlPlane` that reads and changes the cluster state."""
-
-    async def read_state(self) -> ClusterState:
-        """Return the current state."""
-
-    async def submit(self, command: AnyCommand) -> Result:
-        """Commit a command."""
-
-    async def wait_changed(self, since: int, *, timeout: float) -> ClusterState:
-        """Return the state once its version exceeds `since`, or after `timeout` seconds."""
 
 
 class Lease:
@@ -81,6 +69,19 @@ class Lease:
     async def confirm(self) -> None:
         """Renew now, which proves that no task has run since the holds were taken. Raises ClusterError."""
         await self._submit(renew=True)
+
+    async def keep_replaced(self, open_stream: OpenStream, node: Node) -> Kept:
+        """Take a snapshot of the node's held volumes, whose data is about to be replaced.
+
+        It has every write, because no task has run since. Raises ClusterError if the data was not stored.
+        """
+        kept = await keep_volumes(self._control, open_stream, node, self._names, "replaced")
+        if kept.errors:
+            raise FailedPrecondition(
+                f"{kept.warnings[-1]}. Its data was not replaced: use --no-snapshot to replace it for good"
+            )
+        await self.confirm()
+        return kept
 
     async def _submit(self, *, renew: bool) -> None:
         for node in self._nodes:

@@ -29,8 +29,9 @@ from swarmpy.plan.volumes.mounts import tasks_using
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.streams.calls import OpenStream, open_call
 from swarmpy.streams.keep_alive import next_message
+from swarmpy.streams.kept_data import Control
 from swarmpy.streams.volume_copy import VolumeCopy, expect, find_volumes, open_copy
-from swarmpy.streams.volume_lease import Control, Lease
+from swarmpy.streams.volume_lease import Lease
 
 logger = logging.getLogger(__name__)
 
@@ -86,6 +87,8 @@ class Move:
             for copy in copies:
                 await copy.finish()
             self._check_still_superseded(state, await self._control.read_state(), names)
+            if self.status.overwrite and not self.status.skips_snapshot:
+                await lease.keep_replaced(self._open_stream, target)
             await self._enter("committing")
             await lease.confirm()
             for copy in copies:

@@ -49,7 +49,7 @@ def api_server(local, engine_url, clock=None, listener=LOOPBACK, images=None):
         History(),
         Charts(records),
         Overview(records),
-        Snapshots(lambda: restic(), live_volumes=None, blobs=None),  # noqa: PLW0108  tests replace it
+        Snapshots(lambda: restic(), None, None, None),  # noqa: PLW0108  tests replace it
         Replication(None),
         Checkpoints(ports=None),
         Memory(host=None),

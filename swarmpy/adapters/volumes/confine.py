@@ -21,9 +21,9 @@ SYSTEM_DIRECTORIES = ("/usr", "/bin", "/lib", "/lib64")
 WORKING_DIRECTORY, BASIS_DIRECTORY = "/volume", "/basis"
 
 _CLONE_NEWNS = 0x20000
-_RDONLY, _NOSUID, _NODEV, _NOEXEC, _NOSYMFOLLOW = 1, 2, 4, 8, 256
+RDONLY, _NOSUID, _NODEV, _NOEXEC, _NOSYMFOLLOW = 1, 2, 4, 8, 256
 _ST_NOSYMFOLLOW = 0x2000
-_REMOUNT, _BIND, _RECURSIVE, _SLAVE = 1 << 5, 1 << 12, 1 << 14, 1 << 19
+REMOUNT, BIND, _RECURSIVE, _SLAVE = 1 << 5, 1 << 12, 1 << 14, 1 << 19
 _libc = ctypes.CDLL(None, use_errno=True)
 
 
@@ -32,20 +32,22 @@ def _check(result: int, action: str) -> None:
         raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()), action)
 
 
-def _mount(source: str, target: str, flags: int, kind: bytes | None = None) -> None:
+def mount(source: str, target: str, flags: int, kind: bytes | None = None) -> None:
+    """Call mount(2). Raises OSError."""
     result = _libc.mount(os.fsencode(source), os.fsencode(target), kind, ctypes.c_ulong(flags), None)
     _check(result, f"mount {target}")
 
 
 def _bind(source: str, target: str, flags: int) -> None:
     os.mkdir(target)
-    _mount(source, target, _BIND)
-    _mount("", target, _BIND | _REMOUNT | _NOSUID | _NODEV | flags)
+    mount(source, target, BIND)
+    mount("", target, BIND | REMOUNT | _NOSUID | _NODEV | flags)
 
 
-def _unshare_mounts() -> None:
+def unshare_mounts() -> None:
+    """Give this process a mount namespace of its own. Raises OSError."""
     _check(_libc.unshare(_CLONE_NEWNS), "unshare")
-    _mount("", "/", _RECURSIVE | _SLAVE)  # the host's unmounts still propagate here, and nothing goes back
+    mount("", "/", _RECURSIVE | _SLAVE)  # the host's unmounts still propagate here, and nothing goes back
 
 
 def _mount_points() -> set[str]:
@@ -56,31 +58,31 @@ def _mount_points() -> set[str]:
 
 def forbid_links(directory: str) -> None:
     """Keep this process from following links in `directory` and in the mounts below it. Raises OSError."""
-    _unshare_mounts()
-    _mount(directory, directory, _BIND | _RECURSIVE)
+    unshare_mounts()
+    mount(directory, directory, BIND | _RECURSIVE)
     for path in _mount_points():
         if f"{path}/".startswith(f"{directory}/"):
-            _mount("", path, _BIND | _REMOUNT | _RDONLY | _NOSUID | _NODEV | _NOEXEC | _NOSYMFOLLOW)
+            mount("", path, BIND | REMOUNT | RDONLY | _NOSUID | _NODEV | _NOEXEC | _NOSYMFOLLOW)
     if not os.statvfs(directory).f_flag & _ST_NOSYMFOLLOW:  # older kernels ignore the flag
         raise OSError("this needs Linux 5.10 or later")
 
 
 def confine(directory: str, basis: str, *, writable: bool) -> None:
     """Confine this process to `directory`. Raises OSError."""
-    _unshare_mounts()
+    unshare_mounts()
     os.chdir(directory)  # "." still refers to it once the new root covers its path
     root = directory
-    _mount("tmpfs", root, _NOSUID | _NODEV, b"tmpfs")
-    _bind(".", root + WORKING_DIRECTORY, _NOEXEC | (0 if writable else _RDONLY))
+    mount("tmpfs", root, _NOSUID | _NODEV, b"tmpfs")
+    _bind(".", root + WORKING_DIRECTORY, _NOEXEC | (0 if writable else RDONLY))
     if basis:
-        _bind(basis, root + BASIS_DIRECTORY, _NOEXEC | _RDONLY)
+        _bind(basis, root + BASIS_DIRECTORY, _NOEXEC | RDONLY)
     os.mkdir(root + "/dev")
     os.mknod(root + os.devnull)
-    _mount(os.devnull, root + os.devnull, _BIND)
+    mount(os.devnull, root + os.devnull, BIND)
     for path in SYSTEM_DIRECTORIES:
         if os.path.isdir(path):
-            _bind(path, root + path, _RDONLY)
-    _mount("", root, _BIND | _REMOUNT | _NOSUID | _NODEV | _RDONLY)
+            _bind(path, root + path, RDONLY)
+    mount("", root, BIND | REMOUNT | _NOSUID | _NODEV | RDONLY)
     os.chroot(root)
     os.chdir(WORKING_DIRECTORY)
 

@@ -190,6 +190,11 @@ class EngineVolumes:
         """Return the bytes of disk space that the volume uses."""
         return await files.disk_usage(Path(volume.mountpoint))
 
+    async def copies_size(self, volume: LocalVolume) -> int:
+        """Return the bytes of our directories beside the volume's."""
+        found = await asyncio.to_thread(lambda: list(Path(volume.mountpoint).parent.glob("swarmpy-*/")))
+        return sum([await files.disk_usage(directory) for directory in found])
+
     async def is_empty(self, volume: LocalVolume) -> bool:
         """Return whether the volume has no files."""
         with volume_errors(f"read volume {volume.name}"):

@@ -29,6 +29,7 @@ from swarmpy.plan.volumes.mounts import tasks_using
 from swarmpy.plan.volumes.waits import listed
 from swarmpy.ports import EngineError, VolumeError, Volumes
 from swarmpy.state.cluster_state import ClusterState
+from swarmpy.streams.kept_data import keep_volumes
 
 logger = logging.getLogger(__name__)
 
@@ -101,6 +102,12 @@ class VolumeProxy:
         for volume in await _find(guard.volumes, name):
             if obstacle := await guard.obstacle(volume, force=force):
                 raise HttpError(409, obstacle)
+            if force and guard.cluster is not None and guard.has_record(name):
+                control = self._context.unfiltered_control()
+                with suppress(
+                    ClusterError
+                ):  # the reply has no room for a warning, and `snapshot ls` shows it
+                    await keep_volumes(control, control.open_stream, guard.cluster[1], (name,), "removed")
             return await shielded(self._delete(request, guard, name))
         response = await self._forward(request)
         if response.status == web.HTTPNotFound.status_code and (nodes := guard.other_nodes(name)):

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from aiohttp import web
+from msgspec.structs import replace
 
 from swarmpy.api import filters, lookup, name_generator, render
 from swarmpy.api import request as body
@@ -11,13 +14,17 @@ from swarmpy.api.errors import HttpError, plain_errors
 from swarmpy.api.resources.local_networks import explain_local_networks
 from swarmpy.api.router import Route
 from swarmpy.model.commands import CreateService, RemoveService, RestartService, UpdateService
+from swarmpy.model.errors import ClusterError
 from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.specs import ServiceSpec, compact_json, normalize_keys, service_view
 from swarmpy.plan.access.roles import DEPLOY, READ
 from swarmpy.plan.orchestrator.update_failures import failure_action
-from swarmpy.streams import external_volumes
+from swarmpy.plan.releases import history
+from swarmpy.ports.audit import current_caller
+from swarmpy.streams import external_volumes, kept_data
 
 _FILTERS = ("name", "id", "label", "mode", "runtime")
+_SpecCommand = CreateService | UpdateService
 
 
 class ServicesApi:
@@ -105,7 +112,7 @@ class ServicesApi:
         _, warnings = await self._submit_spec(command)
         return render.json_response({"Warnings": warnings or None})
 
-    async def _submit_spec(self, command: CreateService | UpdateService) -> tuple[str, tuple[str, ...]]:
+    async def _submit_spec(self, command: _SpecCommand) -> tuple[str, tuple[str, ...]]:
         """Return the service's ID and the warnings. Volumes are looked for before a task can create them."""
         missing = []
         spec = service_view(command.spec)
@@ -114,9 +121,36 @@ class ServicesApi:
             control = self._context.unfiltered_control()
             state = await control.read_state()
             missing = await external_volumes.check(control.open_stream, state, spec, restricted_user())
+        command, unsaved = await self._after_snapshot(command)
         async with explain_local_networks(self._context):
             result = await self._context.submit(command)
-        return result.id, (*result.warnings, *missing)
+        return result.id, (*result.warnings, *missing, *unsaved)
+
+    async def _after_snapshot(self, command: _SpecCommand) -> tuple[_SpecCommand, Sequence[str]]:
+        """Wait for the snapshot before a release, and return the command to submit then, and warnings."""
+        from swarmpy.plan.access.admission import admit_step
+        from swarmpy.plan.admission import release_data
+
+        control = self._context.unfiltered_control()
+        before = await control.read_state()
+        old = before.services.get(command.service) if isinstance(command, UpdateService) else None
+        rollback = isinstance(command, UpdateService) and bool(command.rollback)
+        if (need := release_data.need(before, [command], rollback=rollback)) is None:
+            return command, []
+        now = max(before.at, self._context.clock.now())
+        try:
+            admit_step(self._context.rules(), now, before, command, restricted_user())
+        except ClusterError:  # the leader refuses it too, or has the result of an earlier attempt
+            return command, []
+        name = service_view(command.spec).name
+        joined = history.joined(now, before, need.scope.stack, {name}, current_caller.get())
+        if (need := release_data.within(before, need, joined) if joined else need) is None:
+            return command, []
+        kept = await kept_data.before_release(control, need)
+        new = (await control.read_state()).services.get(old.id) if old else None
+        if isinstance(command, UpdateService) and old and new and new.requested.spec == old.requested.spec:
+            command = replace(command, version=new.version)  # it changes during a rollout
+        return command, kept.warnings
 
     async def restart(self, request: web.Request) -> web.Response:
         """POST /swarmpy/v1/services/{id}/restart."""

@@ -27,8 +27,10 @@ from swarmpy.model.streams.volumes import ImportParams
 from swarmpy.plan.access.roles import DEPLOY, READ
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.volume_lifecycle.notes import describe_move
+from swarmpy.plan.volumes import replicas
 from swarmpy.plan.volumes.mounts import is_moving, node_name, tasks_using
 from swarmpy.state.cluster_state import ClusterState
+from swarmpy.streams.kept_data import Kept
 
 TAR = "application/x-tar"
 EVENTS = "application/x-ndjson"
@@ -171,7 +173,15 @@ class VolumesApi:
         with plain_errors():
             state = await self._context.control().read_state()
             force = strict_flag(request, "force")
+            kept = Kept()
             if removal := replicated.removal(state, name, reference, force=force):
+                if (
+                    force
+                    and not reference
+                    and _wants_snapshot(request)
+                    and (node := _idle_primary(state, name))
+                ):
+                    kept = await self._operations().keep_removed(name, node)
                 await self._context.submit(removal)
                 await audit(request, REMOVED, volume=name, node=reference, force=force)
             elif force and (lost := _record_on_lost_node(state, name, reference)):
@@ -179,9 +189,11 @@ class VolumesApi:
                 await audit(request, FORGOTTEN, volume=name, node=lost.node_name)
             else:
                 node = await self._locate(request, skip_moved=False)
-                await self._operations().remove(name, node, force=force)
+                kept = await self._operations().remove(
+                    name, node, force=force, snapshot=_wants_snapshot(request)
+                )
                 await audit(request, REMOVED, volume=name, node=node.hostname, force=force)
-        return web.Response()
+        return render.json_response(_remarks(kept)) if kept.notes or kept.warnings else web.Response()
 
     async def move(self, request: web.Request) -> web.StreamResponse:
         """Move a volume to the node ?to=, and stream the progress."""
@@ -195,7 +207,9 @@ class VolumesApi:
             operations = self._moves(output.emit)
             name = request.match_info["id"]
             await audit(request, volume=name, node=source.hostname, to=target.hostname)
-            await operations.move(name, source, target, overwrite=overwrite)
+            await operations.move(
+                name, source, target, overwrite=overwrite, snapshot=_wants_snapshot(request)
+            )
         return output.response
 
     async def cancel_move(self, request: web.Request) -> web.Response:
@@ -250,8 +264,11 @@ class VolumesApi:
         with plain_errors():
             node = await self._import_target(request)
             await audit(request, volume=name, node=node.hostname)
-            await self._operations().import_(params, node, request.content.iter_any(), stop=stop)
-        return render.json_response({"name": name, "node": _node(node)})
+            archive = request.content.iter_any()
+            kept = await self._operations().import_(
+                params, node, archive, stop=stop, snapshot=_wants_snapshot(request)
+            )
+        return render.json_response({"name": name, "node": _node(node)} | _remarks(kept))
 
     async def _import_target(self, request: web.Request) -> Node:
         """Return the requested node, or else the volume's, or else this one."""
@@ -278,6 +295,21 @@ class VolumesApi:
     def _operations(self, emit: Emit | None = None) -> VolumeOperations:
         control = self._context.unfiltered_control()  # its checks must see every task that uses the volume
         return VolumeOperations(control, self._context.new_id, emit or _discard)
+
+
+def _wants_snapshot(request: web.Request) -> bool:
+    return not strict_flag(request, "no-snapshot")
+
+
+def _remarks(kept: Kept) -> render.Json:
+    return {key: lines for key, lines in (("notes", kept.notes), ("warnings", kept.warnings)) if lines}
+
+
+def _idle_primary(state: ClusterState, name: str) -> Node | None:
+    """Return the node from which a replicated volume can be read, unless a task uses it."""
+    volume = replicas.active(state, name)
+    node = state.nodes.get(volume.node_id) if volume else None
+    return node if node and is_reachable(node) and not tasks_using(state, name, node.id) else None
 
 
 async def _discard(_event: dict[str, Any]) -> None:
@@ -334,6 +366,7 @@ def _render(state: ClusterState, copy: catalog.Copy) -> render.Json:
         "created_at": volume.created_at,
         "labels": volume.labels,
         "size": volume.size,
+        "copies_size": volume.copies_size,
         "status": _status(copy, record),
         "moved_to": node_name(state, record.moved_to) if record is not None and record.moved_to else "",
         "move": _render_move(state, record),

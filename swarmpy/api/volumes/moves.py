@@ -9,6 +9,7 @@ from swarmpy.model.commands import MoveVolume
 from swarmpy.model.errors import FailedPrecondition, error_from_name
 from swarmpy.model.objects import Node, VolumeMove
 from swarmpy.model.specs import SECOND
+from swarmpy.plan.levels import gate_is_open
 from swarmpy.plan.volume_lifecycle.moves import drain_moves, volumes_moving_with
 from swarmpy.ports import ControlPlane
 from swarmpy.streams.volume_move import running_slots, wait_running
@@ -30,13 +31,20 @@ class VolumeMoves:
         self._new_id = new_id
         self._emit = emit
 
-    async def move(self, name: str, source: Node, target: Node, *, overwrite: bool = False) -> None:
+    async def move(
+        self, name: str, source: Node, target: Node, *, overwrite: bool = False, snapshot: bool = True
+    ) -> None:
         """Move a volume and all others that its tasks use, and wait for the tasks to run."""
         state = await self._control.read_state()
         names = volumes_moving_with(state, name, source.id)
         display = _Display(self._emit, names, source, target, running_slots(state, names, source.id))
         request = MoveVolume(
-            id=self._new_id(), name=name, node_id=source.id, target=target.id, overwrite=overwrite
+            id=self._new_id(),
+            name=name,
+            node_id=source.id,
+            target=target.id,
+            overwrite=overwrite,
+            skips_snapshot=not snapshot and gate_is_open(state),
         )
         await self._follow((await self._control.submit(request)).id, name, source, display)
         if display.running:

@@ -28,6 +28,7 @@ from swarmpy.plan.volumes.mounts import is_moving, node_name, tasks_using
 from swarmpy.ports import ControlPlane
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.streams.calls import open_call
+from swarmpy.streams.kept_data import Kept, keep_volumes
 from swarmpy.streams.volume_copy import Progress, expect, find_volumes, open_import, read_archive
 from swarmpy.streams.volume_lease import Lease
 from swarmpy.streams.volume_move import running_slots
@@ -95,8 +96,14 @@ class VolumeOperations:
         await write(bytes(tail))
 
     async def import_(
-        self, params: vs.ImportParams, node: Node, archive: AsyncIterator[bytes], *, stop: bool
-    ) -> None:
+        self,
+        params: vs.ImportParams,
+        node: Node,
+        archive: AsyncIterator[bytes],
+        *,
+        stop: bool,
+        snapshot: bool = True,
+    ) -> Kept:
         """Fill a volume from a tar archive, which may be compressed. Tasks stop only once it is staged."""
         state = await self._control.read_state()
         _check_replaceable(state, params.name, node, stop=stop)
@@ -109,11 +116,15 @@ class VolumeOperations:
                 await staged.write(data)
             await staged.finish()
             _check_replaceable(await self._control.read_state(), params.name, node, stop=stop)
-            await stack.enter_async_context(self._lease((params.name,), [node], "an import").held())
+            lease = self._lease((params.name,), [node], "an import")
+            await stack.enter_async_context(lease.held())
+            replaces = params.overwrite and snapshot
+            kept = await lease.keep_replaced(self._control.open_stream, node) if replaces else Kept()
             await staged.commit()
             await self._control.submit(RecordVolume(name=params.name, node_id=node.id))
+        return kept
 
-    async def remove(self, name: str, node: Node, *, force: bool = False) -> None:
+    async def remove(self, name: str, node: Node, *, force: bool = False, snapshot: bool = True) -> Kept:
         """Remove a volume that no task uses, and its record. Data that exists nowhere else needs `force`."""
         state = await self._control.read_state()
         _check_removable(state, name, node, force=force)
@@ -124,12 +135,18 @@ class VolumeOperations:
                 may_remove = True
         lease = self._lease((name,), [node], "its removal")
         async with lease.held():
+            kept = await self.keep_removed(name, node) if force and snapshot else Kept()
             try:
                 await self._delete(name, node, may_remove=may_remove)
             except NotFound:
                 if state.volume_on(name, node.id) is None:  # otherwise only the record was left
                     raise
             await self._control.submit(ForgetVolume(name=name, node_id=node.id, holder=lease.holder))
+        return kept
+
+    async def keep_removed(self, name: str, node: Node) -> Kept:
+        """Try for a snapshot of a volume that no task uses, and that is about to be removed."""
+        return await keep_volumes(self._control, self._control.open_stream, node, (name,), "removed")
 
     async def _delete(self, name: str, node: Node, *, may_remove: bool) -> None:
         """Remove the volume from the node if `may_remove`, or else raise Unavailable or NotFound.

@@ -15,19 +15,25 @@ if TYPE_CHECKING:
     from swarmpy.features.images.port import BlobStore
     from swarmpy.features.snapshots.port.live_volumes import LiveVolumes
     from swarmpy.features.snapshots.port.restic import Restic
+    from swarmpy.features.snapshots.port.store import StoredFiles
     from swarmpy.manager.parts import ManagerContext, ManagerPart
     from swarmpy.plan.rules import Rules
 
 
 class Snapshots(Feature):
-    """`restic` and `live_volumes` are called only when their port is needed, because that imports it.
+    """`restic`, `live_volumes` and `files` are called only when their port is needed, which imports it.
 
     `blobs` has the pushed images, which snapshots include. It is None on a node that stores none.
     """
 
     def __init__(
-        self, restic: Callable[[], Restic], live_volumes: Callable[[], LiveVolumes], blobs: BlobStore | None
+        self,
+        restic: Callable[[], Restic],
+        live_volumes: Callable[[], LiveVolumes],
+        blobs: BlobStore | None,
+        files: Callable[[], StoredFiles],
     ) -> None:
+        self._files = files
         self._restic = restic
         self._live_volumes = live_volumes
         self._blobs = blobs
@@ -44,26 +50,31 @@ class Snapshots(Feature):
             restore_admission,
             restore_problems,
             risks,
+            store_problems,
         )
         from swarmpy.plan.rules import Rules
 
         return Rules(
             commands=(*admission.COMMANDS, *restore_admission.COMMANDS),
-            problems=(problems.snapshot_problems, restore_problems.restore_problems),
+            problems=(problems.snapshot_problems, restore_problems.restore_problems, store_problems.erased),
             notes=(notes.snapshot_notes,),
             gauges=(metrics.snapshot_gauges,),
-            risks=(risks.unsaved_volumes,),
+            risks=(
+                risks.unsaved_volumes,
+                store_problems.store_risks,
+            ),
             volume_fields=(SNAPSHOT,),
         )
 
     def manager_part(self, manager: ManagerContext) -> ManagerPart:
         """Return the leader's loops that restore volumes and take snapshots."""
-        from swarmpy.features.snapshots.leader.watch import restore_volumes, take_snapshots
+        from swarmpy.features.snapshots.leader.watch import keep_store, restore_volumes, take_snapshots
         from swarmpy.manager.leader_loop import LeaderLoop
         from swarmpy.manager.parts import ManagerPart
 
         return ManagerPart(
             LeaderLoop("volume-restorer", partial(restore_volumes, restic=self._restic)),
+            LeaderLoop("snapshot-store", keep_store),
             LeaderLoop("snapshots", partial(take_snapshots, restic=self._restic, blobs=self._blobs)),
         )
 
@@ -71,11 +82,14 @@ class Snapshots(Feature):
         """Return the part that saves and restores this node's volumes."""
         from swarmpy.features.snapshots.agent.handlers import SnapshotHandlers
 
-        return SnapshotHandlers(agent.volumes, self._live_volumes, self._restic)
+        return SnapshotHandlers(agent, self._live_volumes, self._restic, self._files)
 
     def api_handlers(self, api: ApiContext) -> Sequence[Handlers]:
         """Return the handlers for snapshots and restores."""
         from swarmpy.features.snapshots.api.handlers import SnapshotsApi
         from swarmpy.features.snapshots.api.restores import RestoresApi
 
-        return [SnapshotsApi(api, self._restic), RestoresApi(api, self._restic, self._blobs)]
+        def restic() -> Restic:
+            return self._restic().in_cluster(api.control)
+
+        return [SnapshotsApi(api, restic), RestoresApi(api, restic, self._blobs, self._files)]

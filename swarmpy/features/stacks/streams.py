@@ -22,12 +22,13 @@ from swarmpy.model.objects import Node, Release, RouteCheck, Service, Task
 from swarmpy.model.specs import service_view
 from swarmpy.model.streams import failure_logs, image_volumes, route_health, traffic
 from swarmpy.model.streams.bind_sources import CREATE, INSPECT, Request, Source
+from swarmpy.plan.admission import release_data
 from swarmpy.plan.admission.tasks import MAX_IMAGE_VOLUMES, MAX_PATH_LENGTH
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.volume_lifecycle import unmounted
 from swarmpy.plan.volume_lifecycle.image_volumes import running_tasks
 from swarmpy.state.cluster_state import ClusterState
-from swarmpy.streams import external_volumes
+from swarmpy.streams import external_volumes, kept_data
 from swarmpy.streams.calls import OpenStream, call_node
 from swarmpy.streams.fan_out import ask_each, ask_nodes
 
@@ -213,3 +214,17 @@ async def sample_routes(
         probes = (ask_nodes(state, query.probed, probe) for query in queries.values() if query.routes)
         await asyncio.gather(ask_each(filter(is_reachable, state.nodes), count), *probes)
     return samples
+
+
+async def with_snapshot(
+    control: kept_data.Control, state: ClusterState, steps: list[Step], *, rollback: bool = False
+) -> list[Step]:
+    """Wait for the snapshot before a release, and report it with the last service. Raises ClusterError."""
+    need = release_data.need(state, (step.command for step in steps if step.command), rollback=rollback)
+    if need is None:
+        return steps
+    kept = await kept_data.before_release(control, need)
+    last = [step for step in steps if step.kind == "service" and step.command][-1]
+    notes = (*last.notes, *kept.notes)
+    reported = replace(last, notes=notes, warnings=(*last.warnings, *kept.warnings))
+    return [reported if step is last else step for step in steps]

@@ -22,6 +22,7 @@ LABELS: dict[str, tuple[str, tuple[str, ...]]] = {
     "depends-on": ("swarmpy.model.labels.dependencies:parse", ()),
     "leave-volume": ("swarmpy.model.labels.volumes:parse_leave", ()),
     "log-history": ("swarmpy.model.labels.history:parse_switch", ()),
+    "release-snapshot": ("swarmpy.model.labels.snapshots:parse_release", ()),
     "replicated-volumes": ("swarmpy.model.labels.replication:parse", ("replicated", "replicated-job")),
     "routes": ("swarmpy.model.labels.routes:parse", ("replicated", "global")),
     "schedule": ("swarmpy.model.labels.cron:parse_cron", _JOBS),

@@ -77,8 +77,11 @@ from swarmpy.model.objects.services import (
     VersionFigures,
 )
 from swarmpy.model.objects.snapshots import (
+    BuiltInRepository,
+    LeftOut,
     Repository,
     Snapshot,
+    SnapshotPlacement,
     SnapshotScope,
     SnapshotSettings,
     SnapshotState,
@@ -141,6 +144,7 @@ __all__ = [
     "Build",
     "BuildLimits",
     "BuildState",
+    "BuiltInRepository",
     "Canary",
     "CanaryAction",
     "CanaryDecision",
@@ -164,6 +168,7 @@ __all__ = [
     "InternalCA",
     "JobRun",
     "JobRuns",
+    "LeftOut",
     "Liveness",
     "MovePhase",
     "Network",
@@ -206,6 +211,7 @@ __all__ = [
     "SharedVolume",
     "SharingReason",
     "Snapshot",
+    "SnapshotPlacement",
     "SnapshotScope",
     "SnapshotSettings",
     "SnapshotState",
@@ -252,6 +258,7 @@ AnyObject = (
     | Release
     | ReleaseSpec
     | Snapshot
+    | SnapshotPlacement
     | Follow
     | Build
     | ReplicatedVolume

@@ -10,7 +10,7 @@ from swarmpy.model.network.keys import KeyRing
 from swarmpy.model.network.tunnels import UnderlayChange, WireGuard
 from swarmpy.model.objects.base import Object
 from swarmpy.model.objects.certificates import AcmeAccount, InternalCA
-from swarmpy.model.objects.snapshots import SnapshotSettings
+from swarmpy.model.objects.snapshots import BuiltInRepository, SnapshotSettings
 from swarmpy.model.specs import SwarmSpec, swarm_view
 
 
@@ -97,6 +97,8 @@ class Cluster(Object, frozen=True, kw_only=True, tag="cluster"):
     internal_ca: InternalCA | None = None
     api: ApiListener | None = None
     snapshots: SnapshotSettings | None = None
+    """None while snapshots are turned off."""
+    built_in: BuiltInRepository | None = None
     wireguard: WireGuard | None = None
     underlay_change: UnderlayChange | None = None
     replace_ejected: bool = False

@@ -6,6 +6,7 @@ from typing import Literal
 
 from swarmpy.model.codec import StrictStruct
 from swarmpy.model.objects.base import Object
+from swarmpy.model.restic import BUILT_IN
 
 
 class Repository(StrictStruct, frozen=True, kw_only=True):
@@ -24,7 +25,7 @@ class Repository(StrictStruct, frozen=True, kw_only=True):
     @property
     def is_built_in(self) -> bool:
         """Whether it is the one that the cluster keeps on its own nodes."""
-        return self.location == "built-in"
+        return self.location.partition("/")[0] == BUILT_IN
 
     @property
     def secrets(self) -> list[str]:
@@ -34,6 +35,26 @@ class Repository(StrictStruct, frozen=True, kw_only=True):
             self.location.rpartition("@")[0].rpartition(":")[2] if self.location.startswith("rest:") else ""
         )
         return [value for value in (self.password.strip(), login, *private) if value]
+
+
+class BuiltInRepository(StrictStruct, frozen=True, kw_only=True):
+    """The repository on the cluster's own nodes."""
+
+    repository: Repository
+    retired_at: int = 0
+    """When another took its place or snapshots were turned off (cluster time, ns); 0 while it is in use."""
+
+
+class SnapshotPlacement(Object, frozen=True, kw_only=True, tag="snapshot-placement"):
+    """The nodes that store one directory of the built-in repository. Its ID is the directory, after a `/`."""
+
+    holders: tuple[str, ...] = ()
+    """The IDs of the nodes that have every acknowledged file. None is left after an erasure."""
+
+    @property
+    def directory(self) -> str:
+        """The directory, or "" for the main repository."""
+        return self.id.removeprefix("/")
 
 
 class SnapshotSettings(StrictStruct, frozen=True, kw_only=True):
@@ -47,6 +68,8 @@ class SnapshotSettings(StrictStruct, frozen=True, kw_only=True):
     """The retention policy, by rule. Without one, all snapshots are kept."""
     exclude: tuple[str, ...] = ()
     """Patterns for the names of volumes to leave out."""
+    include: tuple[str, ...] = ()
+    """Patterns for the bind mounts to store whatever their size."""
     freeze_timeout: int = 0
     """In ns; 0 for the default."""
     command_timeout: int = 0
@@ -59,11 +82,17 @@ class SnapshotSettings(StrictStruct, frozen=True, kw_only=True):
     """In how many weekly parts the repository is read back; 0 for the default, -1 for never."""
     legacy_nodes: tuple[str, ...] | None = None
     """None in settings that 0.3.0 stored, until the gateway first works. The IDs are no longer used."""
+    password_shown: bool = False
+    """Whether an admin has asked for the password, to keep it elsewhere."""
 
     @property
     def uses_gateway(self) -> bool:
         """Whether nodes store volumes through the leader. Otherwise all of them get the credentials."""
         return self.legacy_nodes is not None
+
+
+LeftOut = Literal["", "size", "remote", "device", "system"]
+"""Why a volume is excluded, unless the user has asked for that."""
 
 
 class VolumeSnapshot(StrictStruct, frozen=True, kw_only=True, gc=False):
@@ -82,13 +111,20 @@ class VolumeSnapshot(StrictStruct, frozen=True, kw_only=True, gc=False):
     retired: bool = False
     """Whether it is no longer part of snapshots, because it was removed or excluded, or its node was."""
     directory: str = ""
-    """Where the snapshot is, as in `SavedVolume`."""
+    """Where the snapshot is. This and `cost` are as in `SavedVolume`."""
+    cost: int = 0
+    left_out: LeftOut = ""
+    space: int = 0
+    """The bytes that its snapshots take on all nodes, in the built-in repository."""
+
+
+SnapshotReason = Literal["request", "release", "replaced", "removed"]
 
 
 class SnapshotScope(StrictStruct, frozen=True, kw_only=True):
     """Why a snapshot reads only some volumes, and which. Such a snapshot stores no cluster state."""
 
-    reason: Literal["request", "release", "replaced", "removed"]
+    reason: SnapshotReason
     """A user's request, a release that is about to begin, or a command that replaces or removes the data."""
     stack: str = ""
     volumes: tuple[tuple[str, str], ...] = ()
@@ -129,7 +165,7 @@ class Snapshot(Object, frozen=True, kw_only=True, tag="snapshot"):
     added: int = 0
     """The number of volumes that it stored, their bytes, and the bytes that they added to the repository."""
     volumes: tuple[VolumeSnapshot, ...] = ()
-    """The volumes' entries. Only the latest snapshot with a manifest keeps them."""
+    """The volumes' entries. Of the snapshots without a scope, only the latest with a manifest keeps them."""
     retention: Literal["", "pending", "done", "pruned", "failed"] = ""
     """The removal of expired snapshots, which follows each snapshot."""
     retention_error: str = ""
@@ -146,6 +182,16 @@ class Snapshot(Object, frozen=True, kw_only=True, tag="snapshot"):
     def ended(self) -> bool:
         """Whether its outcome is known."""
         return self.state not in ("queued", "running")
+
+    @property
+    def keys(self) -> tuple[tuple[str, str], ...]:
+        """The volumes of its scope."""
+        return self.scope.volumes if self.scope else ()
+
+    @property
+    def precedes_release(self) -> bool:
+        """Whether a release waits for its local copies, which are stored afterwards."""
+        return self.scope is not None and self.scope.reason == "release"
 
     @property
     def is_of_replaced_data(self) -> bool:

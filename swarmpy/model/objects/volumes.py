@@ -64,6 +64,8 @@ class VolumeMove(StrictStruct, frozen=True, kw_only=True):
     """The last failure, and the name of its class in model/errors.py."""
     failed_on: tuple[str, ...] = ()
     """The targets of the latest attempts that failed, oldest first."""
+    skips_snapshot: bool = False
+    """Whether the data that it overwrites is not kept."""
 
 
 RestorePhase = Literal["queued", "copying", "committing", "failed"]
@@ -99,6 +101,8 @@ class VolumeRestore(StrictStruct, frozen=True, kw_only=True):
     """The targets of the latest attempts that failed, oldest first."""
     directory: str = ""
     """Where the snapshot is, as in `SavedVolume`."""
+    skips_snapshot: bool = False
+    """Whether the data that it overwrites is not kept."""
 
 
 class Volume(Object, frozen=True, kw_only=True, tag="volume"):
@@ -164,3 +168,5 @@ class BindSource(Object, frozen=True, kw_only=True, tag="bind-source"):
     content: BindContent = "unknown"
     digest: str = ""
     """Tells copies apart. Like `content`, it is from the last survey."""
+    restored_by: str = ""
+    """The ID of the last `VolumeRestore` that filled it."""

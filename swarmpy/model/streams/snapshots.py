@@ -3,6 +3,7 @@
 | Kind | Messages from the agent (<) and from the manager (>), if there is more than the reply |
 |---|---|
 | `SAVE` | < `ready`; > `freeze` with the parents by volume; < `frozen`; > `thaw`; < the reply |
+| | if deferred, before the reply: < `copied` with whether all volumes are; > `store` with `StoreParams` |
 | `RELAY` | < `url`; then for each of restic's requests: < `request`, its body as `data`, `end`; |
 | | > `status` and `size`, `data`, `end` with whether it is complete, each with the `id` |
 
@@ -17,6 +18,7 @@ import msgspec
 
 from swarmpy.model.calls import Done, Empty, NodeCall
 from swarmpy.model.objects import Repository
+from swarmpy.model.streams.volumes import LocalVolume
 
 # How a volume was read: from a copy, directly with no write meanwhile, directly after a command, or not.
 FREEZE = "freeze"
@@ -60,13 +62,24 @@ class SaveParams(msgspec.Struct, frozen=True, kw_only=True):
     """The volumes that changed during an earlier attempt, and are therefore copied."""
     backs_off: bool = False
     """Whether to fail at once if a freeze of these volumes has timed out lately."""
+    deferred: bool = False
+    """Whether the repositories and parents follow after the freeze, which then does not depend on them."""
+
+
+class StoreParams(msgspec.Struct, frozen=True, kw_only=True):
+    """What a deferred `SAVE` lacks, by volume."""
+
+    repositories: dict[str, Repository]
+    parents: dict[str, Parent]
 
 
 class Parent(msgspec.Struct, frozen=True):
-    """A volume's previous restic snapshot, and how that was read."""
+    """A volume's previous restic snapshot, and how that was read. The fields are those of `SavedVolume`."""
 
     restic_id: str
     method: str
+    fingerprint: str = ""
+    size: int = 0
 
 
 class Outcome(msgspec.Struct, frozen=True, kw_only=True):
@@ -80,12 +93,26 @@ class Outcome(msgspec.Struct, frozen=True, kw_only=True):
     frozen_for: int = 0
     error: str = ""
     disturbed: bool = False
+    fingerprint: str = ""
+    cost: int = 0
 
 
 class SaveReply(msgspec.Struct, frozen=True):
     """An outcome for each volume."""
 
     end: list[Outcome]
+
+
+class BindsParams(msgspec.Struct, frozen=True):
+    """Asks for the sources of bind mounts, each with whether to measure it."""
+
+    paths: dict[str, bool]
+
+
+class BindsReply(msgspec.Struct, frozen=True):
+    """Those that exist. One that must not be read is not `on_disk`."""
+
+    end: list[LocalVolume]
 
 
 class CleanParams(msgspec.Struct, frozen=True, kw_only=True):
@@ -130,6 +157,7 @@ class StorageRequest(msgspec.Struct, frozen=True):
 
 PROBE = NodeCall("snapshot.probe", ProbeParams, ProbeReply, timeout=120.0)
 SAVE = NodeCall("snapshot.save", SaveParams, SaveReply, timeout=None)
+BINDS = NodeCall("snapshot.binds", BindsParams, BindsReply, timeout=None)
 CLEAN = NodeCall("snapshot.clean", CleanParams, Done, timeout=120.0)
 LOCKS = NodeCall("snapshot.locks", LocksParams, LocksReply, timeout=10.0)
 RELAY = NodeCall("snapshot.relay", Empty, Empty, timeout=None)

@@ -86,6 +86,8 @@ class LocalVolume(msgspec.Struct, frozen=True, kw_only=True):
     containers: tuple[VolumeContainer, ...] = ()
     size: int | None = None
     """Bytes of disk space used, or None if that was not measured."""
+    copies_size: int = 0
+    """The bytes of its local copies, for snapshots and checkpoints. It is measured with `size`."""
     empty: bool = False
     mark: Mark | None = None
     """Like `empty`, this is read only for a survey."""

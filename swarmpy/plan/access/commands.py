@@ -139,6 +139,16 @@ def _own_follow(state: ClusterState, user: User, command: c.ChangeVariables | c.
         specs.check_stack(user, command.stack, f"stack {command.stack}")
 
 
+def _own_data(state: ClusterState, user: User, command: c.StartSnapshot) -> None:
+    if (scope := command.snapshot.scope) is None or command.snapshot.erases:
+        admin_only(state, user, command)
+    elif scope.stack:
+        specs.check_stack(user, scope.stack, f"stack {scope.stack}")
+    else:
+        for name, _ in scope.volumes:
+            check_volume(state, user, name)
+
+
 RULES: dict[Permission, Rule] = {
     Permission.ADMIN: admin_only,
     Permission.NEW_SERVICE: _new_service,
@@ -152,6 +162,7 @@ RULES: dict[Permission, Rule] = {
     Permission.OWN_IMAGE_NAME: _own_image_name,
     Permission.OWN_STACK: _own_release,
     Permission.OWN_FOLLOW: _own_follow,
+    Permission.OWN_DATA: _own_data,
 }
 
 

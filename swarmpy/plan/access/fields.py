@@ -207,7 +207,7 @@ LABELS: dict[str, Rule] = {
     **_prefixed(_devices, "devices"),
     **_prefixed(_privileged_mode, "privileged", "device-cgroup-rules"),
     **_prefixed(free, "docker-socket", "image", "image.platforms"),  # checked with the mount or the image
-    **_prefixed(free, "checkpoint", "may-complete"),
+    **_prefixed(free, "checkpoint", "may-complete", "release-snapshot"),
     **_prefixed(free, "built", "built-over", "drain-delay", "listen-wait", "move-timeout", "skip-rebalance"),
     **_prefixed(free, "leave-volume", "log-history", "project-mounts"),
     **_prefixed(_replicated_volumes, "replicated-volumes"),

@@ -147,6 +147,7 @@ SELECTORS: dict[str, Selector | None] = {
     "receiver": None,
     "address": None,
     "snapshot": None,
+    "snapshot-placement": None,
 }
 """By kind, the objects that a user sees who is limited to some stacks. A viewer of all stacks sees all of
 them. A kind with None, or without an entry, is for admins only.

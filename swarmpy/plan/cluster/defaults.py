@@ -2,19 +2,41 @@
 
 from __future__ import annotations
 
+import hmac
 import json
 
 from msgspec.structs import replace
 
 from swarmpy.model.errors import InvalidArgument
 from swarmpy.model.labels.settings import AFFINITY, SETTINGS, Value, with_defaults
-from swarmpy.model.objects import Cluster
+from swarmpy.model.objects import BuiltInRepository, Cluster, Repository, SnapshotSettings
+from swarmpy.model.restic import BUILT_IN
 from swarmpy.model.specs import compact_json, swarm_view
 
 
 def adopt(cluster: Cluster) -> Cluster:
     """Give each setting that nobody chose its default, in a new, an upgraded or a restored cluster."""
     return replace(cluster, **with_defaults(cluster.view.labels, stored_values(cluster)))
+
+
+def built_in_snapshots(now: int, repository: Repository) -> SnapshotSettings:
+    """Return the settings with which the built-in repository starts."""
+    keep = {"last": 5, "hourly": 24, "daily": 7}
+    return SnapshotSettings(repository=repository, schedule="@hourly", keep=keep, since=now, legacy_nodes=())
+
+
+def with_built_in_repository(now: int, cluster: Cluster) -> Cluster:
+    """Give a cluster its built-in repository, and use that unless another is configured.
+
+    A planner has no randomness, so the password is derived from secrets that only managers have.
+    """
+    if cluster.built_in is not None:
+        return cluster
+    secret = f"{cluster.root_key}{cluster.manager_token}".encode()
+    repository = Repository(location=BUILT_IN, password=hmac.new(secret, b"snapshots", "sha256").hexdigest())
+    built_in = BuiltInRepository(repository=repository, retired_at=now if cluster.snapshots else 0)
+    settings = cluster.snapshots or built_in_snapshots(now, repository)
+    return replace(cluster, built_in=built_in, snapshots=settings)
 
 
 def stored_values(cluster: Cluster) -> dict[str, Value]:

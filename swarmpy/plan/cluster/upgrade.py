@@ -30,7 +30,8 @@ def plan(now: int, state: ClusterState) -> Plan:
     if all(node.status.state is NodeState.DOWN and not _is_manager(node) for node in older):
         wake_at = max((node.status.since + DOWN_WORKER_WAIT for node in older), default=now)
         if now >= wake_at:
-            opened = replace(defaults.adopt(cluster), feature_level=levels.FEATURE_LEVEL, upgraded_at=now)
+            adopted = defaults.with_built_in_repository(now, defaults.adopt(cluster))
+            opened = replace(adopted, feature_level=levels.FEATURE_LEVEL, upgraded_at=now)
             return Plan((Put(opened, f"the upgrade to {levels.VERSION} is complete"),))
     if cluster.feature_level >= levels.PREVIOUS_LEVEL:
         return Plan(wake_at=wake_at)

@@ -30,7 +30,7 @@ from swarmpy.plan.orchestrator.slots import Slot, retire
 from swarmpy.plan.types import Plan
 from swarmpy.plan.volumes import data, replicas, restores
 from swarmpy.plan.volumes.homes import find_home
-from swarmpy.plan.volumes.mounts import is_local, task_volumes, user_of, volume_mounts
+from swarmpy.plan.volumes.mounts import is_local, task_volumes, user_of
 from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.cluster_state import ClusterState
 
@@ -157,7 +157,7 @@ def _slot_obstacle(state: ClusterState, slot: Slot, task: Task) -> str:
 
 def _volume_obstacle(state: ClusterState, task: Task) -> str:
     """Return why the task's volumes may no longer be the current ones, or be free for it, or ""."""
-    if not volume_mounts(task.template):
+    if not task.view.container.mounts:
         return ""
     for replicated in replicas.mounted_by(state, task):
         if replicated.node_id != task.node_id or replicated.step:

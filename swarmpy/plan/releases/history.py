@@ -5,18 +5,30 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 
+from swarmpy.model.audit import Caller
 from swarmpy.model.errors import InvalidArgument, NotFound
 from swarmpy.model.kinds import REGISTRY
 from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.labels import releases as label
 from swarmpy.model.objects import Release, ReleaseSpec, Service
+from swarmpy.model.specs import SECOND
 from swarmpy.state.changes import Delete
 from swarmpy.state.cluster_state import ClusterState
+
+GROUPING_WINDOW, UNKNOWN_PROCESS_WINDOW = 30 * SECOND, 5 * SECOND
+"""One process's changes to different services form one release if they follow each other this closely.
+`docker stack deploy` sends a request for each service. A process in another PID namespace is unknown.
+"""
 
 
 def stack_of(service: Service) -> str:
     """Return the name of the service's stack, or ""."""
     return service.requested.view.labels.get(NAMESPACE_LABEL, "")
+
+
+def service_names(state: ClusterState, stack: str) -> set[str]:
+    """Return the names of a stack's services."""
+    return {service.name for service in state.services if stack_of(service) == stack}
 
 
 def releases_of(state: ClusterState, stack: str) -> list[Release]:
@@ -27,6 +39,24 @@ def releases_of(state: ClusterState, stack: str) -> list[Release]:
 def latest(state: ClusterState, stack: str) -> Release | None:
     """Return a stack's current release."""
     return next(reversed(releases_of(state, stack)), None)
+
+
+def process_of(caller: Caller | None) -> str:
+    """Return the value of `Release.process` for a caller's requests."""
+    if caller and caller.user_id:
+        return f"{caller.user_id}/{caller.address}"
+    return f"{caller.node}/{caller.uid}/{caller.pid}" if caller else ""
+
+
+def joined(
+    now: int, state: ClusterState, stack: str, names: set[str], caller: Caller | None
+) -> Release | None:
+    """Return the stack's current release, if the caller's change to these services is a part of it."""
+    last = latest(state, stack)
+    window = GROUPING_WINDOW if caller and caller.pid else UNKNOWN_PROCESS_WINDOW
+    if last is None or caller is None or now - last.applied_at > window:
+        return None
+    return last if last.process == process_of(caller) and names.isdisjoint(last.changed) else None
 
 
 def running(state: ClusterState) -> list[Release]:

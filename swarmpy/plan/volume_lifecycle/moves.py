@@ -18,7 +18,15 @@ from swarmpy.plan.scheduler.filters import NodeInfo, build_node_info, placement_
 from swarmpy.plan.volumes import binds, replicas
 from swarmpy.plan.volumes.affinity import affinity_of
 from swarmpy.plan.volumes.copies import is_occupied
-from swarmpy.plan.volumes.mounts import is_local, node_name, task_volumes, tasks_using, user_of
+from swarmpy.plan.volumes.mounts import (
+    is_local,
+    mounts_name,
+    node_name,
+    record_of,
+    task_volumes,
+    tasks_using,
+    user_of,
+)
 from swarmpy.plan.volumes.shared import followed_volumes
 from swarmpy.plan.volumes.waits import partial_restore_advice, relocation_advice
 from swarmpy.state.cluster_state import ClusterState
@@ -242,11 +250,11 @@ def next_tasks(state: ClusterState, names: Collection[str], node_id: str) -> lis
     """Return the task that each user of the node's volumes would get next, if that still mounts one."""
     users: set[VolumeUser] = set()
     for name in names:
-        volume = state.volume_on(name, node_id)
+        volume = record_of(state, name, node_id)
         users.update(volume.users if volume else (), map(user_of, tasks_using(state, name, node_id)))
     tasks = (
         new_task(state.at, state, service, user.slot or node_id, origin="volume")
         for user in sorted(users)
         if (service := state.service_named(user.service)) is not None
     )
-    return [task for task in tasks if not task_volumes(state, task, node_id).keys().isdisjoint(names)]
+    return [task for task in tasks if any(mounts_name(state, task, name, node_id) for name in names)]

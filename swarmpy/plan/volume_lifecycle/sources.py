@@ -11,18 +11,18 @@ from msgspec.structs import replace
 
 from swarmpy.model.commands import RestoreVolumes
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument, NotFound
-from swarmpy.model.objects import Volume, VolumeRestore, VolumeUser
+from swarmpy.model.objects import BindSource, Volume, VolumeRestore, VolumeUser
 from swarmpy.model.snapshots import Manifest, SavedVolume
 from swarmpy.plan.nodes.status import is_active, is_reachable
 from swarmpy.plan.volume_lifecycle.moves import next_tasks, volumes_moving_with
-from swarmpy.plan.volumes import replicas
-from swarmpy.plan.volumes.mounts import mounts_volume, node_name, tasks_using, user_of
+from swarmpy.plan.volumes import binds, replicas
+from swarmpy.plan.volumes.mounts import mounts_volume, node_name, record_of, tasks_using, user_of
 from swarmpy.plan.volumes.restores import is_restoring, restore_of
 from swarmpy.plan.volumes.waits import listed
 from swarmpy.state.cluster_state import ClusterState
 
 
-def _slots(volume: Volume | SavedVolume) -> set[VolumeUser]:
+def _slots(volume: Volume | SavedVolume | BindSource) -> set[VolumeUser]:
     """Return the users that take their data along. A global service has other data on each node."""
     return {user for user in volume.users if user.slot}
 
@@ -109,7 +109,7 @@ def _was_left(state: ClusterState, entry: SavedVolume) -> bool:
 
 def _holder_id(state: ClusterState, entry: SavedVolume) -> str:
     """Return the ID of the node that has the entry's data now, or that lost it."""
-    copies = state.volumes_named(entry.name)
+    copies: list[Volume | BindSource] = [*state.volumes_named(entry.name), *state.bind_sources_at(entry.name)]
     if followed := [item for item in copies if _slots(item) & _slots(entry)]:
         return followed[0].node_id
     own = state.volume_on(entry.name, entry.node_id)
@@ -135,7 +135,7 @@ def request(
     restore = replace(restore_from(entry, restore_id), overwrite=overwrite)
     node_id = _holder_id(state, entry)
     name = new_name or entry.name
-    holder = state.volume_on(entry.name, node_id)
+    holder = record_of(state, entry.name, node_id)
     is_up = is_reachable(state.nodes.get(node_id))
     if name != entry.name:
         restore = replace(restore, labels={})
@@ -153,9 +153,14 @@ def request(
         node_id = target or (node_id if is_up else _any_node(state, name))
         return _checked(state, RestoreVolumes(node_id=node_id, restores={name: restore}, target=node_id))
     restores = {name: restore}
-    companions = () if is_up else volumes_moving_with(state, name, node_id)
+    paths = (
+        one.path
+        for one in binds.pinned_sources(state)
+        if one.node_id == node_id and _slots(one) & _slots(holder)
+    )
+    companions = () if is_up else (*volumes_moving_with(state, name, node_id), *paths)
     for other in companions:
-        companion = state.volume_on(other, node_id)
+        companion = record_of(state, other, node_id)
         if companion is None or other == name or (companion.left_by and not companion.users):
             continue  # an earlier request may have restored only that one
         if found := entry_for(state, manifest, companion):

@@ -6,6 +6,7 @@ last ran. One that has never run joins a service of its stack, or else goes wher
 
 from __future__ import annotations
 
+import posixpath
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 
@@ -17,6 +18,7 @@ from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.labels.volumes import NONE
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import BindContent, BindSource, Node, Service, Task
+from swarmpy.model.storage import may_be_data
 from swarmpy.model.streams.bind_sources import Source
 from swarmpy.plan import constraints, levels
 from swarmpy.plan.nodes.status import has_same_address, is_reachable
@@ -54,6 +56,21 @@ def pinned_paths(state: ClusterState, service: Service | None, task: Task) -> tu
         return ()
     special = {item.path for item in _records(state, paths) if item.content == "special"}
     return tuple(path for path in paths if path not in special)
+
+
+def pinned_sources(state: ClusterState) -> list[BindSource]:
+    """Return the sources on a node's own disk that a slot of an existing service stays with."""
+
+    def pins(service: Service | None, path: str) -> bool:
+        if service is None or affinity_of(state, service) == NONE:
+            return False
+        mounts = (one for one in service.view.task_template.container.mounts if one.type == "bind")
+        return any(may_be_data(one) and posixpath.normpath(one.source) == path for one in mounts)
+
+    local = (item for item in state.bind_sources if item.content not in ("network", "special"))
+    return [
+        one for one in local if any(pins(state.service_named(user.service), one.path) for user in one.users)
+    ]
 
 
 def sites(state: ClusterState, service: Service | None, task: Task) -> Sites | None:

@@ -23,6 +23,7 @@ from swarmpy.model.labels.volumes import SHARED
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task
 from swarmpy.model.specs import Mount, template_view
+from swarmpy.model.storage import may_be_data
 from swarmpy.plan.volumes.affinity import (
     affinity_of,
     contested_volumes,
@@ -162,13 +163,6 @@ def _bind(state: ClusterState, service: Service | None, task: Task, mount: Mount
         is_scratch=not may_be_data(mount) or "special" in contents,
         is_only_writer=mount.may_store_data and is_alone,
     )
-
-
-def may_be_data(mount: Mount) -> bool:
-    """Return whether a bind mount holds data, unless its node finds a socket or a device there. A source with
-    a template names no fixed path, so it is left out.
-    """
-    return mount.may_store_data and "{{" not in mount.source and not storage.is_system_path(mount.source)
 
 
 @lru_cache(maxsize=20_000)

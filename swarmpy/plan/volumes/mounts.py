@@ -141,7 +141,14 @@ def user_of(task: Task) -> VolumeUser:
 
 def mounts_volume(state: ClusterState, task: Task, volume: Volume) -> bool:
     """Return whether the task would mount the volume if it ran on the volume's node."""
-    return volume.name in task_volumes(state, task, volume.node_id)
+    return mounts_name(state, task, volume.name, volume.node_id)
+
+
+def mounts_name(state: ClusterState, task: Task, name: str, node_id: str) -> bool:
+    """Return whether the task would mount `name` on the node. A restore names a bind source by its path."""
+    if not name.startswith("/"):
+        return name in task_volumes(state, task, node_id)
+    return storage.reaches((one.source for one in task.view.container.mounts if one.type == "bind"), name)
 
 
 def tasks_using(state: ClusterState, name: str, node_id: str) -> list[Task]:
@@ -149,7 +156,7 @@ def tasks_using(state: ClusterState, name: str, node_id: str) -> list[Task]:
     return [
         task
         for task in state.tasks_on(node_id)
-        if holds_resources(task.status.state) and name in task_volumes(state, task, node_id)
+        if holds_resources(task.status.state) and mounts_name(state, task, name, node_id)
     ]
 
 
@@ -167,10 +174,16 @@ def node_name(state: ClusterState, node_id: str) -> str:
 
 
 def new_volume(state: ClusterState, name: str, node_id: str) -> Volume:
-    """Return a record of a plain local volume without users."""
-    return Volume(
-        id=volume_id(name, node_id), name=name, node_id=node_id, node_name=node_name(state, node_id)
-    )
+    """Return a record of a plain local volume without users, or for a path one with its source's users."""
+    users = next((item.users for item in state.bind_sources_at(name) if item.node_id == node_id), ())
+    key = volume_id(name, node_id)
+    return Volume(id=key, name=name, node_id=node_id, node_name=node_name(state, node_id), users=users)
+
+
+def record_of(state: ClusterState, name: str, node_id: str) -> Volume | None:
+    """Return a volume's record, or what stands for a bind source's in snapshots and restores."""
+    record = state.volume_on(name, node_id)
+    return new_volume(state, name, node_id) if record is None and name.startswith("/") else record
 
 
 def is_moving(volume: Volume | None) -> bool:

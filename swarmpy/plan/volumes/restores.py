@@ -8,7 +8,7 @@ from __future__ import annotations
 from swarmpy.model.objects import Task, Volume, VolumeRestore
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.volumes.lineage import predecessors
-from swarmpy.plan.volumes.mounts import mounts_volume, task_volumes, user_of
+from swarmpy.plan.volumes.mounts import mounts_name, mounts_volume, task_volumes, user_of
 from swarmpy.state.cluster_state import ClusterState
 
 
@@ -36,8 +36,8 @@ def _waits_for(state: ClusterState, task: Task, volume: Volume) -> bool:
     restore = restore_of(volume)
     user = user_of(task)
     if task.node_id and restore.target:
-        return restore.target == task.node_id and restore.name in task_volumes(state, task, task.node_id)
-    if volume.name not in task_volumes(state, task, volume.node_id):
+        return restore.target == task.node_id and mounts_name(state, task, restore.name, task.node_id)
+    if not mounts_volume(state, task, volume):
         return False
     if task.node_id:  # a global task may get any copy, unless its node has one
         there = state.volume_on(name_for(state, task, volume, task.node_id), task.node_id)

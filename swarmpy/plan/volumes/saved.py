@@ -2,19 +2,46 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Set
 
-from swarmpy.model.objects import Snapshot, Volume, VolumeSnapshot
+from msgspec.structs import replace
+
+from swarmpy.model.objects import Repository, Snapshot, Volume, VolumeSnapshot
+from swarmpy.model.streams.snapshots import FREEZE, UNCHANGED
+from swarmpy.plan.volumes.binds import pinned_sources
 from swarmpy.plan.volumes.lineage import predecessors
+from swarmpy.plan.volumes.mounts import is_local, node_name
 from swarmpy.state.cluster_state import ClusterState
 
 Key = tuple[str, str]
 """A volume's name and its node's ID."""
+MAX_QUIET_COPY = 2 << 30
+"""Before a release, a volume up to this size is copied even if nothing writes to it."""
 
 
-def history(state: ClusterState) -> list[Snapshot]:
-    """Return the snapshots and verifications in the order of their requests."""
-    return sorted(state.snapshots, key=lambda item: (item.created_at, item.id))
+def repositories(state: ClusterState) -> list[Repository]:
+    """Return the repository in use, and the built-in one if that still has earlier snapshots."""
+    if (cluster := state.cluster) is None:
+        return []
+    found = [cluster.snapshots.repository] if cluster.snapshots else []
+    if cluster.built_in and cluster.built_in.retired_at and state.snapshot_placements:
+        found.append(cluster.built_in.repository)
+    return found
+
+
+def is_restored(state: ClusterState) -> bool:
+    """Return whether snapshots are suspended since a restore, so that nodes may have unrecorded ones."""
+    return bool(state.cluster and state.cluster.snapshots and state.cluster.snapshots.suspended)
+
+
+def history(state: ClusterState, *, scoped: bool = False) -> list[Snapshot]:
+    """Return the verifications and the cluster's snapshots in the order of their requests, and with `scoped`
+    also the snapshots of some volumes.
+    """
+    return sorted(
+        (one for one in state.snapshots if scoped or not one.scope),
+        key=lambda item: (item.created_at, item.id),
+    )
 
 
 def latest_stored(state: ClusterState) -> Snapshot | None:
@@ -23,11 +50,41 @@ def latest_stored(state: ClusterState) -> Snapshot | None:
 
 
 def volume_entries(state: ClusterState) -> dict[Key, VolumeSnapshot]:
-    """Return what the latest stored snapshot says of each volume."""
+    """Return what the latest stored snapshot says of each volume, or a later one that has stored it."""
     snapshot = latest_stored(state)
-    if snapshot is None:
-        return {}
-    return {(entry.name, entry.node_id): entry for entry in snapshot.volumes}
+    entries = {(entry.name, entry.node_id): entry for entry in (snapshot.volumes if snapshot else ())}
+    for run in state.snapshots:
+        if run.scope and run.restic_id and not run.is_of_replaced_data:
+            for entry in (one for one in run.volumes if not one.error):
+                known = entries.get(key := (entry.name, entry.node_id))
+                if entry.taken_at > (known.taken_at if known else snapshot.started_at if snapshot else 0):
+                    entries[key] = replace(entry, retired=run.scope.reason == "removed")
+    return entries
+
+
+def data_of(state: ClusterState, services: Set[str]) -> dict[Key, set[str]]:
+    """Return the services' volumes and bind sources with current data, each with all its users' names."""
+    volumes = (one for one in state.volumes if is_local(one) and not one.moved_to)
+    users = {(one.name, one.node_id): {user.service for user in one.users} for one in volumes}
+    users |= {(one.path, one.node_id): {user.service for user in one.users} for one in pinned_sources(state)}
+    return {key: names for key, names in sorted(users.items()) if names & services}
+
+
+def is_copied(entry: VolumeSnapshot) -> bool:
+    """Return whether the snapshot before a release makes a local copy of the volume."""
+    return entry.method == FREEZE or (entry.method == UNCHANGED and entry.size <= MAX_QUIET_COPY)
+
+
+def failures(run: Snapshot) -> dict[Key, str]:
+    """Return the volumes of a snapshot's scope that it lacks, each with the reason."""
+    if run.volumes or run.state == "complete":
+        return {(one.name, one.node_id): one.error for one in run.volumes if one.error}
+    return dict.fromkeys(run.keys, "; ".join(run.errors) or "the snapshot settings have changed")
+
+
+def without_snapshot(state: ClusterState, key: Key, reason: str) -> str:
+    """Say why a volume gets no snapshot before its data changes."""
+    return f"no snapshot was taken of {key[0]} on node {node_name(state, key[1])}: {reason}"
 
 
 def last_good(

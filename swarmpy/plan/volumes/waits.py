@@ -14,6 +14,7 @@ from swarmpy.plan import constraints
 from swarmpy.plan.nodes.status import is_active, is_usable, lacks_only_daemon
 from swarmpy.plan.volumes import recovery, replicas, restores
 from swarmpy.plan.volumes.mounts import node_name, user_of
+from swarmpy.plan.volumes.saved import volume_entries
 from swarmpy.state.cluster_state import ClusterState
 
 START_DAEMON = "start the daemon there, or shut the machine down if it is lost"
@@ -86,7 +87,11 @@ def for_lost_node(state: ClusterState, names: Sequence[str], node_id: str) -> Wa
     text = f"{where}, which {'is down' if exists else 'was removed'}"
     start = "start the node, or " if exists else ""
     if names[0].startswith("/"):
-        return Wait(text, start + relocation_advice(names[0]))
+        entry = volume_entries(state).get((names[0], node_id))
+        restore = (
+            f"restore it with 'swarmpy snapshot restore {names[0]}', or " if entry and entry.taken_at else ""
+        )
+        return Wait(text, start + restore + relocation_advice(names[0]))
     lost = state.volume_on(names[0], node_id)
     remedy = recovery.advice(state, lost) if lost else ""
     remedy = remedy or f"{start}import a backup on another node with 'swarmpy volume import'"

@@ -208,7 +208,7 @@ class SimDependencies:
             History(),
             Charts(records),
             Overview(records),
-            Snapshots(lambda: self.restic, lambda: self.live_volumes, blobs=None),
+            Snapshots(lambda: self.restic, lambda: self.live_volumes, None, lambda: machine.snapshot_files),
             Replication(machine.replicas),
             Checkpoints(lambda: checkpoint_ports(machine.volumes, machine.dockerd)),
             Memory(host=None),

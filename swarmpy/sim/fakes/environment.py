@@ -21,6 +21,7 @@ from swarmpy.sim.fakes.libnetwork import Libnetwork
 from swarmpy.sim.fakes.notifications import SimMessenger
 from swarmpy.sim.fakes.replication import SimReplicas
 from swarmpy.sim.fakes.routes.acme import SimAcme
+from swarmpy.sim.fakes.snapshots.files import SimFiles
 from swarmpy.sim.fakes.snapshots.restic import SimRestic
 from swarmpy.sim.fakes.sockets import SimSockets
 from swarmpy.sim.fakes.transport import ANONYMOUS_PEER, SimTransport
@@ -61,6 +62,7 @@ class SimMachine:
         self.dockerd = Dockerd(sim.loop, name, f"{sim.seed} engine {name}", self.clock, sim.trace)
         self.volumes = VolumeStorage()
         self.dockerd.on_volume_removed = lambda name: self.volumes.content.pop(name, None)
+        self.snapshot_files = SimFiles()
         self.replicas: SimReplicas | None = None
         """Set by a scenario whose machines have DRBD."""
         self.kernel = Kernel(sim.loop, name, f"{sim.seed} kernel {name}", sim.trace, host, sim.report_crash)

@@ -168,6 +168,10 @@ class SimVolumes:
         """Return the length of the volume's content."""
         return len(self._storage.content[volume.name])
 
+    async def copies_size(self, _volume: LocalVolume) -> int:
+        """Return 0."""
+        return 0
+
     async def is_empty(self, volume: LocalVolume) -> bool:
         """Return whether the volume has no content."""
         return not self._storage.content[volume.name]

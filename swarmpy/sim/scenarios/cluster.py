@@ -40,6 +40,7 @@ from swarmpy.sim.checkers.network import NetworkChecker
 from swarmpy.sim.checkers.network_convergence import NetworkConvergenceChecker
 from swarmpy.sim.checkers.raft import RaftChecker
 from swarmpy.sim.checkers.slots import SlotChecker
+from swarmpy.sim.checkers.snapshots import SnapshotChecker
 from swarmpy.sim.checkers.state_encoding import SnapshotEncoder
 from swarmpy.sim.checkers.tasks import ContainerChecker, TaskChecker, check_resource_waits
 from swarmpy.sim.fakes.containers import Container
@@ -121,6 +122,7 @@ class ClusterScenario:
             self.network_checker,
             self.connectivity_checker,
             NetworkConvergenceChecker(sim),
+            SnapshotChecker(sim),
         ]
         """Called in this order. Only the first violation is reported."""
         for number in range(1, managers + 1):

@@ -15,6 +15,7 @@ from swarmpy.model.specs import SECOND
 from swarmpy.node.node import Node
 from swarmpy.ports import ControlPlane, InitRequest, JoinRequest, RaftRole, RestoreRequest
 from swarmpy.sim.checkers import invariants
+from swarmpy.sim.checkers.snapshots import SnapshotChecker
 from swarmpy.sim.fakes.dependencies import SimDependencies, deterministic_pki
 from swarmpy.sim.fakes.environment import SimMachine, Simulation, Violation
 from swarmpy.sim.faults.nemesis import Nemesis
@@ -43,6 +44,7 @@ class OperatedScenario(ABC):
         """The latest state that a leader was seen to have."""
         self._backup: ClusterState | None = None
         self._completed = 0
+        self._snapshots = SnapshotChecker(sim)
 
     @abstractmethod
     async def main(self) -> None:
@@ -82,6 +84,8 @@ class OperatedScenario(ABC):
                     self._state = state
                     for problem in invariants.check(state):
                         self.sim.report_violation("state-invariants", str(problem))
+                    for failure in self._snapshots.check_state(state):
+                        self.sim.report_violation(*failure)
             self._check()
 
     async def _attempt(self, operation: Operation, timeout: float = 20.0) -> None:
@@ -123,6 +127,10 @@ class OperatedScenario(ABC):
     async def _observed_main(self) -> None:
         observer = asyncio.create_task(self._observe())
         await self.main()
+        if next(self._snapshots.check_converged(self._state, frozenset()), None):
+            await self._wait_for(
+                lambda: (text for _, text in self._snapshots.check_converged(self._state, frozenset()))
+            )
         observer.cancel()
         for error in (*self.sim.net.handler_errors, *self.sim.loop.unhandled_errors):
             self.sim.report_violation("no-crash", error)

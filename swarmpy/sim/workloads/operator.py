@@ -240,6 +240,7 @@ class Operator:
         """Wipe a stopped machine's disk, and randomly its containers too."""
         self.sim.trace.emit(machine.name, "disk wiped")
         machine.storage.wipe()
+        machine.snapshot_files.wipe()
         machine.identity = ANONYMOUS_PEER
         machine.disk_corrupted = False
         machine.fatal_error = ""

@@ -28,7 +28,7 @@ SNAPSHOT = ("restore", "--from-snapshot", "/backups", "--password-file", "passwo
 
 
 def serve_snapshots(api, restic, blobs=None):
-    api.server._feature_handlers = [Snapshots(lambda: restic, None, blobs).api_handlers]
+    api.server._feature_handlers = [Snapshots(lambda: restic, None, blobs, None).api_handlers]
 
 
 @pytest.fixture(autouse=True)

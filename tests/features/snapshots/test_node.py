@@ -33,6 +33,7 @@ from swarmpy.model.snapshots import Manifest, ResticSnapshot, process_name
 from swarmpy.model.streams.snapshots import Lock
 from swarmpy.sim.fakes.dependencies import SimDependencies
 from swarmpy.sim.fakes.snapshots.gateway import SimGateway
+from swarmpy.sim.fakes.snapshots.restic import SimBinds
 from swarmpy.sim.fakes.volumes import SimVolumes, mounted_volumes
 from swarmpy.sim.workloads.clients import service_spec
 from tests.node.volume_harness import NAMES, Database
@@ -43,6 +44,11 @@ class Node:
 
     def __init__(self, test, machine):
         self.test, self.machine, self.frozen = test, machine, False
+
+    binds = SimBinds()
+
+    def cpu_time(self):
+        return 0.0
 
     async def writers(self, names):
         return [
@@ -114,6 +120,9 @@ class Cluster(Database):
         for name, get in (("restic", lambda _: self), ("live_volumes", live_volumes)):
             monkeypatch.setattr(SimDependencies, name, property(get, lambda *_: None), raising=False)
         super().__init__(size=10)
+
+    def in_cluster(self, _control):
+        return self
 
     async def _store(self, host, tags, time=0, directory=""):
         await self._request()

@@ -30,6 +30,9 @@ class Backups(Database):
             SimDependencies, "restic", property(lambda _: self, lambda *_: None), raising=False
         )
 
+    def in_cluster(self, _control):
+        return self
+
     async def restore(self, repository, snapshot, target):
         assert self.gateway.directory(repository), "a worker reads through the gateway"
         stagings = (item for box in self.stage.machines.values() for item in box.volumes.staging)
@@ -59,6 +62,8 @@ class Backups(Database):
         key = f"restore{next(self._ids)}"
         state = await self.state()
         command = sources.request(state, self.manifest, self.manifest.volumes[0], key, **options)
+        restores = {name: replace(one, skips_snapshot=True) for name, one in command.restores.items()}
+        command = replace(command, restores=restores)  # see test_guards.py
 
         async def emit(event):
             self.events.append(event)

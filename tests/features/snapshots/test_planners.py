@@ -113,6 +113,10 @@ def test_selection_leaves_out_only_what_it_says_and_joins_the_volumes_of_a_conta
         LocalVolume(name="labelled", labels={"io.swarmpy.snapshot": "false"}),
         LocalVolume(name="cache-1"),
         LocalVolume(name="f" * 64),
+        LocalVolume(name="lost+found"),
+        LocalVolume(name="/root/.ssh"),
+        LocalVolume(name="plugin", driver="rexray", on_disk=False),
+        LocalVolume(name="claimed", on_disk=True, options={"o": "bind", "device": "/etc"}),
         LocalVolume(name="nfs", on_disk=False, options={"type": "nfs", "device": ":/"}),
         LocalVolume(name="bound", on_disk=False, options={"o": "bind", "device": "/srv"}),
     ]
@@ -120,8 +124,10 @@ def test_selection_leaves_out_only_what_it_says_and_joins_the_volumes_of_a_conta
         state_with(GOOD), replace(SETTINGS, exclude=("cache-*",)), {"m": listing, "n": "down"}
     )
     assert found.groups == [{"m": ("a", "b")}, {"m": ("misspelt",)}]
-    assert found.excluded == {("labelled", "m"), ("cache-1", "m")}
-    assert found.errors == {("bound", "m"): selection.NOT_IN_ENGINE, ("db", "n"): "down"}
+    reasons = {"nfs": "remote", "plugin": "remote", "bound": "device", "claimed": "device"}
+    assert found.left_out == {(name, "m"): reason for name, reason in reasons.items()}
+    assert found.excluded == {("labelled", "m"), ("cache-1", "m"), *found.left_out}
+    assert found.errors == {("db", "n"): "down"}
 
 
 @pytest.mark.parametrize(
@@ -129,7 +135,6 @@ def test_selection_leaves_out_only_what_it_says_and_joins_the_volumes_of_a_conta
     [
         LocalVolume(name="../other"),
         LocalVolume(name=".."),
-        LocalVolume(name="bound", on_disk=True, options={"o": "bind", "device": "/etc"}),
     ],
 )
 def test_a_volume_that_no_engine_would_report_is_not_stored(volume):

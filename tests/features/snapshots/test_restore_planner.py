@@ -611,3 +611,54 @@ def test_moved_volume_keeps_its_last_snapshot(cluster):
     protection = status.protections(cluster.now, cluster.state)["data", f"node-{home}"]
     assert (protection.health, protection.entry.restic_id) == ("ok", f"data@{old}")
     assert protection.entry.directory == old, "where that restic snapshot is"
+
+
+def deploy_with_bind(cluster):
+    """Deploy `db` with a volume and a bind mount, and `proxy`, which reads a folder in the latter."""
+    cluster.deploy(stateful(mounts=[mount("data"), {"Type": "bind", "Source": "/srv/db", "Target": "/db"}]))
+    [home] = cluster.where()
+    reader = {"Type": "bind", "Source": "/srv/db/public", "Target": "/www", "ReadOnly": True}
+    here = {"Placement": {"Constraints": [f"node.hostname=={home}"]}}
+    cluster.deploy(stateful("proxy", mounts=[reader], template=here))
+    cluster.snapshot()
+    (volume,) = cluster.manifest.volumes
+    entries = volume, replace(volume, name="/srv/db", restic_id="files")
+    cluster.manifest = replace(cluster.manifest, volumes=entries)
+    return home
+
+
+def test_a_bind_source_is_restored_with_its_tasks_stopped_until_it_is_whole(cluster):
+    home = deploy_with_bind(cluster)
+    cluster.request("/srv/db", overwrite=True)
+    (volume,) = cluster.state.restoring_volumes()
+    cluster.hold(home, "/srv/db")
+    cluster.settle()
+    assert (cluster.where(), cluster.where("proxy")) == ([], [])
+    cluster.report_restore(volume, phase="failed", written=True, error="the disk failed")
+    cluster.release(home, "/srv/db")
+    cluster.advance(120)
+    cluster.settle()
+    assert cluster.where() == []
+    cluster.finish_restores()
+    assert (cluster.where(), cluster.where("proxy")) == ([home], [home])
+    assert cluster.content == {(f"node-{home}", "/srv/db"): "files"}
+    assert [item.name for item in cluster.state.volumes] == ["data"]
+
+
+@pytest.mark.parametrize("named", ["data", "/srv/db", None])
+def test_a_lost_nodes_bind_source_and_volume_return_together(cluster, named):
+    home = deploy_with_bind(cluster)
+    if named:
+        cluster.lose(home)
+        cluster.request(named)
+    else:
+        cluster.recover("a")
+        cluster.join("b")
+    cluster.finish_restores()
+    [new] = cluster.where()
+    assert new != home
+    assert cluster.content == {(f"node-{new}", "data"): f"data@{home}", (f"node-{new}", "/srv/db"): "files"}
+    if named:
+        cluster.set_node(home, state=NodeState.READY)
+        cluster.deploy(cluster.state.service_named("db").spec.replace("app:1", "app:2"))
+        assert cluster.where() == [new]

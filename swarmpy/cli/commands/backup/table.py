@@ -17,7 +17,7 @@ CREDENTIAL_FLAGS = (
     Flag("ssh-key", STRING, "File with the private key for SFTP"),
 )
 SNAPSHOT_CHOICE = (
-    Flag("at", STRING, "Use the latest snapshot up to this time: a timestamp, or an age such as 36h"),
+    Flag("at", STRING, "Snapshot ID, or use the latest up to a timestamp or an age such as 36h"),
     Flag("cluster", STRING, "ID of the cluster whose snapshots to use, if the repository has several"),
 )
 RESTORE_FROM_SNAPSHOT = "swarmpy.features.snapshots.cli.restore:restore_cluster"
@@ -54,7 +54,7 @@ GROUP = CommandGroup(
                 Flag(
                     "from-snapshot",
                     STRING,
-                    "Restore the state, images and volumes from this restic repository",
+                    "Restore the state, images and volumes from this restic repository, or built-in",
                 ),
                 *CREDENTIAL_FLAGS,
                 *SNAPSHOT_CHOICE,
@@ -64,7 +64,7 @@ GROUP = CommandGroup(
                     "grace-period",
                     DURATION,
                     "Time that workers have to reconnect before their tasks are replaced (s|m|h); with "
-                    "--from-snapshot, none unless given",
+                    "a configured repository, none unless given",
                     default="1h0m0s",
                 ),
                 Flag("no-notify", BOOL, "Leave out the receivers of notifications, as for a trial restore"),

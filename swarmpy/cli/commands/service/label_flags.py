@@ -40,6 +40,7 @@ LABEL_FLAGS: tuple[Flag, ...] = (
         "Keep the logs for seven days, also of removed tasks",
         unset="for the default, true",
     ),
+    _label_flag("release-snapshot", "required|optional", "Whether a release fails if its snapshot does"),
     _label_flag("replicated-volumes", "sizes", "Keep these volumes on two nodes, such as data=10G"),
     _label_flag("schedule", "cron", 'Run a job on a cron schedule, such as "30 2 * * *" or @hourly'),
     _label_flag("schedule-catch-up", "duration", "How late a missed run may still start (default 1h)"),

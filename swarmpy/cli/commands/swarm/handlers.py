@@ -110,6 +110,7 @@ def init(parsed: ParsedArgs) -> int:
     underlay.print_port(client)
     _print_join_command(client, node, "worker")
     echo("To add a manager to this swarm, run 'swarmpy join-token manager' and follow the instructions.")
+    warn("\nVolumes get hourly snapshots. Keep the output of 'swarmpy snapshot password' off this machine.")
     if parsed.get_bool("autolock"):
         _print_unlock_key(client)
     if acme_settings:

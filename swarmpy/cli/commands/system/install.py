@@ -60,6 +60,7 @@ def _check_cluster() -> None:
         get = Client(API, timeout=upgrade_check.TIMEOUT).get
         older, advice = upgrade_check.older_nodes(get), ""
         notice = upgrade_check.upgrade_notice(get)
+        notice += [] if older else upgrade_check.snapshot_notice(get)
     if older:
         reason = upgrade_check.describe_older(older, notice)
         raise CommandError(f"swarmpy install: {reason}\n{advice}Nothing was changed.")

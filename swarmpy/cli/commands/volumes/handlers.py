@@ -40,10 +40,22 @@ def _fetch(parsed: ParsedArgs, **query: str) -> list[dict[str, Any]]:
     )
 
 
+def describe_exclusion(saved: dict[str, Any]) -> str:
+    """Say that snapshots leave a volume out, and why if the user has not asked for that."""
+    reasons = {
+        "size": "over 10 GB",
+        "remote": "not on the node",
+        "device": "device",
+        "system": "system folder",
+    }
+    reason = reasons.get(saved.get("left_out", ""))
+    return f"excluded ({reason})" if reason else "excluded"
+
+
 def describe_snapshot(saved: dict[str, Any] | None) -> str:
     """Return the age of a volume's last good snapshot, and why there is no later one if there should be."""
     if saved is None or saved["state"] == "excluded":
-        return "excluded" if saved else "-"
+        return describe_exclusion(saved) if saved else "-"
     age = time_ago(saved["last_good_at"]) if saved["last_good_at"] else "none"
     return age + {"failed": " (latest failed)", "overdue": " (overdue)"}.get(saved["state"], "")
 
@@ -54,6 +66,7 @@ def _status(volume: dict[str, Any]) -> str:
 
 
 def _row(volume: dict[str, Any]) -> dict[str, str]:
+    copies = volume.get("copies_size", 0) + (volume.get("snapshot") or {}).get("space", 0)
     row = {
         "Name": volume["name"],
         "Node": volume["node"]["name"],
@@ -62,6 +75,7 @@ def _row(volume: dict[str, Any]) -> dict[str, str]:
         "Status": _status(volume),
         "Users": ", ".join(volume["services"] + volume["containers"]),
         "Snapshot": describe_snapshot(volume.get("snapshot")),
+        "Copies": format_bytes(copies) if copies else "-",
     }
     return {key: escape_control(value) for key, value in row.items()}
 
@@ -99,7 +113,7 @@ def ls(parsed: ParsedArgs) -> int:
             echo(escape_control(name))
         return 0
     volumes = _fetch(parsed, size="1")
-    headers = _HEADERS | {"Snapshot": "LAST SNAPSHOT"}
+    headers = _HEADERS | {"Snapshot": "LAST SNAPSHOT", "Copies": "COPIES"}
     columns = tuple(headers if any(volume.get("snapshot") for volume in volumes) else _HEADERS)
     print_list(list(map(_row, volumes)), headers, columns, format_=parsed.get_str("format"), quiet=False)
     return 0
@@ -124,8 +138,18 @@ def inspect(parsed: ParsedArgs) -> int:
 def remove(parsed: ParsedArgs) -> int:
     """Remove volumes, continuing after failures."""
     client = Client(parsed.host, timeout=REMOVE_TIMEOUT)
-    query = {"node": parsed.get_str("node"), "force": str(parsed.get_bool("force"))}
-    return remove_each(parsed.args, lambda name: client.call("DELETE", volume_path(name), query=query))
+    query = {"node": parsed.get_str("node")} | {
+        key: str(parsed.get_bool(key)) for key in ("force", "no-snapshot")
+    }
+    return remove_each(
+        parsed.args, lambda name: print_remarks(client.call("DELETE", volume_path(name), query=query) or {})
+    )
+
+
+def print_remarks(reply: dict[str, Any]) -> None:
+    """Say how to get replaced or removed data back, or why it has no snapshot."""
+    for line in (*reply.get("notes", ()), *(f"Warning: {text}" for text in reply.get("warnings", ()))):
+        warn(escape_control(line))
 
 
 def use(parsed: ParsedArgs) -> int:

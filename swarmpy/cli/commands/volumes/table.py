@@ -9,6 +9,7 @@ from swarmpy.cli.parser.values import BOOL, STRING
 _ON_NODE = Flag("node", STRING, "Only show volumes on this node")
 _WHICH_NODE = Flag("node", STRING, "Node of the volume, if the name exists on several")
 _OVERWRITE = Flag("overwrite", BOOL, "Replace data that the volume already has on the target node")
+NO_SNAPSHOT = Flag("no-snapshot", BOOL, "Take no snapshot of the data that is replaced or removed")
 _QUIET = Flag("quiet", BOOL, "Suppress progress output", short="q")
 
 GROUP = CommandGroup(
@@ -46,6 +47,7 @@ GROUP = CommandGroup(
                     "Remove data that exists nowhere else, or forget a volume on a lost node",
                     short="f",
                 ),
+                NO_SNAPSHOT,
                 _WHICH_NODE,
             ),
         ),
@@ -58,6 +60,7 @@ GROUP = CommandGroup(
             completes="volume",
             flags=(
                 Flag("cancel", BOOL, "Cancel the volume's move, instead of starting one"),
+                NO_SNAPSHOT,
                 _WHICH_NODE,
                 _OVERWRITE,
                 _QUIET,
@@ -98,6 +101,7 @@ GROUP = CommandGroup(
             count=(2, 2),
             completes="volume",
             flags=(
+                NO_SNAPSHOT,
                 Flag(
                     "node", STRING, "Target node (default: the volume's node, or this one for a new volume)"
                 ),

@@ -12,7 +12,7 @@ from contextlib import nullcontext
 from itertools import chain
 from typing import BinaryIO
 
-from swarmpy.cli.commands.volumes.handlers import volume_path
+from swarmpy.cli.commands.volumes.handlers import print_remarks, volume_path
 from swarmpy.cli.commands.volumes.progress import Progress
 from swarmpy.cli.format.human import format_bytes
 from swarmpy.cli.format.output import echo
@@ -66,7 +66,7 @@ def move(parsed: ParsedArgs) -> int:
     elif not parsed.get_str("to"):
         raise CommandError("no target node: name one with --to NODE")
     else:
-        query = _query(parsed, "overwrite") | {"to": parsed.get_str("to")}
+        query = _query(parsed, "overwrite", "no-snapshot") | {"to": parsed.get_str("to")}
         follow(client, path, query, quiet=parsed.get_bool("quiet"))
     echo(parsed.args[0])
     return 0
@@ -146,7 +146,7 @@ def import_(parsed: ParsedArgs) -> int:
     if source == "-" and sys.stdin.isatty():
         raise CommandError("cannot read an archive from a terminal: redirect stdin, or name a file")
     path = f"{volume_path(name)}/import"
-    query = _query(parsed, "stop", "overwrite")
+    query = _query(parsed, "stop", "overwrite", "no-snapshot")
     with (
         nullcontext(sys.stdin.buffer) if source == "-" else open(source, "rb") as file,
         Progress(quiet=parsed.get_bool("quiet")) as progress,
@@ -155,5 +155,6 @@ def import_(parsed: ParsedArgs) -> int:
             query["size"] = str(_measure(file, "stdin" if source == "-" else source, progress))
         reply = Client(parsed.host).upload(path, query, _read(file, name, progress), "application/x-tar")
         progress.say(f"Imported volume {name} on node {reply['node']['name']}")
+    print_remarks(reply)
     echo(name)
     return 0

@@ -43,6 +43,7 @@ from swarmpy.features.stacks.streams import (
     with_hidden_files,
     with_layer_databases,
     with_route_check,
+    with_snapshot,
 )
 from swarmpy.manager.leader_loop import LeaderContext
 from swarmpy.model import compose_terms, decoding
@@ -57,6 +58,7 @@ from swarmpy.plan.access.masking import Mask
 from swarmpy.plan.access.ownership import Owner
 from swarmpy.plan.declaration import AdmitStep
 from swarmpy.plan.releases import history
+from swarmpy.streams.kept_data import copy_ahead
 
 logger = logging.getLogger(__name__)
 
@@ -184,6 +186,10 @@ class Deployment:
             for note in notes:
                 self._log.say(f"Note: {note}")
             await self._pin_pulled(request)
+            copying = asyncio.create_task(
+                copy_ahead(self._leader.open_stream, self._leader.state, self._follow.id)
+            )
+            holds.callback(copying.cancel)
             built = await self._build_images(user, checkout, holds) if self._project.sections else {}
         for spec in request.services:
             if deployment.is_built(spec, built):
@@ -196,6 +202,7 @@ class Deployment:
         steps = await self._plan(user, request)
         steps = await with_hidden_files(self._site.store, self._leader.state, steps)
         steps = await with_layer_databases(self._leader.open_stream, self._leader.state, steps)
+        steps = await with_snapshot(self._leader, self._leader.state, steps)
         await self._release(user, request, steps)
 
     def _is_stale_preview(self) -> bool:

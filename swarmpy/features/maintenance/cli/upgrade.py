@@ -73,6 +73,7 @@ def upgrade(parsed: ParsedArgs) -> int:
         nodes = _outdated(run, cluster, unfinished)
         if nodes or unfinished:
             notice = patiently(partial(upgrade_check.upgrade_notice, reader.get))
+            notice += patiently(partial(upgrade_check.snapshot_notice, reader.get, partial(_measure, run)))
             if not _confirm(run, cluster, nodes, notice):
                 return 0
         if nodes:
@@ -83,6 +84,15 @@ def upgrade(parsed: ParsedArgs) -> int:
             names = " ".join(sorted(run.skipped))
             warn(f"Workers that are down were left out. When they are back: swarmpy node upgrade {names}")
     return 0
+
+
+def _measure(run: Rollout, node_id: str, path: str) -> int | None:
+    """Return the bytes at a path of a node, without the mounts below it. The previous release cannot."""
+    if node_id not in run.machines:
+        return None
+    command = ["timeout", "60", "du", "--summarize", "--one-file-system", "-D", "--block-size=1", "--", path]
+    size = run.machines[node_id].shell().run(command).output.rpartition("\n")[2].partition("\t")[0]
+    return int(size) if size.isdecimal() else None
 
 
 def _finish_earlier_run(run: Rollout, cluster: Cluster) -> set[str]:

@@ -7,12 +7,14 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from swarmpy.features.snapshots.adapter.live_volumes import FROZEN_FILE
+from swarmpy.model.restic import STORE_DIRECTORY
 from swarmpy.node import record
 
 if TYPE_CHECKING:
     from swarmpy.adapters.docker.client import DockerClient
     from swarmpy.features.snapshots.adapter.live_volumes.engine import EngineLiveVolumes
     from swarmpy.features.snapshots.port.restic import Restic
+    from swarmpy.features.snapshots.port.store import StoredFiles
     from swarmpy.ports import Disk
 
 
@@ -40,6 +42,12 @@ class SnapshotHost:
         from swarmpy.features.snapshots.adapter.live_volumes.engine import EngineLiveVolumes
 
         return EngineLiveVolumes(self._client, self._socket, self._state_dir)
+
+    def files(self) -> StoredFiles:
+        """Return this node's part of the built-in repository."""
+        from swarmpy.features.snapshots.adapter.files import DirectoryFiles
+
+        return DirectoryFiles(self._state_dir / STORE_DIRECTORY)
 
     async def thaw_abandoned(self) -> None:
         """Unpause the containers of a snapshot that was killed together with the previous daemon."""

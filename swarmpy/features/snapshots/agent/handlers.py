@@ -5,26 +5,37 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from swarmpy.agent.parts import AgentPart
+from swarmpy.agent.parts import AgentContext, AgentPart
 from swarmpy.agent.volumes import with_cluster_errors
+from swarmpy.model.calls import Empty
 from swarmpy.model.streams import snapshots as ss
 from swarmpy.model.streams import volumes as vs
-from swarmpy.ports import Channel, Volumes
+from swarmpy.model.streams.snapshot_store import STORE
+from swarmpy.ports import Channel
 from swarmpy.streams.calls import Handler, handle
 
 if TYPE_CHECKING:
+    from swarmpy.features.snapshots.agent.holder import Holder
     from swarmpy.features.snapshots.agent.streams import SnapshotStreams
     from swarmpy.features.snapshots.port.live_volumes import LiveVolumes
     from swarmpy.features.snapshots.port.restic import Restic
+    from swarmpy.features.snapshots.port.store import StoredFiles
 
 
 class SnapshotHandlers(AgentPart):
     """Serves the calls that save and restore this node's volumes."""
 
     def __init__(
-        self, volumes: Volumes, live_volumes: Callable[[], LiveVolumes], restic: Callable[[], Restic]
+        self,
+        agent: AgentContext,
+        live_volumes: Callable[[], LiveVolumes],
+        restic: Callable[[], Restic],
+        files: Callable[[], StoredFiles],
     ) -> None:
-        self._volumes = volumes
+        self._volumes = agent.volumes
+        self._agent = agent
+        self._files = files
+        self._holder: Holder | None = None
         self._live_volumes = live_volumes
         self._restic = restic
         self._loaded: SnapshotStreams | None = None
@@ -33,8 +44,10 @@ class SnapshotHandlers(AgentPart):
         """Return the handlers of the snapshot calls."""
         return [
             handle(ss.RELAY, lambda channel, _request: self._restic().gateway.relay(channel)),
+            handle(STORE, self._store),
             handle(ss.PROBE, lambda channel, params: self._streams().probe(channel, params)),
             handle(ss.SAVE, lambda channel, params: self._streams().save(channel, params)),
+            handle(ss.BINDS, lambda channel, params: self._streams().binds(channel, params)),
             handle(ss.CLEAN, lambda channel, params: self._streams().clean(channel, params)),
             handle(ss.LOCKS, lambda channel, params: self._streams().locks(channel, params)),
             with_cluster_errors(handle(vs.RESTORE, self._restore_volume)),
@@ -47,7 +60,14 @@ class SnapshotHandlers(AgentPart):
             self._loaded = SnapshotStreams(self._volumes, self._live_volumes(), self._restic())
         return self._loaded
 
+    async def _store(self, channel: Channel, _request: Empty) -> None:
+        from swarmpy.features.snapshots.agent.holder import Holder
+
+        if self._holder is None:
+            self._holder = Holder(self._files(), self._agent.cluster_id, self._agent.clock)
+        await self._holder.serve(channel)
+
     async def _restore_volume(self, channel: Channel, params: vs.RestoreParams) -> None:
         from swarmpy.features.snapshots.agent.restore import restore_volume
 
-        await restore_volume(self._volumes, self._restic(), channel, params)
+        await restore_volume(self._volumes, self._live_volumes(), self._restic(), channel, params)

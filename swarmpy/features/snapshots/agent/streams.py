@@ -31,7 +31,15 @@ from swarmpy.features.snapshots.streams.repository import write_file
 from swarmpy.model import decoding
 from swarmpy.model.calls import DONE, Done, NodeCall, R
 from swarmpy.model.errors import FailedPrecondition, Unavailable
-from swarmpy.model.snapshots import DATA_DIRECTORY, PROBE, VOLUME, tags_of
+from swarmpy.model.snapshots import (
+    DATA_DIRECTORY,
+    MAX_BIND_BYTES,
+    PROBE,
+    VOLUME,
+    is_path,
+    stored_name,
+    tags_of,
+)
 from swarmpy.model.specs import SECOND
 from swarmpy.model.streams import snapshots as ss
 from swarmpy.model.streams.volumes import LocalVolume
@@ -41,8 +49,7 @@ logger = logging.getLogger(__name__)
 
 QUIET_TIME = 60.0
 """Seconds without a change after which a mounted volume is read directly."""
-QUIET_TIME_WITH_COPY = 24 * 3600.0
-"""Changing between the volume and its copy makes restic read every file, so a copy is not given up soon."""
+MEASURE_TIMEOUT = 300.0
 MAX_PASSES = 3
 SHORT_PASS = 3.0
 """Passes before the freeze are repeated while one takes more than this many seconds."""
@@ -72,6 +79,7 @@ class SnapshotStreams:
         """By volume, held while its copy is in use. A former leader's request may still be ending."""
         self._timeouts: dict[Hashable, _Timeout] = {}
         """By the volumes and the settings that their freeze depends on, until a snapshot of them succeeds."""
+        self._last_fingerprints: dict[str, str] = {}
 
     async def probe(self, channel: Channel, params: ss.ProbeParams) -> None:
         """Serve `PROBE`."""
@@ -80,6 +88,10 @@ class SnapshotStreams:
     async def save(self, channel: Channel, params: ss.SaveParams) -> None:
         """Serve `SAVE`."""
         await _serve(ss.SAVE, channel, lambda receive: self._save(channel, receive, params))
+
+    async def binds(self, channel: Channel, params: ss.BindsParams) -> None:
+        """Serve `BINDS`."""
+        await _serve(ss.BINDS, channel, lambda _: self._binds(params))
 
     async def clean(self, channel: Channel, params: ss.CleanParams) -> None:
         """Serve `CLEAN`."""
@@ -97,11 +109,24 @@ class SnapshotStreams:
     async def _locks(self, params: ss.LocksParams) -> ss.LocksReply:
         return ss.LocksReply([lock for lock in params.locks if await self._restic.has_ended(lock)])
 
+    async def _binds(self, params: ss.BindsParams) -> ss.BindsReply:
+        found = []
+        for path, measure in params.paths.items():
+            try:
+                async with asyncio.timeout(MEASURE_TIMEOUT):
+                    found.append(await self._live.binds.find(path, measure=measure))
+            except TimeoutError:  # it has millions of files, or its disk hangs
+                found.append(LocalVolume(name=path, size=MAX_BIND_BYTES + 1))
+            except VolumeError:  # reading it will fail too, and say why
+                found.append(LocalVolume(name=path))
+        return ss.BindsReply(list(filter(None, found)))
+
     async def _clean(self, params: ss.CleanParams) -> Done:
         for volume in await self._volumes.find():
             if volume.on_disk and volume.name not in params.keep:
                 async with self._copies[volume.name]:
                     await self._live.remove_copy(volume)
+        await self._live.binds.remove_copies(params.keep)
         return DONE
 
     async def _save(self, channel: Channel, receive: Receive, params: ss.SaveParams) -> ss.SaveReply:
@@ -111,24 +136,40 @@ class SnapshotStreams:
             volumes = [volume for volume in await self._volumes.find() if volume.name in params.volumes]
             if odd := [one.name for one in volumes if PurePath(one.mountpoint).name != DATA_DIRECTORY]:
                 raise Unavailable(f"volume {odd[0]} is not in a directory named {DATA_DIRECTORY}")
+            failed: dict[str, str] = {}
+            for path in filter(is_path, params.volumes):
+                with _noting(failed, path):
+                    volumes.append(await locks.enter_async_context(self._live.binds.attached(path)))
+            while len(volumes) > 1 and (timeout := self._recent_timeout(params, volumes)):
+                sizes = [await self._volumes.size(volume) for volume in volumes]
+                failed[volumes.pop(sizes.index(max(sizes))).name] = timeout.error  # the others may be in time
+            began = self._live.cpu_time()
+            save = _Save(self._live, self._restic, params, channel, receive, self._last_fingerprints)
             try:
-                with self._backing_off(params):
+                with self._backing_off(params, volumes):
                     async with self._live.reserving(volumes):
-                        outcomes = await _Save(self._live, self._restic, params, channel, receive).run(
-                            volumes
-                        )
+                        outcomes = await save.run(volumes, failed)
             except DisturbedError as error:
                 outcomes = [ss.Outcome(name=one.name, error=str(error), disturbed=True) for one in volumes]
-            return ss.SaveReply(outcomes)
+            cost = round((self._live.cpu_time() - began) * SECOND)
+            outcomes = [replace(one, cost=cost // len(outcomes)) for one in outcomes]
+            return ss.SaveReply(
+                [*outcomes, *(ss.Outcome(name=key, error=text) for key, text in failed.items())]
+            )
+
+    def _recent_timeout(self, params: ss.SaveParams, volumes: list[LocalVolume]) -> _Timeout | None:
+        last = self._timeouts.get(_freeze_key(params, volumes))
+        is_recent = last is not None and asyncio.get_running_loop().time() < last.at + last.backoff
+        return last if is_recent and params.backs_off else None
 
     @contextmanager
-    def _backing_off(self, params: ss.SaveParams) -> Iterator[None]:
+    def _backing_off(self, params: ss.SaveParams, volumes: list[LocalVolume]) -> Iterator[None]:
         """Repeat the error of a freeze that has timed out lately, in place of a scheduled attempt."""
         now = asyncio.get_running_loop().time()
-        key = params.volumes, params.freeze_timeout, tuple(params.commands)
+        key = _freeze_key(params, volumes)
         last = self._timeouts.get(key)
-        if last is not None and params.backs_off and now < last.at + last.backoff:
-            raise VolumeError(last.error)
+        if recent := self._recent_timeout(params, volumes):
+            raise VolumeError(recent.error)
         try:
             yield
         except FreezeTimeoutError as error:
@@ -136,6 +177,21 @@ class SnapshotStreams:
             self._timeouts[key] = _Timeout(str(error), now, backoff)
             raise
         self._timeouts.pop(key, None)
+
+
+def _freeze_key(params: ss.SaveParams, volumes: list[LocalVolume]) -> Hashable:
+    return frozenset(volume.name for volume in volumes), params.freeze_timeout, tuple(params.commands)
+
+
+@contextmanager
+def _noting(failed: dict[str, str], name: str) -> Iterator[None]:
+    """Note the block's error as that of one volume, so that the others go on."""
+    try:
+        yield
+    except DisturbedError:
+        raise
+    except VolumeError as error:
+        failed[name] = str(error)
 
 
 async def _serve(
@@ -172,6 +228,7 @@ class _Save:
         params: ss.SaveParams,
         channel: Channel,
         receive: Receive,
+        last_fingerprints: dict[str, str],
     ) -> None:
         self._live = live
         self._restic = restic
@@ -181,12 +238,16 @@ class _Save:
         self._methods: dict[str, str] = {}
         self._fingerprints: dict[str, str] = {}
         """The fingerprint of each volume that is read as unchanged."""
+        self._last_fingerprints = last_fingerprints
+        """By volume, from its last snapshot. They are "" unless it was quiet then."""
+        self._quiet: dict[str, str] = {}
+        """The fingerprints that will show any later change, by volume."""
         self._unmounted: set[str] = set()
         self._parents: dict[str, ss.Parent] = {}
         self._frozen_for = 0.0
 
-    async def run(self, volumes: list[LocalVolume]) -> list[ss.Outcome]:
-        """Return an outcome for each volume. An error that concerns their common instant is raised."""
+    async def run(self, volumes: list[LocalVolume], failed: dict[str, str]) -> list[ss.Outcome]:
+        """Return each volume's outcome, or put its error in `failed`. One that concerns all is raised."""
         writers = await self._live.writers(self._params.volumes)
         deadline = asyncio.get_running_loop().time() + self._params.command_timeout
         for writer in writers:
@@ -197,14 +258,23 @@ class _Save:
             raise DisturbedError("the snapshot command cannot run, because its task is not running")
         for volume in volumes:
             if volume.name not in self._methods:
-                await self._choose_method(volume, in_use=any(volume.name in one.volumes for one in writers))
+                with _noting(failed, volume.name):
+                    await self._choose_method(
+                        volume, in_use=any(volume.name in one.volumes for one in writers)
+                    )
+        await self._precopy([one for one in volumes if self._methods[one.name] == ss.FREEZE], failed)
+        volumes = [volume for volume in volumes if volume.name not in failed]
         if copied := [volume for volume in volumes if self._methods[volume.name] == ss.FREEZE]:
-            await self._precopy(copied)
             await self._freeze(copied)
         else:
             await self._await_turn()
             await self._channel.send({"frozen": True})
             await self._receive()
+        if self._params.deferred:
+            await self._channel.send({"copied": len(copied) == len(volumes)})
+            store = decoding.convert((await self._receive()).get("store"), ss.StoreParams)
+            self._params = replace(self._params, repositories=store.repositories)
+            self._parents = store.parents
         outcomes = [await self._upload(volume) for volume in volumes]
         return [await self._checked(*pair) for pair in zip(volumes, outcomes, strict=True)]
 
@@ -228,25 +298,33 @@ class _Save:
         running.result()
 
     async def _choose_method(self, volume: LocalVolume, *, in_use: bool) -> None:
-        self._methods[volume.name] = ss.FREEZE
-        quiet = 0.0
-        if volume.name in self._params.changing:
+        """Changing between a volume and its copy makes restic read every file. One with a copy is therefore
+        not read directly, unless it is as at its last snapshot, which then serves again.
+        """
+        name = volume.name
+        self._methods[name] = ss.FREEZE
+        if name in self._params.changing:
             return
-        if in_use:
-            quiet = QUIET_TIME_WITH_COPY if await self._live.has_copy(volume) else QUIET_TIME
-        else:
-            self._unmounted.add(volume.name)
-        if fingerprint := await self._live.fingerprint(volume, quiet):
-            self._methods[volume.name] = ss.UNCHANGED
-            self._fingerprints[volume.name] = fingerprint
+        fingerprint = self._quiet[name] = await self._live.fingerprint(volume, QUIET_TIME)
+        last = self._last_fingerprints.get(name)
+        self._last_fingerprints[name] = fingerprint
+        if in_use and fingerprint != last and await self._live.has_copy(volume):
+            return
+        if not in_use and not is_path(name):  # any process of the host can write to a path
+            self._unmounted.add(name)
+            fingerprint = fingerprint or await self._live.fingerprint(volume, 0)
+        if fingerprint:
+            self._methods[name] = ss.UNCHANGED
+            self._fingerprints[name] = fingerprint
 
-    async def _precopy(self, volumes: list[LocalVolume]) -> None:
+    async def _precopy(self, volumes: list[LocalVolume], failed: dict[str, str]) -> None:
         loop = asyncio.get_running_loop()
         for _ in range(MAX_PASSES):
             began = loop.time()
-            for volume in volumes:
-                self._report(f"copying {volume.name}")
-                await self._live.update_copy(volume, partial(self._report_bytes, f"copying {volume.name}"))
+            for volume in (one for one in volumes if one.name not in failed):
+                self._report(doing := f"copying {volume.name}")
+                with _noting(failed, volume.name):
+                    await self._live.update_copy(volume, partial(self._report_bytes, doing))
             if loop.time() - began < SHORT_PASS:
                 return
 
@@ -278,6 +356,10 @@ class _Save:
         params = self._params
         method = self._methods[volume.name]
         parent = self._parents.get(volume.name)
+        fingerprint = self._quiet.get(volume.name, "")
+        saved_as = partial(ss.Outcome, name=volume.name, fingerprint=fingerprint)
+        if parent is not None and fingerprint and parent.fingerprint == fingerprint:
+            return saved_as(restic_id=parent.restic_id, method=parent.method, size=parent.size)
         # What was read during writes may be older than its timestamps say.
         usable = parent is not None and parent.method == method
         node_tag = f"node={params.node_name}".replace(",", "_")
@@ -288,7 +370,7 @@ class _Save:
                 self._live.directory(volume, copy=method == ss.FREEZE),
                 DATA_DIRECTORY,
                 host=params.host,
-                tags=(*tags_of(VOLUME, params.snapshot_id), f"volume={volume.name}", node_tag),
+                tags=(*tags_of(VOLUME, params.snapshot_id), f"volume={stored_name(volume.name)}", node_tag),
                 parent=parent.restic_id if parent and usable else "",
                 live=method != ss.FREEZE,
                 progress=partial(self._report_bytes, f"storing {volume.name}"),
@@ -296,8 +378,7 @@ class _Save:
         except ResticError as error:
             return ss.Outcome(name=volume.name, method=method, error=str(error))
         frozen_for = round(self._frozen_for * SECOND) if method == ss.FREEZE else 0
-        return ss.Outcome(
-            name=volume.name,
+        return saved_as(
             restic_id=saved.id,
             method=method,
             size=saved.size,

@@ -9,12 +9,16 @@ from aiohttp import web
 from swarmpy.api import render
 from swarmpy.api import request as body
 from swarmpy.api.audit import audit
-from swarmpy.api.context import ApiContext
+from swarmpy.api.context import ApiContext, restricted_user
 from swarmpy.api.errors import HttpError, plain_errors
 from swarmpy.api.router import Route
 from swarmpy.features.snapshots.port.restic import IncompleteListingError, Restic, ResticError
 from swarmpy.model.commands import StartSnapshot
-from swarmpy.model.objects import Snapshot
+from swarmpy.model.objects import Snapshot, SnapshotScope
+from swarmpy.model.snapshots import ResticSnapshot, host_of
+from swarmpy.plan.levels import require_gate
+from swarmpy.plan.releases.history import service_names
+from swarmpy.plan.volumes.saved import data_of, repositories
 
 
 class SnapshotsApi:
@@ -30,9 +34,11 @@ class SnapshotsApi:
             Route("GET", "/swarmpy/v1/snapshots", self.list_snapshots),
             Route("POST", "/swarmpy/v1/snapshots", self.create, audit="snapshot requested"),
             Route("GET", "/swarmpy/v1/snapshots/{id}", self.inspect),
+            Route("DELETE", "/swarmpy/v1/volumes/{id}/snapshots", self.erase, audit="snapshots erased"),
             Route("GET", "/swarmpy/v1/snapshot-settings", self.settings),
             Route("POST", "/swarmpy/v1/snapshot-settings", self.configure),
             Route("DELETE", "/swarmpy/v1/snapshot-settings", self.disable),
+            Route("POST", "/swarmpy/v1/snapshot-password", self.password, audit="snapshot password read"),
         ]
 
     async def settings(self, _request: web.Request) -> web.Response:
@@ -59,16 +65,53 @@ class SnapshotsApi:
                 await settings.disable(self._context, self._context.request_id(request))
             )
 
+    async def password(self, request: web.Request) -> web.Response:
+        """Return the password of the built-in repository."""
+        from swarmpy.features.snapshots.api import settings
+
+        with plain_errors():
+            password = await settings.password(self._context)
+        await audit(request)
+        return render.json_response({"password": password})
+
     async def create(self, request: web.Request) -> web.Response:
-        """Have the leader take a snapshot or, with ?verify=1, verify the repository. Returns at once."""
+        """Start a snapshot, which ?stack= limits to one stack, or with ?verify=1 a verification."""
         verify = body.strict_flag(request, "verify")
         now = self._context.clock.now()
-        snapshot = Snapshot(id=self._context.new_id(), verify=verify, requested_at=now)
         with plain_errors():
+            scope = (
+                await self._scope(request.query["stack"]) if "stack" in request.query and not verify else None
+            )
+            snapshot = Snapshot(id=self._context.new_id(), verify=verify, requested_at=now, scope=scope)
             command = StartSnapshot(request_id=self._context.request_id(request), snapshot=snapshot)
             result = await self._context.submit(command)
+        if scope is not None and not result.id:
+            raise HttpError(
+                409, f"stack {scope.stack} has no volume that snapshots hold: see 'swarmpy volume ls'"
+            )
         await audit(request, id=result.id, verify=verify)
         return render.json_response({"id": result.id}, 202)
+
+    async def erase(self, request: web.Request) -> web.Response:
+        """Have the leader erase the snapshots of a removed volume. Returns at once."""
+        from swarmpy.features.snapshots.plan.retention import erasure
+
+        name = request.match_info["id"]
+        state = await self._context.control().read_state()
+        with plain_errors():
+            run = erasure(self._context.clock.now(), state, name, self._context.new_id())
+            await self._context.submit(StartSnapshot(snapshot=run))
+        await audit(request, volume=name)
+        return render.json_response({"id": run.id}, 202)
+
+    async def _scope(self, stack: str) -> SnapshotScope:
+        state = await self._context.unfiltered_control().read_state()
+        require_gate(state, "snapshots of one stack")
+        if not stack or not (services := service_names(state, stack)):
+            raise HttpError(404, f"stack {stack!r} not found: see 'swarmpy stack ls'")
+        user = restricted_user()
+        volumes = tuple(data_of(state, services))
+        return SnapshotScope(reason="request", stack=stack, volumes=volumes, user_id=user.id if user else "")
 
     async def inspect(self, request: web.Request) -> web.Response:
         """Return one of the recent snapshots or verifications."""
@@ -86,26 +129,28 @@ class SnapshotsApi:
         from swarmpy.features.snapshots.api import render as snapshots
         from swarmpy.features.snapshots.plan.admission import NOT_CONFIGURED
         from swarmpy.features.snapshots.streams.repository import manifests
-        from swarmpy.model.snapshots import host_of
 
         state = await self._context.control().read_state()
-        found = None
+        found: list[ResticSnapshot] = []
         problem = ""
-        if state.cluster is None or (settings := state.cluster.snapshots) is None:
+        is_readable = True
+        if state.cluster is None or not repositories(state):
             raise HttpError(404, NOT_CONFIGURED)
-        try:
-            found = manifests(await self._restic().snapshots(settings.repository, host_of(state.cluster.id)))
-        except IncompleteListingError as error:
-            found = manifests(error.readable)
-            problem = str(error)
-        except ResticError as error:
-            problem = str(error)
+        for repository in repositories(state):
+            try:
+                found += manifests(await self._restic().snapshots(repository, host_of(state.cluster.id)))
+            except IncompleteListingError as error:
+                found += manifests(error.readable)
+                problem = str(error)
+            except ResticError as error:
+                problem = str(error)
+                is_readable = False
         now = self._context.clock.now()
         return render.json_response(
             {
-                "snapshots": snapshots.listing(state, found),
+                "snapshots": snapshots.listing(state, found if found or is_readable else None),
                 "volumes": list(snapshots.volumes(now, state).values()),
-                "settings": snapshots.settings(now, state, settings),
+                "settings": await self._settings(),
                 "error": problem,
             }
         )

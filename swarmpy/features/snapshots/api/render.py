@@ -6,7 +6,7 @@ from collections.abc import Iterable
 
 from swarmpy.api.render import Json, timestamp
 from swarmpy.features.snapshots.plan import schedule, status
-from swarmpy.model.objects import Snapshot, SnapshotSettings
+from swarmpy.model.objects import Snapshot, SnapshotScope, SnapshotSettings
 from swarmpy.model.restic import DEFAULT_VERIFY_WEEKS
 from swarmpy.model.snapshots import ResticSnapshot
 from swarmpy.model.specs import SECOND
@@ -27,6 +27,7 @@ def settings(now: int, state: ClusterState, item: SnapshotSettings) -> Json:
         "timezone": item.timezone or "UTC",
         "keep": item.keep,
         "exclude": item.exclude,
+        "include": item.include,
         "freeze_timeout": item.freeze_timeout or schedule.DEFAULT_FREEZE_TIMEOUT,
         "command_timeout": item.command_timeout or schedule.DEFAULT_COMMAND_TIMEOUT,
         "verify_weeks": item.verify_weeks or DEFAULT_VERIFY_WEEKS,
@@ -43,6 +44,7 @@ def snapshot(item: Snapshot) -> Json:
         "id": item.id,
         "type": "verification" if item.verify else "snapshot",
         "scheduled": item.scheduled,
+        "scope": item.scope and _scope(item.scope),
         "state": item.state,
         "started_at": _time(item.started_at or item.requested_at),
         "ended_at": _time(item.ended_at),
@@ -66,10 +68,16 @@ def snapshot(item: Snapshot) -> Json:
                 "frozen_for": one.frozen_for,
                 "error": one.error,
                 "retired": one.retired,
+                "left_out": one.left_out,
             }
             for one in item.volumes
         ],
     }
+
+
+def _scope(scope: SnapshotScope) -> Json:
+    names = sorted({name for name, _ in scope.volumes})
+    return {"reason": scope.reason, "stack": scope.stack, "release": scope.release or None, "volumes": names}
 
 
 def listing(state: ClusterState, manifests: Iterable[ResticSnapshot] | None) -> list[Json]:
@@ -78,7 +86,7 @@ def listing(state: ClusterState, manifests: Iterable[ResticSnapshot] | None) -> 
     `manifests` is None if the repository could not be read. Otherwise, runs whose manifest is gone are left
     out.
     """
-    runs = {item.id: item for item in state.snapshots}
+    runs = {item.id: item for item in state.snapshots if not item.erases}
     if manifests is not None:
         stored = {"".join(item.values("snapshot")): item for item in manifests}
         runs = {key: item for key, item in runs.items() if not item.restic_id or key in stored}
@@ -99,6 +107,7 @@ def _from_tags(key: str, manifest: ResticSnapshot) -> Snapshot:
         started_at=number("started") * SECOND or manifest.time,
         stored=number("volumes"),
         size=number("size"),
+        scope=manifest.scope,
     )
 
 
@@ -108,5 +117,6 @@ def volumes(now: int, state: ClusterState) -> dict[Key, Json]:
         key: {"name": key[0], "node": {"id": key[1], "name": item.entry.node_name}, "size": item.entry.size}
         | {"state": item.health, "last_good_at": _time(item.entry.taken_at), "error": item.error}
         | {"restic_id": item.entry.restic_id, "directory": item.entry.directory}
+        | {"left_out": item.entry.left_out, "space": item.entry.space}
         for key, item in status.protections(now, state).items()
     }

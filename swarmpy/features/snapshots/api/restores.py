@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 from aiohttp import web
+from msgspec.structs import replace
 
 from swarmpy.api import lookup, render
 from swarmpy.api import request as body
@@ -23,19 +24,23 @@ from swarmpy.features.images.port import BlobStore
 from swarmpy.features.snapshots.api.repository import parse_repository
 from swarmpy.features.snapshots.api.volume_restores import (
     find_manifest,
+    find_own_manifest,
     restic_errors,
     run_request,
     short_time,
 )
 from swarmpy.features.snapshots.plan.cluster_restore import Recovery, prepare
 from swarmpy.features.snapshots.port.restic import Restic
+from swarmpy.features.snapshots.port.store import StoredFiles
 from swarmpy.model.commands import CancelRestore, RestoreVolumes
 from swarmpy.model.errors import FailedPrecondition, Unimplemented
 from swarmpy.model.objects import Repository, Volume
-from swarmpy.model.snapshots import Manifest, SavedCluster, SavedVolume
+from swarmpy.model.snapshots import Manifest, SavedCluster, SavedVolume, is_path
 from swarmpy.model.specs import SECOND
 from swarmpy.plan import images
 from swarmpy.plan.admission.cluster import require_cluster
+from swarmpy.plan.levels import gate_is_open
+from swarmpy.plan.restore import DEFAULT_GRACE
 from swarmpy.plan.volume_lifecycle import sources
 from swarmpy.plan.volumes.mounts import node_name
 from swarmpy.plan.volumes.restores import is_restoring, restore_of
@@ -45,7 +50,14 @@ from swarmpy.state.cluster_state import ClusterState
 class RestoresApi:
     """Handlers for restores from snapshots."""
 
-    def __init__(self, context: ApiContext, restic: Callable[[], Restic], blobs: BlobStore | None) -> None:
+    def __init__(
+        self,
+        context: ApiContext,
+        restic: Callable[[], Restic],
+        blobs: BlobStore | None,
+        files: Callable[[], StoredFiles],
+    ) -> None:
+        self._files = files
         self._context = context
         self._restic = restic
         self._blobs = blobs
@@ -84,18 +96,16 @@ class RestoresApi:
         at = _time(request)
         overwrite = body.strict_flag(request, "overwrite")
         new_name = query.get("as") or name
-        check_name(new_name)
+        if query.get("as") or not is_path(name):
+            check_name(new_name)
         async with output.reporting():
             control = self._context.control()
             state = await control.read_state()
             cluster = require_cluster(state)
-            if cluster.snapshots is None:
-                raise FailedPrecondition("no repository is configured: run 'swarmpy snapshot configure'")
             target = lookup.node(state, query["node"]).id if query.get("node") else ""
             with restic_errors():
-                repository = cluster.snapshots.repository
                 cluster_id = query.get("cluster") or cluster.id
-                manifest = await find_manifest(self._restic(), repository, cluster_id, at)
+                manifest = await find_own_manifest(self._restic(), state, cluster_id, at)
             existing = catalog.Listing()
             if new_name != name:
                 existing = await catalog.list_nodes(control, state.nodes, new_name)
@@ -112,6 +122,8 @@ class RestoresApi:
                 found_on=[copy.node.id for copy in existing.copies],
             )
             commands = sources.with_remainder(state, manifest, command) if new_name == name else [command]
+            if body.strict_flag(request, "no-snapshot") and gate_is_open(state):
+                commands = list(map(_without_snapshot, commands))
             for warning in _warnings(manifest, entry, commands, chosen=bool(query.get("from"))):
                 await output.emit({"warning": warning})
             fields = {"volume": name, "snapshot": entry.snapshot_id, "overwrite": overwrite}
@@ -139,11 +151,18 @@ class RestoresApi:
         dry_run = body.strict_flag(request, "dry_run")
         output = Output(request, EVENTS)
         at = _time(request)
-        grace = backup.grace_period(request, default=0)
-        repository = parse_repository(await body.read_required_object(request))
-        if not dry_run and self._context.local.view().state != "inactive":
+        given = parse_repository(await body.read_required_object(request))
+        # Built-in snapshots come from a worker that has survived, and so may others.
+        grace = backup.grace_period(request, default=DEFAULT_GRACE if given.is_built_in else 0)
+        local = self._context.local.view()
+        if not dry_run and local.state != "inactive" and (local.is_manager or not given.is_built_in):
             raise HttpError(503, backup.ALREADY_MEMBER)
         async with output.reporting():
+            repository = (
+                await self._own_copy(given, request.query.get("cluster") or local.cluster_id)
+                if given.is_built_in
+                else given
+            )
             with restic_errors():
                 manifest = await find_manifest(
                     self._restic(), repository, request.query.get("cluster", ""), at
@@ -154,7 +173,7 @@ class RestoresApi:
                         "another with --at"
                     )
                 opened = await load_state(self._restic(), repository, manifest.cluster)
-            recovery = prepare(opened.state, manifest, repository, grace=grace)
+            recovery = prepare(opened.state, manifest, given, grace=grace)
             await output.emit({"backup": backup.summary(opened), "snapshot": _summary(manifest, recovery)})
             for entry in manifest.volumes:
                 if entry not in recovery.skipped and (caveat := sources.caveat(entry)):
@@ -168,6 +187,22 @@ class RestoresApi:
                     manager = await backup.become_manager(self._context, request, recovery.state, grace)
                 await output.emit({"manager": manager})
         return output.response
+
+    async def _own_copy(self, built_in: Repository, cluster_id: str) -> Repository:
+        """Return this node's copy of a built-in main repository."""
+        files = self._files()
+        paths = (path.split("/") for path in await files.list(""))
+        found = sorted(key for key, *rest in paths if rest == ["config"] and cluster_id in ("", key))
+        if not found:
+            raise FailedPrecondition(
+                f"this node has no copy of the snapshots' manifests: find a node that has the file "
+                f"{files.location(cluster_id or '*')}/config, and restore there or copy that folder here"
+            )
+        if len(found) > 1:
+            raise FailedPrecondition(
+                f"this node has snapshots of cluster {', '.join(found)}: choose one with --cluster"
+            )
+        return Repository(location=files.location(found[0]), password=built_in.password)
 
     async def _load_images(
         self, repository: Repository, saved: SavedCluster, state: ClusterState, store: BlobStore, emit: Emit
@@ -198,9 +233,17 @@ class RestoresApi:
         return self._blobs
 
 
-def _time(request: web.Request) -> int | None:
+def _time(request: web.Request) -> int | str | None:
+    """Return the time (ns) in ?at=, or the start of a snapshot's ID in ?snapshot=."""
+    if key := request.query.get("snapshot"):
+        return key
     seconds = natural_number(request, "at", "a Unix time in seconds")
     return None if seconds is None else seconds * SECOND
+
+
+def _without_snapshot(command: RestoreVolumes) -> RestoreVolumes:
+    restores = {name: replace(one, skips_snapshot=True) for name, one in command.restores.items()}
+    return replace(command, restores=restores)
 
 
 def _warnings(
@@ -208,6 +251,8 @@ def _warnings(
 ) -> Iterator[str]:
     """Unless the user has `chosen` the entry, name the other copies of its data."""
     restored = {restore.snapshot for command in commands for restore in command.restores.values()}
+    if len(times := {one.taken_at for one in manifest.volumes if one.restic_id in restored}) > 1:
+        yield f"the volumes are of different times: if they must match, use --at {short_time(min(times))}"
     for other in manifest.volumes:
         if other.restic_id in restored:
             yield from filter(None, [sources.caveat(other)])

@@ -15,13 +15,17 @@ from swarmpy.features.snapshots.plan.admission import NOT_CONFIGURED, check_sett
 from swarmpy.features.snapshots.plan.schedule import DEFAULT_SCHEDULE, settings_of
 from swarmpy.features.snapshots.port.restic import Restic, ResticError
 from swarmpy.features.snapshots.streams.nodes import probe_gateway, probe_repository, remove_copies
+from swarmpy.features.snapshots.streams.store import NodeStore
 from swarmpy.features.snapshots.streams.volume_repositories import VolumeRepositories
 from swarmpy.model.commands import ConfigureSnapshots
 from swarmpy.model.lifecycle import Role
-from swarmpy.model.objects import Repository, SnapshotSettings
+from swarmpy.model.objects import BuiltInRepository, Repository, SnapshotSettings
+from swarmpy.model.restic import BUILT_IN
 from swarmpy.model.snapshots import host_of
 from swarmpy.model.streams.snapshots import ProbeParams
 from swarmpy.plan.admission.cluster import require_cluster
+from swarmpy.plan.cluster.defaults import built_in_snapshots
+from swarmpy.plan.levels import require_gate
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.streams.fan_out import ask_each
 
@@ -29,6 +33,7 @@ DEFAULT_KEEP_LAST = 5
 """How many of the newest snapshots are always kept. restic's other rules keep one for each hour or day, so a
 snapshot taken just after an accident would remove the one from before it.
 """
+NEW_REPOSITORY_KEEP = {"last": DEFAULT_KEEP_LAST, "hourly": 24, "daily": 7, "weekly": 4, "monthly": 12}
 
 
 class Update(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -39,6 +44,7 @@ class Update(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     timezone: str | None = None
     keep: dict[str, int] | None = None
     exclude: tuple[str, ...] | None = None
+    include: tuple[str, ...] | None = None
     freeze_timeout: int | None = None
     command_timeout: int | None = None
     verify_weeks: int | None = None
@@ -47,7 +53,9 @@ class Update(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     force: bool = False
 
 
-def updated(now: int, old: SnapshotSettings | None, update: Update) -> SnapshotSettings:
+def updated(
+    now: int, old: SnapshotSettings | None, update: Update, built_in: BuiltInRepository | None = None
+) -> SnapshotSettings:
     """Return the new settings. Raises HttpError or InvalidArgument.
 
     Stored credentials are never used for another location.
@@ -55,10 +63,29 @@ def updated(now: int, old: SnapshotSettings | None, update: Update) -> SnapshotS
     given = update.repository or {}
     if old is None and not given.get("location"):
         raise HttpError(400, NOT_CONFIGURED)
-    same = old is not None and given.get("location", old.repository.location) == old.repository.location
+    location = given.get("location", old.repository.location if old else "")
+    if location == BUILT_IN:
+        if built_in is None or given.keys() - {"location"}:
+            raise HttpError(400, "the cluster makes the built-in repository's password: give no credentials")
+        given = asdict(built_in.repository)
+    same = old is not None and location == old.repository.location
     repository = parse_repository((asdict(old.repository) if old and same else {}) | given)
-    base = old or SnapshotSettings(repository=repository, schedule=DEFAULT_SCHEDULE)
-    names = ("schedule", "timezone", "keep", "exclude", "freeze_timeout", "command_timeout", "verify_weeks")
+    initial = SnapshotSettings(repository=repository, schedule=DEFAULT_SCHEDULE)
+    if repository.is_built_in:
+        initial = built_in_snapshots(now, repository)
+    base = old or initial
+    if base.repository.is_built_in != repository.is_built_in:  # each kind has defaults of its own
+        base = replace(base, schedule=initial.schedule, keep=initial.keep, legacy_nodes=())
+    names = (
+        "schedule",
+        "timezone",
+        "keep",
+        "exclude",
+        "include",
+        "freeze_timeout",
+        "command_timeout",
+        "verify_weeks",
+    )
     changes = {name: value for name in names if (value := getattr(update, name)) is not None}
     if update.keep:
         changes["keep"] = {"last": DEFAULT_KEEP_LAST} | update.keep
@@ -79,14 +106,20 @@ async def configure(context: ApiContext, restic: Restic, update: Update, request
     """Apply an update, and return what the test of the repository found. Raises HttpError or ClusterError."""
     state = await context.control().read_state()
     old = settings_of(state)
-    new = updated(context.clock.now(), old, update)
+    if (update.repository or {}).get("location") == BUILT_IN:
+        require_gate(state, "built-in snapshots")
+    new = updated(context.clock.now(), old, update, require_cluster(state).built_in)
     result: dict[str, Any] = {"created": False, "tested": [], "failed": []}
-    if update.repository or update.resume or update.test:
+    if new.repository.is_built_in:
+        result = await _test_built_in(context, state) if update.test else result
+    elif update.repository or update.resume or update.test:
         is_new = old is None or old.repository.location != new.repository.location
         if is_new and not update.force:
             await _refuse_own_disk(restic, state, new.repository)
         result = await _test(context, restic, state, new.repository, may_create=is_new)
         new = replace(new, legacy_nodes=())  # the test has shown that the gateway works
+        if result["created"] and update.keep is None and not new.keep:  # otherwise it would fill its storage
+            new = replace(new, keep=NEW_REPOSITORY_KEEP)
     if result["failed"] and not update.force:
         raise HttpError(
             400,
@@ -175,6 +208,32 @@ async def _test(
             if key in problems
         ],
     }
+
+
+async def _test_built_in(context: ApiContext, state: ClusterState) -> dict[str, Any]:
+    """Test that each node could store snapshots."""
+    async with NodeStore(context.control).session() as session:
+        holdings = await session.survey(list(state.nodes))
+    nodes = sorted(state.nodes, key=lambda node: node.hostname)
+    failed = [
+        {"node": node.hostname, "error": "it does not answer"} for node in nodes if node.id not in holdings
+    ]
+    return {
+        "created": False,
+        "tested": [one.hostname for one in nodes if one.id in holdings],
+        "failed": failed,
+    }
+
+
+async def password(context: ApiContext) -> str:
+    """Return the built-in repository's password, and note that somebody has it."""
+    state = await context.control().read_state()
+    require_gate(state, "built-in snapshots")
+    built_in = require_cluster(state).built_in
+    assert built_in is not None
+    if (settings := settings_of(state)) is not None and not settings.password_shown:
+        await context.submit(ConfigureSnapshots(settings=replace(settings, password_shown=True)))
+    return built_in.repository.password
 
 
 async def disable(context: ApiContext, request_id: str) -> dict[str, Any]:

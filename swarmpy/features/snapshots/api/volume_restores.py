@@ -7,20 +7,23 @@ from contextlib import contextmanager
 
 from swarmpy.api import render
 from swarmpy.api.volumes.moves import POLL_INTERVAL, Emit
+from swarmpy.features.snapshots.plan.admission import NOT_CONFIGURED
 from swarmpy.features.snapshots.port.restic import IncompleteListingError, Restic, ResticError
-from swarmpy.features.snapshots.streams.repository import manifests, read_manifest
+from swarmpy.features.snapshots.streams.repository import manifests, read_manifest, tolerant_listing
 from swarmpy.model.commands import RestoreVolumes
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument, NotFound, error_from_name
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Repository, Volume
-from swarmpy.model.snapshots import Manifest, ResticSnapshot, erased_ids, host_of
+from swarmpy.model.snapshots import REPLACED, Manifest, ResticSnapshot, erased_ids, host_of
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.volume_lifecycle.moves import next_tasks
 from swarmpy.plan.volume_lifecycle.sources import idle_warning
-from swarmpy.plan.volumes.mounts import node_name, user_of
+from swarmpy.plan.volumes.mounts import new_volume, node_name, user_of
 from swarmpy.plan.volumes.restores import restore_of
+from swarmpy.plan.volumes.saved import history, repositories
 from swarmpy.ports import ControlPlane
 from swarmpy.state.cluster_state import ClusterState
+from swarmpy.streams.kept_data import way_back
 from swarmpy.streams.volume_move import wait_running
 
 
@@ -38,17 +41,26 @@ def short_time(at: int) -> str:
     return f"{render.timestamp(at)[:19]}Z"
 
 
-async def find_manifest(restic: Restic, repository: Repository, cluster_id: str, at: int | None) -> Manifest:
+async def find_manifest(
+    restic: Restic, repository: Repository, cluster_id: str, at: int | str | None
+) -> Manifest:
     """Return the latest snapshot of a cluster, or of the only one, that had ended by the time `at` (ns).
-    One that began in that very second counts too, because listings show that time.
+    One that began in that very second counts too, because listings show that time. A text is the start of
+    a snapshot's ID, which alone finds one of replaced data.
 
     Raises ClusterError or ResticError.
     """
+    if isinstance(at, str):
+        listing = await tolerant_listing(restic, repository, "")
+        named = [item for item in manifests(listing) if "".join(item.values("snapshot")).startswith(at)]
+        if len(named) != 1:
+            raise NotFound(f"snapshot {at} not found: see 'swarmpy snapshot ls', and wait if it still runs")
+        return (await read_manifest(restic, repository, named[0].id)).without(erased_ids(listing))
     try:
         listing = await restic.snapshots(repository)
     except IncompleteListingError as error:
         return await read_manifest(restic, repository, _named_manifest(error, cluster_id, at).id)
-    stored = manifests(listing)
+    stored = [item for item in manifests(listing) if REPLACED not in item.tags]
     latest = {item.host.removeprefix(host_of("")): item.time for item in stored}
     clusters = ", ".join(f"{key} (latest {short_time(time)})" for key, time in latest.items())
     own = [item for item in stored if not cluster_id or item.host == host_of(cluster_id)]
@@ -66,9 +78,29 @@ async def find_manifest(restic: Restic, repository: Repository, cluster_id: str,
     return (await read_manifest(restic, repository, earlier[-1].id)).without(erased_ids(listing))
 
 
+async def find_own_manifest(
+    restic: Restic, state: ClusterState, cluster_id: str, at: int | str | None
+) -> Manifest:
+    """As `find_manifest`, in the repository in use and in the built-in one that it has replaced."""
+    found = []
+    errors: list[Exception] = []
+    for repository in repositories(state):
+        try:
+            found.append(await find_manifest(restic, repository, cluster_id, at))
+        except (NotFound, InvalidArgument) as error:
+            errors.append(error)
+        except ResticError:
+            if not found:  # a newer snapshot may be in it
+                raise
+    if not found:
+        raise errors[-1] if errors else FailedPrecondition(NOT_CONFIGURED)
+    return max(found, key=lambda manifest: manifest.taken_at)
+
+
 def _named_manifest(error: IncompleteListingError, cluster_id: str, at: int | None) -> ResticSnapshot:
     """Return the manifest that began at `at`. Which one is the latest is unknown, so the user must choose."""
     own = [item for item in manifests(error.readable) if not cluster_id or item.host == host_of(cluster_id)]
+    own = [item for item in own if REPLACED not in item.tags]
     named = [item for item in own if at is not None and f"started={at // SECOND}" in item.tags]
     if len({item.host for item in named}) == 1:
         return named[-1]
@@ -86,6 +118,7 @@ async def run_request(control: ControlPlane, commands: Sequence[RestoreVolumes],
     depend on this. Raises ClusterError.
     """
     restore_id = next(iter(commands[0].restores.values())).id
+    earlier = {run.id for run in (await control.read_state()).snapshots}
     expected = 0
     shown = set[tuple[str, str, int]]()
     for command in commands:
@@ -96,6 +129,8 @@ async def run_request(control: ControlPlane, commands: Sequence[RestoreVolumes],
                 await _show(state, volume, shown, emit)
             state = await control.wait_changed(state.version, timeout=POLL_INTERVAL)  # outlasts an election
         restored = [item for item in state.volumes if item.restored_by == restore_id]
+        paths = (item for item in state.bind_sources if item.restored_by == restore_id)
+        restored += [new_volume(state, item.path, item.node_id) for item in paths]
         expected += len(command.restores)
         if len(restored) < expected:
             raise FailedPrecondition(f"the restore of volume {', '.join(command.restores)} was cancelled")
@@ -103,6 +138,10 @@ async def run_request(control: ControlPlane, commands: Sequence[RestoreVolumes],
     node_id = restored[0].node_id
     node = node_name(state, node_id)
     await emit({"message": f"Restored volume {', '.join(names)} on {node}"})
+    for run in history(state, scoped=True):
+        if run.is_of_replaced_data and run.restic_id and run.id not in earlier:
+            for line in way_back(state, run.id, (key for key in run.keys if key[0] in names)):
+                await emit({"message": line})
     for volume in restored:
         if warning := idle_warning(state, volume):
             await emit({"warning": warning})

@@ -10,7 +10,7 @@ from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.client.api import Client
 from swarmpy.features.snapshots.cli.repository import read_repository
 from swarmpy.model.labels.cron import parse_timezone
-from swarmpy.model.restic import MAX_VERIFY_WEEKS, format_keep, parse_keep
+from swarmpy.model.restic import BUILT_IN, MAX_VERIFY_WEEKS, format_keep, parse_keep
 
 SETTINGS = "/swarmpy/v1/snapshot-settings"
 TIMEOUT = 900.0
@@ -24,9 +24,13 @@ def configure(parsed: ParsedArgs) -> int:
         return _disable(client, parsed)
     if not (update := _read_update(parsed)):
         settings = client.get(SETTINGS)["settings"]
-        echo_lines(_describe(settings) if settings else ["Snapshots are not configured: give --repo."])
+        echo_lines(
+            _describe(settings)
+            if settings
+            else ["Snapshots are turned off: give --repo built-in, or a repository."]
+        )
         return 0
-    if update.keys() & {"repository", "resume", "test"}:
+    if update.keys() & {"repository", "resume", "test"} and parsed.get_str("repo") != BUILT_IN:
         warn("Testing the repository from every node")
     reply = client.call("POST", SETTINGS, update | {"force": parsed.get_bool("force")})
     if reply["created"]:
@@ -36,6 +40,12 @@ def configure(parsed: ParsedArgs) -> int:
     for item in reply["failed"]:
         warn(f"Warning: snapshots will lack the volumes of node {item['node']}: {item['error']}")
     echo_lines(_describe(reply["settings"]))
+    return 0
+
+
+def password(parsed: ParsedArgs) -> int:
+    """Print the built-in repository's password."""
+    echo(Client(parsed.host).call("POST", "/swarmpy/v1/snapshot-password")["password"])
     return 0
 
 
@@ -59,9 +69,9 @@ def _read_update(parsed: ParsedArgs) -> dict[str, Any]:
                 update[field] = parse(parsed.get_str(flag))
         except ValueError as error:
             raise CommandError(f"invalid --{flag}: {error}") from None
-    if parsed.has("exclude"):
-        patterns = [name for item in parsed.get_list("exclude") for name in item.split(",")]
-        update["exclude"] = [] if patterns == ["none"] else patterns
+    for flag in filter(parsed.has, ("exclude", "include")):
+        patterns = [name for item in parsed.get_list(flag) for name in item.split(",")]
+        update[flag] = [] if patterns == ["none"] else patterns
     for flag in filter(parsed.has, ("freeze-timeout", "command-timeout")):
         update[flag.replace("-", "_")] = parsed.values[flag] or -1  # 0 would mean the default
     return update
@@ -84,7 +94,7 @@ def _disable(client: Client, parsed: ParsedArgs) -> int:
         raise CommandError(f"--disable cannot be combined with --{others[0]}")
     for item in client.call("DELETE", SETTINGS)["failed"]:
         warn(f"Warning: node {item['node']} may still have local copies of volumes: {item['error']}")
-    echo("Snapshots are turned off. The repository was not changed.")
+    echo("Snapshots are turned off. A configured repository is kept, and the built-in one for 7 days.")
     return 0
 
 
@@ -98,6 +108,7 @@ def _describe(settings: dict[str, Any]) -> list[str]:
         ["Schedule:", schedule],
         ["Keep:", format_keep(settings["keep"]) or "all"],
         ["Exclude:", ", ".join(settings["exclude"]) or "none"],
+        ["Include:", ", ".join(settings.get("include", ())) or "none"],
         ["Freeze timeout:", go_duration(settings["freeze_timeout"])],
         ["Command timeout:", go_duration(settings["command_timeout"])],
         ["Verify:", f"1/{weeks} of the data each week" if weeks > 0 else "on request only"],

@@ -1,10 +1,11 @@
-"""Handlers for `swarmpy snapshot create`, `verify` and `ls`."""
+"""Handlers for `swarmpy snapshot create`, `verify`, `ls` and `rm`."""
 
 from __future__ import annotations
 
 import time
 from typing import Any
 
+from swarmpy.cli.commands.volumes.handlers import describe_exclusion, volume_path
 from swarmpy.cli.format.human import escape_control, format_bytes, parse_timestamp, short_id, truncate
 from swarmpy.cli.format.output import align_columns, echo, echo_lines, print_list, warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
@@ -32,7 +33,6 @@ _VOLUME_HEADERS = {
     "ResticID": "RESTIC ID",
     "Error": "ERROR",
 }
-_METHODS = {"unchanged": "not written to", "command": "after its command", "excluded": "excluded"}
 
 
 def create(parsed: ParsedArgs) -> int:
@@ -50,7 +50,8 @@ def create(parsed: ParsedArgs) -> int:
     volumes = (
         f"{result['stored']} volume{'' if result['stored'] == 1 else 's'} ({format_bytes(result['size'])})"
     )
-    summary = f"Snapshot {short_id(result['id'])} is complete: the cluster state and {volumes}"
+    content = volumes if result.get("scope") else f"the cluster state and {volumes}"
+    summary = f"Snapshot {short_id(result['id'])} is complete: {content}"
     echo(result["id"] if parsed.get_bool("quiet") else f"{summary} in {_duration(result)}")
     return 0
 
@@ -61,6 +62,16 @@ def verify(parsed: ParsedArgs) -> int:
         _require_complete(result, "failed")
         count = f"{result['stored']} snapshot{'' if result['stored'] == 1 else 's'}"
         echo(f"All data was read back without errors: {count} in {_duration(result)}")
+    return 0
+
+
+def erase(parsed: ParsedArgs) -> int:
+    """Erase a removed volume's snapshots, and wait until their data is gone."""
+    client = Client(parsed.host)
+    result = _follow(parsed, client, client.call("DELETE", f"{volume_path(parsed.args[0])}/snapshots")["id"])
+    if error := result["retention_error"]:
+        raise CommandError(f"the snapshots may not all be erased: {escape_control(error)}")
+    echo(parsed.args[0])
     return 0
 
 
@@ -76,13 +87,14 @@ def _require_complete(result: dict[str, Any], outcome: str) -> None:
 
 def _volume_row(volume: dict[str, Any]) -> list[str]:
     stored = not volume["error"] and not volume["retired"]
-    how = _METHODS.get(volume["method"], f"frozen for {volume['frozen_for'] / 1e9:.2f}s")
+    how = f"frozen for {volume['frozen_for'] / 1e9:.2f}s" if volume["frozen_for"] else "not written to"
+    how = "after its command" if volume["method"] == "command" else how
     if volume["error"]:
         result = "FAILED"
     elif stored:
         result = f"stored, {how}"
     else:
-        result = how
+        result = describe_exclusion(volume)
     cells = volume["name"], volume["node"]["name"], format_bytes(volume["size"]) if stored else "-", result
     return [escape_control(cell) for cell in cells]
 
@@ -90,16 +102,21 @@ def _volume_row(volume: dict[str, Any]) -> list[str]:
 def _run(parsed: ParsedArgs, *, verify: bool) -> dict[str, Any] | None:
     """Start a snapshot or verification and return its result, or None with --detach."""
     client = Client(parsed.host)
-    key = client.call("POST", SNAPSHOTS, query={"verify": str(verify)})["id"]
+    stack = {"stack": parsed.get_str("stack")} if parsed.has("stack") else {}
+    key = client.call("POST", SNAPSHOTS, query={"verify": str(verify)} | stack)["id"]
     if parsed.get_bool("detach"):
         echo(key)
         return None
+    return _follow(parsed, client, key)
+
+
+def _follow(parsed: ParsedArgs, client: Client, key: str) -> dict[str, Any]:
     shown = ""
     outlook = "The cluster carries on: see 'swarmpy snapshot ls'."
     while True:
         time.sleep(POLL_INTERVAL)
         result: dict[str, Any] = outlast_outage(lambda: client.get(f"{SNAPSHOTS}/{key}"), warn, outlook)
-        pending = result["retention"] == "pending"
+        pending = result["retention"] == "pending" and not parsed.has("stack")
         if result["ended_at"] and not pending:
             return result
         waiting = "waiting for an earlier snapshot or verification" if result["state"] == "queued" else ""
@@ -109,12 +126,19 @@ def _run(parsed: ParsedArgs, *, verify: bool) -> dict[str, Any] | None:
             warn(escape_control(progress))
 
 
+def _describe(scope: dict[str, Any]) -> str:
+    subject = scope["stack"] or ", ".join(scope["volumes"])
+    if scope["reason"] == "release":
+        return f"{subject} before release {scope['release'] or ''}".rstrip()
+    return f"{'stack' if scope['reason'] == 'request' else scope['reason']} {subject}"
+
+
 def _row(item: dict[str, Any], *, full: bool) -> dict[str, str]:
     error = "; ".join(item["errors"]) or item["retention_error"]
     row = {
         "ID": item["id"] if full else short_id(item["id"]),
         "Time": item["started_at"][:19] + "Z",
-        "Type": item["type"],
+        "Type": _describe(item["scope"]) if item.get("scope") else item["type"],
         "Status": item["state"],
         "Volumes": str(item["stored"]) if item["restic_id"] else "",
         "Size": format_bytes(item["size"]) if item["restic_id"] else "",
@@ -128,7 +152,7 @@ def _saved_row(volume: dict[str, Any]) -> dict[str, str]:
     row = {
         "ID": volume["name"],
         "Node": volume["node"]["name"],
-        "Status": volume["state"],
+        "Status": describe_exclusion(volume) if volume["state"] == "excluded" else volume["state"],
         "Time": volume["last_good_at"][:19] + "Z" if volume["last_good_at"] else "never",
         "Size": format_bytes(volume["size"]) if volume["last_good_at"] else "",
         "ResticID": volume["restic_id"][:8],
@@ -156,7 +180,11 @@ def ls(parsed: ParsedArgs) -> int:
         {"Directory": "DIRECTORY"} if parsed.get_bool("volumes") else {}
     )
     print_list(rows, headers | on_request, tuple(headers), format_=format_, quiet=quiet)
-    if reply["settings"]["suspended"]:
+    if not (quiet or format_) and any(item["restic_id"] for item in items):
+        warn("To return a volume to a time: swarmpy snapshot restore --overwrite --at TIME VOLUME")
+    if not reply["settings"]:
+        warn("Warning: snapshots are turned off: see 'swarmpy snapshot configure'")
+    elif reply["settings"]["suspended"]:
         warn("Warning: snapshots are suspended since the restore: see 'swarmpy snapshot configure'")
     elif reply["settings"]["overdue"]:
         warn("Warning: a complete snapshot is overdue")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import shlex
 import time
 from collections.abc import Iterator
@@ -26,11 +27,15 @@ _HEADERS = {"Name": "VOLUME", "From": "FROM", "Taken": "TAKEN", "Size": "SIZE", 
 _NO_RESULT = "the daemon ended the restore without a result: check `swarmpy snapshot restore --list`"
 
 Json = dict[str, Any]
+_SNAPSHOT_ID = re.compile(r"(?!(\d+[hmnsu]+)+$)[0-9a-z]{12,25}")
+"""An ID as listings show it, which is no duration."""
 
 
 def _snapshot_query(parsed: ParsedArgs) -> dict[str, str]:
     query = {"cluster": parsed.get_str("cluster")}
-    if parsed.has("at"):
+    if _SNAPSHOT_ID.fullmatch(parsed.get_str("at")):
+        query["snapshot"] = parsed.get_str("at")
+    elif parsed.has("at"):
         query["at"] = str(parse_time("at", parsed.get_str("at"), time.time_ns()) // SECOND)
     return query
 
@@ -56,7 +61,7 @@ def restore_volume(parsed: ParsedArgs) -> int:
         raise CommandError("name one volume, or use --list without one")
     mode, allowed = ("cancel", ("from",)) if parsed.args else ("list", ())
     if parsed.get_bool(mode):
-        for flag in ("at", "as", "cancel", "cluster", "from", "node", "overwrite"):
+        for flag in ("at", "as", "cancel", "cluster", "from", "no-snapshot", "node", "overwrite"):
             if parsed.has(flag) and flag not in (mode, *allowed):
                 raise CommandError(f"--{flag} cannot be combined with --{mode}")
     if not parsed.args:
@@ -71,7 +76,7 @@ def restore_volume(parsed: ParsedArgs) -> int:
         client.call("DELETE", path, query=query)
         return 0
     query |= _snapshot_query(parsed) | {key: parsed.get_str(key) for key in ("as", "node")}
-    query["overwrite"] = str(int(parsed.get_bool("overwrite")))
+    query |= {key: str(int(parsed.get_bool(key))) for key in ("no-snapshot", "overwrite")}
     with Progress(quiet=parsed.get_bool("quiet")) as progress:
         try:
             list(_events(client, path, query, progress))

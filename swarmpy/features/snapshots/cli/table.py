@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from swarmpy.cli.commands.backup.table import CREDENTIAL_FLAGS, SNAPSHOT_CHOICE
 from swarmpy.cli.commands.common_flags import FORMAT
+from swarmpy.cli.commands.volumes.table import NO_SNAPSHOT
 from swarmpy.cli.parser.definitions import Command, CommandGroup, Flag
 from swarmpy.cli.parser.values import BOOL, LIST, POSITIVE_DURATION, STRING
 
@@ -14,7 +15,7 @@ _FOLLOW_FLAGS = (
 
 GROUP = CommandGroup(
     "snapshot",
-    "Back up the cluster and its volumes to a restic repository",
+    "Back up the cluster and its volumes, on its own nodes or in a restic repository",
     (
         Command(
             "configure",
@@ -35,19 +36,28 @@ GROUP = CommandGroup(
                 Flag(
                     "exclude",
                     LIST,
-                    'Volumes to leave out, by name or pattern; replaces the list ("none" for none)',
+                    'Volumes to leave out, by name, path or pattern; replaces the list ("none" for none)',
                 ),
                 Flag(
                     "force",
                     BOOL,
                     "Accept a repository that some nodes cannot use, or on the only node's disk",
                 ),
-                Flag("freeze-timeout", POSITIVE_DURATION, "Longest time that a task is frozen (default 10s)"),
-                Flag("keep", STRING, 'Snapshots to keep, such as last=3,hourly=24,daily=7 (default "all")'),
+                Flag(
+                    "freeze-timeout",
+                    POSITIVE_DURATION,
+                    "Longest time that a task is frozen (default 10s; 1.8s if built-in or before a release)",
+                ),
+                Flag(
+                    "include",
+                    LIST,
+                    "Bind mounts to store although over 10 GB; replaces the list",
+                ),
+                Flag("keep", STRING, 'Snapshots to keep, such as last=3,hourly=24,daily=7, or "all"'),
                 Flag(
                     "repo",
                     STRING,
-                    "Repository: s3:https://HOST/BUCKET, sftp:USER@HOST:/PATH, or a mounted path",
+                    "Repository: s3:https://HOST/BUCKET, sftp:USER@HOST:/PATH, a mounted path, or built-in",
                 ),
                 Flag("resume", BOOL, "Take snapshots again after the cluster was restored"),
                 Flag("schedule", STRING, 'Cron schedule, such as @hourly, or "none" (default @daily)'),
@@ -71,7 +81,7 @@ GROUP = CommandGroup(
             "create",
             "Take a snapshot of the cluster state, the pushed images and all volumes",
             "swarmpy.features.snapshots.cli.handlers:create",
-            flags=_FOLLOW_FLAGS,
+            flags=(*_FOLLOW_FLAGS, Flag("stack", STRING, "Store only the volumes of this stack")),
             examples={
                 "Take a snapshot now, and wait for the result": "swarmpy snapshot create",
             },
@@ -95,8 +105,16 @@ GROUP = CommandGroup(
             },
         ),
         Command(
+            "password",
+            "Print the password of the built-in repository, to keep it outside the cluster",
+            "swarmpy.features.snapshots.cli.configure:password",
+            details="A restore after the loss of all managers needs it. With the snapshots' files, it opens "
+            "all data and secrets.",
+            examples={"Save the password": "swarmpy snapshot password > password"},
+        ),
+        Command(
             "restore",
-            "Restore a volume from a snapshot, also one whose node is lost",
+            "Restore a volume or bind mount from a snapshot, also one whose node is lost",
             "swarmpy.features.snapshots.cli.restore:restore_volume",
             args="[VOLUME]",
             count=(0, 1),
@@ -107,6 +125,7 @@ GROUP = CommandGroup(
                 Flag("cancel", BOOL, "Cancel the volume's restore, instead of starting one"),
                 Flag("from", STRING, "Node that had the volume, if the name existed on several"),
                 Flag("list", BOOL, "List the restores that are running or waiting"),
+                NO_SNAPSHOT,
                 Flag("node", STRING, "Target node (default: the volume's node, or one that suits its tasks)"),
                 Flag("overwrite", BOOL, "Replace data that the volume has, and restart its tasks"),
                 Flag("quiet", BOOL, "Suppress progress output", short="q"),
@@ -119,6 +138,14 @@ GROUP = CommandGroup(
                     "swarmpy snapshot restore --overwrite shop_data"
                 ),
             },
+        ),
+        Command(
+            "rm",
+            "Erase all snapshots of a volume that was removed",
+            "swarmpy.features.snapshots.cli.handlers:erase",
+            args="VOLUME",
+            count=(1, 1),
+            examples={"Erase a removed volume's data for good": "swarmpy snapshot rm shop_data"},
         ),
         Command(
             "verify",

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass
+from functools import partial
 from itertools import islice
 from typing import TypeVar
 
@@ -14,9 +15,10 @@ import msgspec
 from msgspec.structs import replace
 
 from swarmpy.features.images.port import BlobStore
+from swarmpy.features.snapshots.leader.turns import Turns
 from swarmpy.features.snapshots.plan import selection
 from swarmpy.features.snapshots.plan.manifest import Results, conclude
-from swarmpy.features.snapshots.plan.schedule import DEFAULT_COMMAND_TIMEOUT, DEFAULT_FREEZE_TIMEOUT
+from swarmpy.features.snapshots.plan.schedule import DEFAULT_COMMAND_TIMEOUT, freeze_timeout, recent
 from swarmpy.features.snapshots.port.gateway import Access, Grant
 from swarmpy.features.snapshots.port.restic import Restic, ResticError
 from swarmpy.features.snapshots.streams.cluster import save_cluster
@@ -31,9 +33,10 @@ from swarmpy.features.snapshots.streams.repository import (
 from swarmpy.features.snapshots.streams.volume_repositories import VolumeRepositories
 from swarmpy.model.errors import ClusterError, FailedPrecondition, Unavailable
 from swarmpy.model.lifecycle import NodeState
-from swarmpy.model.objects import Node, Snapshot, SnapshotSettings
+from swarmpy.model.objects import Node, Repository, Snapshot, SnapshotSettings
 from swarmpy.model.snapshots import (
     CLUSTER,
+    REPLACED,
     Manifest,
     ResticSnapshot,
     SavedCluster,
@@ -45,10 +48,13 @@ from swarmpy.model.specs import SECOND
 from swarmpy.model.streams import snapshots as ss
 from swarmpy.model.streams.volumes import LocalVolume
 from swarmpy.pki.backup import SALT_BYTES
-from swarmpy.plan.volumes.saved import latest_stored
+from swarmpy.plan.levels import gate_is_open
+from swarmpy.plan.nodes.status import is_reachable
+from swarmpy.plan.problem_types import DAY
+from swarmpy.plan.volumes.mounts import record_of
 from swarmpy.ports import Body, Clock, Entropy, Stream
 from swarmpy.state.cluster_state import ClusterState
-from swarmpy.streams.calls import OpenStream, open_call
+from swarmpy.streams.calls import OpenStream, call_node, open_call
 from swarmpy.streams.fan_out import MAX_ERROR_LENGTH, ask_each
 from swarmpy.streams.task_group import TaskGroup
 from swarmpy.streams.volume_copy import find_volumes
@@ -81,6 +87,7 @@ class Resources:
     state: Callable[[], ClusterState]
     now: Callable[[], int]
     """The cluster time, in ns."""
+    turns: Turns
 
 
 class Capture:
@@ -106,6 +113,8 @@ class Capture:
         self._cluster_id = state.cluster.id
         self._busy = defaultdict[str, asyncio.Lock](asyncio.Lock)
         """By node ID. A node works on one group at a time, apart from snapshot commands."""
+        self._freezing = defaultdict[str, asyncio.Lock](asyncio.Lock)
+        """By service name. Replicas that have a group each are frozen in turn."""
         self._previous: Manifest | None = None
         self._previous_id = ""
         self._listed: dict[str, ResticSnapshot] = {}
@@ -117,31 +126,43 @@ class Capture:
 
     async def run(self) -> Snapshot:
         """Return the finished snapshot. Raises ResticError if it has no manifest."""
-        listings = await self._list_volumes()
-        results = Results(selection.select(self._state, self._settings, listings))
+        listings = await self._list_volumes(self._state.nodes)
+        results = Results(selection.select(self._state, self._settings, listings, self._run))
+        if self._run.scheduled:
+            selection.postpone(results.selection, recent(self._run.started_at, self._state, self._settings))
         try:
             async with TaskGroup() as tasks:
                 tasks.create_task(self._open_and_save_cluster(results))
                 for group in results.selection.groups:
-                    tasks.create_task(self._save_group(group, results))
+                    save = partial(self._save_group, group, results)
+                    tasks.create_task(self._resources.turns.with_volumes(selection.keys_of(group), save))
         except ExceptionGroup as errors:
             raise errors.exceptions[0] from None
-        self._activities[""] = "writing the manifest"
-        stored = await self._read_repository()
-        now = self._resources.clock.now()
-        manifest, run = conclude(now, self._state, self._run, results, self._previous, stored)
-        run = replace(run, restic_id=await write_manifest(self._restic, self._repository, manifest))
+        await self._measure_failed(results)
+        run = await self._write_manifest(results)
         answered = [self._state.nodes[key] for key, listing in listings.items() if isinstance(listing, list)]
         await self._remove_unused_copies(answered, results)
         return run
 
-    async def _list_volumes(self) -> dict[str, list[LocalVolume] | str]:
+    async def _write_manifest(self, results: Results) -> Snapshot:
+        self._activities[""] = "writing the manifest"
+        async with self._resources.turns.manifest:
+            stored = await self._read_repository()
+            now = self._resources.clock.now()
+            previous = None if self._run.is_of_replaced_data else self._previous
+            manifest, run = conclude(now, self._state, self._run, results, previous, stored)
+            return replace(run, restic_id=await write_manifest(self._restic, self._repository, manifest))
+
+    async def _list_volumes(self, nodes: Iterable[Node]) -> dict[str, list[LocalVolume] | str]:
         listings: dict[str, list[LocalVolume] | str] = {}
+        open_stream = self._resources.open_stream
 
         async def ask(node: Node) -> str:
-            found = await find_volumes(self._resources.open_stream, node)
-            if names := tuple(volume.name for volume in found):  # only a survey includes the marks
-                found = await find_volumes(self._resources.open_stream, node, survey=names)
+            names, paths = await self._sources_on(node)
+            # Only a survey includes the marks.
+            found = await find_volumes(open_stream, node, survey=names) if names else []
+            if paths:
+                found += (await call_node(open_stream, node, ss.BINDS, ss.BindsParams(paths))).end
             listings[node.id] = found
             return ""
 
@@ -153,8 +174,26 @@ class Capture:
                 del self._activities[node.id]
 
         self._activities.pop("", None)
-        problems = await ask_each(self._state.nodes, wait_for)
+        problems = await ask_each(nodes, wait_for)
         return {**listings, **problems}
+
+    async def _sources_on(self, node: Node) -> tuple[tuple[str, ...], dict[str, bool]]:
+        """Return the names of the node's volumes that may be stored, and the same for `bind_paths`."""
+        names = tuple(one.name for one in await find_volumes(self._resources.open_stream, node))
+        return names, selection.bind_paths(self._state, self._settings, node.id)
+
+    async def _measure_failed(self, results: Results) -> None:
+        """Ask for the sizes of the volumes that failed, which their risk states."""
+        failed = [key for key, outcome in results.outcomes.items() if outcome.error]
+
+        async def ask(node: Node) -> str:
+            names = tuple(name for name, node_id in failed if node_id == node.id)
+            for volume in await find_volumes(self._resources.open_stream, node, sizes=True, survey=names):
+                results.selection.sizes[volume.name, node.id] = volume.size or 0
+            return ""
+
+        nodes = (self._current(self._state.nodes[key]) for key in sorted({node_id for _, node_id in failed}))
+        await ask_each(filter(is_reachable, nodes), ask)
 
     def _current(self, node: Node) -> Node:
         return self._resources.state().nodes.get(node.id) or node
@@ -172,7 +211,7 @@ class Capture:
                     raise
             await asyncio.sleep(RETRY_INTERVAL)
 
-    async def _any_returns(self, lost: Sequence[_Part]) -> bool:
+    async def _any_returns(self, lost: Sequence[Part]) -> bool:
         """Wait for the nodes that lost their connection, and return whether one answers again."""
 
         async def ask(node: Node) -> str:
@@ -184,12 +223,14 @@ class Capture:
 
     async def _read_repository(self) -> list[ResticSnapshot]:
         """Return the restic snapshots, oldest first, and read the newest manifest among them."""
-        last = latest_stored(self._state)
-        needs = self._previous_id or (last.restic_id if last else "")
+        runs = (one for one in self._resources.state().snapshots if one.restic_id)
+        last = max(runs, key=lambda one: one.ended_at, default=None)
+        needs = last.restic_id if last else self._previous_id
         for item in await tolerant_listing(self._restic, self._repository, self._host, needs=needs):
             if item.tags or item.id not in self._listed:
                 self._listed[item.id] = item
-        found = sorted(manifests(self._listed.values()), key=lambda item: (item.time, item.id))
+        chain = (item for item in manifests(self._listed.values()) if REPLACED not in item.tags)
+        found = sorted(chain, key=lambda item: (item.time, item.id))
         if found and found[-1].id != self._previous_id:
             self._previous_id = found[-1].id
             self._previous = await read_manifest(self._restic, self._repository, self._previous_id)
@@ -199,14 +240,25 @@ class Capture:
             self._listed = {item.id: item for item in repositories.snapshots()} | self._listed
         return sorted(self._listed.values(), key=lambda item: (item.time, item.id))
 
-    async def _open_and_save_cluster(self, results: Results) -> None:
+    async def _open(self) -> None:
         self._activities[""] = "opening the repository"
         present = {item.id for item in await self._read_repository()}
         previous_entries = self._previous.volumes if self._previous else ()
         for entry in previous_entries:
             if entry.restic_id in present and bool(entry.directory) == self._settings.uses_gateway:
-                self._parents[entry.node_id][entry.name] = ss.Parent(entry.restic_id, entry.method)
+                is_idle = (
+                    entry.fingerprint and self._listed[entry.restic_id].time < self._run.started_at - DAY
+                )
+                method = ss.UNCHANGED if is_idle else entry.method  # which gives its copy up
+                fingerprint = entry.fingerprint if entry.directory else ""
+                self._parents[entry.node_id][entry.name] = ss.Parent(
+                    entry.restic_id, method, fingerprint, entry.size
+                )
         self._opened.set()
+        self._activities.pop("", None)
+
+    async def _open_and_save_cluster(self, results: Results) -> None:
+        await self._open()
         self._activities[""] = "storing the cluster state"
         try:
             ids, errors = await save_cluster(
@@ -234,6 +286,8 @@ class Capture:
             await asyncio.sleep(attempt * RETRY_INTERVAL)
             parts = [self._part(key, names, changing[key]) for key, names in group.items()]
             instant = await self._attempt(parts)
+            if all(part.copied for part in parts):  # a release has begun, so there is no second chance
+                break
             for part in parts:
                 changing[part.node.id].update(one.name for one in part.outcomes if one.disturbed)
             returned = attempt + 1 < MAX_ATTEMPTS and await self._any_returns(
@@ -247,7 +301,7 @@ class Capture:
                 results.outcomes[key] = outcome
                 results.instants[key] = instant
 
-    def _part(self, node_id: str, names: tuple[str, ...], changing: set[str]) -> _Part:
+    def _part(self, node_id: str, names: tuple[str, ...], changing: set[str]) -> Part:
         node = self._current(self._state.nodes[node_id])
         services = {task.service_id for task in self._state.tasks_on(node_id)}
         params = ss.SaveParams(
@@ -255,54 +309,61 @@ class Capture:
             snapshot_id=self._run.id,
             node_name=node.hostname,
             volumes=names,
-            freeze_timeout=(self._settings.freeze_timeout or DEFAULT_FREEZE_TIMEOUT) / SECOND,
+            freeze_timeout=freeze_timeout(self._settings, self._run) / SECOND,
+            backs_off=self._run.scheduled and gate_is_open(self._state),
             command_timeout=(self._settings.command_timeout or DEFAULT_COMMAND_TIMEOUT) / SECOND,
             commands={key: text for key, text in selection.commands(self._state).items() if key in services},
             needs_command=tuple(sorted(selection.needing_command(self._state, node_id).intersection(names))),
             changing=tuple(sorted(changing)),
         )
         if not self._settings.uses_gateway:
-            return _Part(node, replace(params, repository=self._repository), (), self._activities)
+            return Part(node, replace(params, repository=self._repository), (), self._activities)
         grants = [
             Grant(self._repository, volume_directory(self._cluster_id, node_id, name)) for name in names
         ]
-        return _Part(node, params, grants, self._activities)
+        return Part(node, params, grants, self._activities)
 
-    async def _attempt(self, parts: list[_Part]) -> int:
+    async def _attempt(self, parts: list[Part]) -> int:
         """Take the nodes through the steps together, and return an instant at which all were frozen.
 
         A node that fails drops out, and the others go on. A group with a snapshot command waits for its
         turn only once that has ended, so that a command that hangs keeps no other group from being read.
         """
-
-        async def everywhere(step: Callable[[_Part], Awaitable[None]]) -> None:
-            async with TaskGroup() as tasks:
-                for part in parts:
-                    if not part.ended:
-                        tasks.create_task(part.take(step))
-
-        async def take_turn() -> None:
-            for node_id in sorted(part.node.id for part in parts if not part.ended):
-                await locks.enter_async_context(self._busy[node_id])
-
+        everywhere = partial(take_step, parts)
         has_command = any(part.params.needs_command for part in parts)
         async with AsyncExitStack() as locks, AsyncExitStack() as streams:
             if not has_command:
-                await take_turn()
+                await self._take_turn(locks, parts)
             await everywhere(lambda part: part.prepare(streams, self._resources))
             if has_command:
-                await take_turn()
+                await self._take_turn(locks, parts)
             await self._opened.wait()
-            await everywhere(lambda part: part.freeze(self._parents[part.node.id], alone=len(parts) == 1))
-            instant = self._resources.clock.now()
-            await everywhere(_Part.finish)
+            instant = await self._copy_frozen(parts, self._parents)
+            await everywhere(Part.finish)
         return instant
+
+    async def _copy_frozen(self, parts: list[Part], parents: Mapping[str, dict[str, ss.Parent]]) -> int:
+        """Have the nodes freeze, copy and thaw, and return an instant at which all were frozen."""
+        records = (record_of(self._state, name, one.node.id) for one in parts for name in one.params.volumes)
+        async with AsyncExitStack() as locks:
+            for service in sorted({user.service for record in records if record for user in record.users}):
+                await locks.enter_async_context(self._freezing[service])
+            await take_step(parts, lambda part: part.freeze(parents[part.node.id], alone=len(parts) == 1))
+            instant = self._resources.clock.now()
+            await take_step(parts, Part.thaw)
+        return instant
+
+    async def _take_turn(self, locks: AsyncExitStack, parts: list[Part]) -> None:
+        for node_id in sorted(part.node.id for part in parts if not part.ended):
+            await locks.enter_async_context(self._busy[node_id])
 
     async def _remove_unused_copies(self, nodes: list[Node], results: Results) -> None:
         keep = defaultdict[str, list[str]](list)
         for (name, node_id), outcome in results.outcomes.items():
             if outcome.method in ("", ss.FREEZE):
                 keep[node_id].append(name)
+        for name, node_id in results.selection.postponed:
+            keep[node_id].append(name)
         with suppress(TimeoutError):
             async with asyncio.timeout(MAX_CLEANUP_WAIT):
                 await ask_each(
@@ -310,7 +371,15 @@ class Capture:
                 )
 
 
-class _Part:
+async def take_step(parts: list[Part], step: Callable[[Part], Awaitable[None]]) -> None:
+    """Take a step on all nodes that have not dropped out."""
+    async with TaskGroup() as tasks:
+        for part in parts:
+            if not part.ended:
+                tasks.create_task(part.take(step))
+
+
+class Part:
     """The leader's end of one `SAVE` stream. With the gateway, there is a grant for each volume."""
 
     def __init__(
@@ -326,10 +395,12 @@ class _Part:
         self.ended = False
         self.lost = False
         """Whether it ended because the node could not be reached."""
+        self.copied = False
+        """In a deferred save, whether the node reads only its local copies from now on."""
         self._exit = AsyncExitStack()
         self._stream: Stream
 
-    async def take(self, step: Callable[[_Part], Awaitable[None]]) -> None:
+    async def take(self, step: Callable[[Part], Awaitable[None]]) -> None:
         """Run a step. If it fails, so do the node's volumes, and the stream is closed, which thaws them."""
         try:
             await step(self)
@@ -344,15 +415,20 @@ class _Part:
     async def prepare(self, streams: AsyncExitStack, resources: Resources) -> None:
         """Open the stream, and wait until the node has done all that it can without a freeze."""
         streams.push_async_callback(self._exit.aclose)
-        if self._grants:
-            granting = granted(resources.open_stream, resources.restic.gateway, self.node, self._grants)
-            access = await self._exit.enter_async_context(granting)
-            self._access = dict(zip(self.params.volumes, access, strict=True))
-        params = replace(self.params, repositories={key: one.repository for key, one in self._access.items()})
+        params = replace(
+            self.params, repositories={} if self.params.deferred else await self._grant(resources)
+        )
         opening = open_call(resources.open_stream, self.node, ss.SAVE, params)
         self._stream = await self._exit.enter_async_context(opening)
         await self._expect("ready")
         self._activities.pop(self._key, None)
+
+    async def _grant(self, resources: Resources) -> dict[str, Repository]:
+        if self._grants:
+            granting = granted(resources.open_stream, resources.restic.gateway, self.node, self._grants)
+            access = await self._exit.enter_async_context(granting)
+            self._access = dict(zip(self.params.volumes, access, strict=True))
+        return {key: one.repository for key, one in self._access.items()}
 
     async def freeze(self, parents: dict[str, ss.Parent], *, alone: bool) -> None:
         """Have the node freeze. Other nodes wait for it, frozen, for at most half of their limit."""
@@ -361,21 +437,37 @@ class _Part:
             await self._stream.send({"freeze": msgspec.to_builtins(wanted)})
             await self._expect("frozen")
 
-    async def finish(self) -> None:
-        """Let the node thaw once it has its copies, and wait until it has stored them."""
+    async def thaw(self) -> None:
+        """Let the node thaw once it has its copies, and wait for its next message, which follows that."""
         await self._stream.send({"thaw": True})
+        if self.params.deferred:
+            self.copied = (await self._expect("copied")).get("copied") is True
+        else:
+            await self._expect("progress")
+
+    async def finish(self) -> None:
+        """Wait until the volumes are stored."""
         await self._expect("end")
 
-    async def _expect(self, key: str) -> None:
+    async def store(self, parents: dict[str, ss.Parent], resources: Resources) -> None:
+        """End a deferred save."""
+        params = ss.StoreParams(repositories=await self._grant(resources), parents=parents)
+        await self._stream.send({"store": msgspec.to_builtins(params)})
+        await self._expect("end")
+
+    async def _expect(self, key: str) -> Body:
         message = await self._receive()
         while "progress" in message:
             text = f"{self.node.hostname}: {message['progress']}"
             self._activities[self._key] = text[:MAX_PROGRESS_LENGTH]
+            if key == "progress":
+                break
             message = await self._receive()
         if "end" in message:
             self._end(ss.SAVE.decode_reply(message).end)
         elif key not in message:
             raise Unavailable(f"node {self.node.hostname} sent an unexpected message")
+        return message
 
     async def _receive(self) -> Body:
         """Return the next message. Fail at once if the relay ends, since restic would retry for minutes."""

@@ -1,4 +1,5 @@
 """Starts the scheduled snapshots, and carries out snapshots, retention and verifications one at a time.
+Snapshots that have a scope run beside those.
 
 A new leader begins an unfinished snapshot again. What the previous leader stored is not transferred twice.
 """
@@ -7,18 +8,20 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from functools import partial
 
 from msgspec.structs import replace
 
 from swarmpy.features.snapshots.leader.capture import Capture, Resources
 from swarmpy.features.snapshots.leader.retention import Retention
-from swarmpy.features.snapshots.plan import retention, schedule, verification
+from swarmpy.features.snapshots.leader.scoped_capture import ScopedCapture
+from swarmpy.features.snapshots.plan import retention, schedule, scopes, verification
 from swarmpy.features.snapshots.port.restic import ResticError
 from swarmpy.features.snapshots.streams.gateway import isolate
 from swarmpy.features.snapshots.streams.locks import clear_locks
 from swarmpy.features.snapshots.streams.repository import manifests, read_manifest
+from swarmpy.features.snapshots.streams.store import shares
 from swarmpy.features.snapshots.streams.volume_repositories import VolumeRepositories
 from swarmpy.manager.leader_loop import LeaderContext
 from swarmpy.model.commands import RecordSnapshot, StartSnapshot
@@ -28,6 +31,7 @@ from swarmpy.model.objects import Repository, Snapshot, SnapshotSettings
 from swarmpy.model.snapshots import host_of
 from swarmpy.model.specs import SECOND
 from swarmpy.state.cluster_state import ClusterState
+from swarmpy.streams.task_group import TaskGroup
 
 logger = logging.getLogger(__name__)
 
@@ -43,6 +47,14 @@ def _concerns(old: ClusterState, new: ClusterState) -> bool:
     return old.cluster is not new.cluster or old.snapshots is not new.snapshots
 
 
+async def _outlasting_errors(step: Awaitable[None]) -> None:
+    try:
+        await step
+    except ClusterError as error:
+        logger.warning("snapshot not advanced: error=%r", error.message)
+        await asyncio.sleep(RETRY_INTERVAL)
+
+
 class SnapshotDriver:
     """Runs during one term."""
 
@@ -51,17 +63,33 @@ class SnapshotDriver:
         self._resources = resources
         self._restic = resources.restic
         self._clock = resources.clock
+        self._turns = resources.turns
         self._watch = leader.watch(_concerns)
 
     async def run(self) -> None:
         """Work until cancelled."""
         with self._watch:
+            async with TaskGroup() as group:
+                group.create_task(self._start_scoped(group))
+                while True:
+                    await _outlasting_errors(self._step(self._watch.read()))
+
+    async def _start_scoped(self, group: TaskGroup) -> None:
+        begun = set[str]()
+
+        async def carry_out(run: Snapshot, settings: SnapshotSettings) -> None:
+            await _outlasting_errors(self._supervise(run, settings))
+            begun.remove(run.id)
+            watch.wake()
+
+        with self._leader.watch(_concerns) as watch:
             while True:
-                try:
-                    await self._step(self._watch.read())
-                except ClusterError as error:
-                    logger.warning("snapshot not advanced: error=%r", error.message)
-                    await asyncio.sleep(RETRY_INTERVAL)
+                state = watch.read()
+                for run in scopes.running(state):
+                    if run.id not in begun and (settings := schedule.settings_of(state)):
+                        begun.add(run.id)
+                        group.create_task(carry_out(run, settings))
+                await watch.wait()
 
     async def _step(self, state: ClusterState) -> None:
         settings = schedule.settings_of(state)
@@ -83,16 +111,9 @@ class SnapshotDriver:
 
     async def _supervise(self, run: Snapshot, settings: SnapshotSettings) -> None:
         """Do the run's next stage, and stop that if the run is deleted with its repository's settings."""
-        stage = self._apply_retention if run.ended else self._carry_out
-        task = asyncio.create_task(stage(run, settings), name="snapshot")
-        task.add_done_callback(lambda _: self._watch.wake())
-        try:
-            await self._watch.wait_until(lambda state: task.done() or run.id not in state.snapshots)
-            if task.done():
-                task.result()
-        finally:
-            task.cancel()
-            await asyncio.wait([task])
+        retain = partial(self._apply_retention, run, settings)
+        stage = self._turns.with_repository(retain) if run.ended else self._carry_out(run, settings)
+        await self._turns.unless(stage, lambda state: run.id not in state.snapshots)
 
     async def _record(self, run: Snapshot) -> None:
         await self._leader.submit(RecordSnapshot(snapshot=run))
@@ -101,6 +122,10 @@ class SnapshotDriver:
         activities: dict[str, str] = {}
         if run.attempts >= MAX_ATTEMPTS:
             run = replace(run, state="failed", errors=(f"the leader changed during {run.attempts} attempts",))
+        elif run.copied_at:  # the release has begun, so the volumes no longer have that data
+            run = replace(
+                run, state="failed", errors=("the leader changed before its local copies were stored",)
+            )
         else:
             run = replace(run, state="running", started_at=self._clock.now(), attempts=run.attempts + 1)
             await self._record(run)
@@ -114,15 +139,20 @@ class SnapshotDriver:
         log("%s ended: id=%s state=%s errors=%r", phrase, run.id, run.state, "; ".join(run.errors))
 
     async def _work(self, run: Snapshot, settings: SnapshotSettings, activities: dict[str, str]) -> Snapshot:
+        if run.scope is not None:
+            return await ScopedCapture(self._leader, self._resources, run, settings, activities).run()
         activities[""] = "opening the repository"
+        await self._turns.create(self._restic, settings.repository)
         await self._clear_locks(settings.repository)
         await isolate(self._leader.state, self._restic.gateway, self._leader.submit)
         settings = schedule.settings_of(self._leader.state) or settings
         volumes = await self._volume_repositories(settings)
         await volumes.clear_locks(self._resources.open_stream, list(self._leader.state.nodes))
-        await volumes.repair(lambda name: activities.update({"": f"checking the files of volume {name}"}))
+        report = partial(activities.__setitem__, "")
+        repair = partial(volumes.repair, lambda name: report(f"checking the files of volume {name}"))
+        await self._turns.with_repository(repair)
         if run.verify:
-            return await self._verify(run, settings, partial(activities.__setitem__, ""))
+            return await self._turns.with_repository(partial(self._verify, run, settings, report))
         return await Capture(self._resources, self._leader.state, run, settings, activities).run()
 
     async def _clear_locks(self, repository: Repository) -> None:
@@ -174,4 +204,5 @@ class SnapshotDriver:
         return replace(run, state="failed" if errors else "complete", errors=errors, stored=len(found))
 
     async def _apply_retention(self, run: Snapshot, settings: SnapshotSettings) -> None:
-        await Retention(self._leader, self._restic, run, settings).apply()
+        measure = partial(shares, self._leader) if settings.repository.is_built_in else None
+        await Retention(self._leader, self._restic, run, settings).apply(measure)

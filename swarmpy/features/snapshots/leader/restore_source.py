@@ -5,33 +5,51 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 
+from swarmpy.features.snapshots.plan.admission import NOT_CONFIGURED
+from swarmpy.features.snapshots.plan.schedule import settings_of
 from swarmpy.features.snapshots.port.gateway import Gateway, Grant
 from swarmpy.features.snapshots.port.restic import ResticError
 from swarmpy.features.snapshots.streams.gateway import granted, with_cause
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.ids import derive_id
 from swarmpy.model.lifecycle import Role
-from swarmpy.model.objects import Node, Repository, SnapshotSettings, VolumeRestore
+from swarmpy.model.objects import Node, Repository, VolumeRestore
 from swarmpy.model.snapshots import within
+from swarmpy.plan.admission.cluster import require_cluster
+from swarmpy.plan.volumes.saved import repositories
+from swarmpy.state.cluster_state import ClusterState
 from swarmpy.streams.calls import OpenStream
+
+
+async def _storage(gateway: Gateway, state: ClusterState, restore: VolumeRestore) -> Repository:
+    """Return the repository with the snapshot: the one in use, or the built-in one that it has replaced."""
+    if not (found := repositories(state)):
+        raise FailedPrecondition(NOT_CONFIGURED)
+    for earlier in found[1:]:
+        with suppress(ResticError):  # its nodes' absence must not keep the other from being read
+            contents = (await gateway.repositories(earlier, require_cluster(state).id)).get(restore.directory)
+            if contents is not None and restore.snapshot in contents.snapshots:
+                return earlier
+    return found[0]
 
 
 @asynccontextmanager
 async def readable(
-    open_stream: OpenStream, gateway: Gateway, settings: SnapshotSettings, node: Node, restore: VolumeRestore
+    open_stream: OpenStream, gateway: Gateway, state: ClusterState, node: Node, restore: VolumeRestore
 ) -> AsyncIterator[tuple[Repository, str]]:
     """Yield the repository and the restic ID that the node is to read. Raises ClusterError.
 
     A snapshot of 0.3.0 shares its key with the cluster state, so a worker reads a copy. A manager reads the
     storage itself, unless the gateway must hide damaged files from its restic.
     """
-    storage = settings.repository
+    settings = settings_of(state)
+    storage = await _storage(gateway, state, restore)
     damaged = frozenset[str]()
     if restore.directory:
         with suppress(ResticError):  # restic may succeed all the same, and otherwise says what is wrong
             damaged = await gateway.damaged_indexes(storage, restore.directory)
-    gets_credentials = node.role is Role.MANAGER or not settings.uses_gateway
-    if gets_credentials and not damaged:
+    gets_credentials = node.role is Role.MANAGER or (settings is not None and not settings.uses_gateway)
+    if gets_credentials and not damaged and not storage.is_built_in:
         yield within(storage, restore.directory), restore.snapshot
         return
     async with AsyncExitStack() as stack:

@@ -21,6 +21,7 @@ from swarmpy.manager.leader_loop import LeaderContext
 from swarmpy.model.commands import AdvanceRestores, ReportRestore
 from swarmpy.model.errors import AlreadyExists, ClusterError, FailedPrecondition, Unavailable
 from swarmpy.model.objects import Node, Repository, RestorePhase, Volume
+from swarmpy.model.snapshots import is_path
 from swarmpy.model.specs import SECOND
 from swarmpy.model.streams import volumes as vs
 from swarmpy.plan.nodes.status import is_reachable
@@ -38,6 +39,7 @@ logger = logging.getLogger(__name__)
 MIN_INTERVAL = 0.25
 """Minimum seconds between plans, which bounds their cost while a restore waits for a node."""
 _UNCERTAIN = "; the volume there is either unchanged or wholly restored"
+_UNFINISHED = "; it may be partly restored, so its tasks wait while the cluster tries again"
 
 
 class _Attempt:
@@ -61,7 +63,8 @@ class _Attempt:
             )
             self.status = replace(self.status, error_code=type(error).__name__)
             with suppress(ClusterError):  # cancelled, or left to the next leader
-                await self._enter("failed", error=error.message + (_UNCERTAIN if self.status.written else ""))
+                outlook = _UNFINISHED if is_path(self.status.name) else _UNCERTAIN
+                await self._enter("failed", error=error.message + (outlook if self.status.written else ""))
         else:
             logger.info("volume restored: volume=%s node=%s snapshot=%s", *fields)
 
@@ -96,10 +99,7 @@ class _Attempt:
         self, state: ClusterState, node: Node
     ) -> AbstractAsyncContextManager[tuple[Repository, str]]:
         await isolate(state, self._restic.gateway, self._leader.submit)
-        cluster = self._leader.state.cluster
-        if cluster is None or cluster.snapshots is None:
-            raise FailedPrecondition("no repository is configured: run 'swarmpy snapshot configure'")
-        return readable(self._leader.open_stream, self._restic.gateway, cluster.snapshots, node, self.status)
+        return readable(self._leader.open_stream, self._restic.gateway, self._leader.state, node, self.status)
 
     async def _stage(self, stream: Stream) -> None:
         await expect(stream, "ready")
@@ -118,6 +118,8 @@ class _Attempt:
         """
         lease = Lease(self._leader, self.status.id, (self.status.name,), [node], "a restore")
         async with lease.held():
+            if self.status.overwrite and not self.status.skips_snapshot:
+                await lease.keep_replaced(self._leader.open_stream, node)
             written = self.status.written
             await self._enter("committing")
             try:

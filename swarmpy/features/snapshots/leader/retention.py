@@ -59,9 +59,9 @@ class Retention:
             self._run = replace(self._run, retention="failed", retention_error=error_text)
         elif self._run.retention == "pending":
             self._run = replace(self._run, retention="done")
-        last = latest_stored(self._leader.state)
-        if self._erased and last is not None and last.id != self._run.id:
-            await self._record(retention.without_entries(last, self._erased))
+        for other in [one for one in self._leader.state.snapshots if one.id != self._run.id]:
+            if (changed := retention.without_entries(other, self._erased)) != other:
+                await self._record(changed)
         await self._record(retention.without_entries(self._run, self._erased))
 
     async def _record(self, run: Snapshot) -> None:
@@ -98,6 +98,7 @@ class Retention:
             shares = await measure()
             step = retention.giving_way(self._leader.state, self._stored, shares, self._in_use())
             if not step.ids:
+                self._run = retention.with_space(self._run, shares)
                 return
             await self._erase(step.ids)
             self._run = replace(self._run, displaced=(*self._run.displaced, *step.unprotected))

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from swarmpy.manager.leader_loop import LeaderContext
+from swarmpy.plan.volumes.saved import is_restored
 
 if TYPE_CHECKING:
     from swarmpy.features.images.port import BlobStore
@@ -20,9 +21,17 @@ async def take_snapshots(
         await watch.wait_until(lambda state: state.cluster and state.cluster.snapshots)
     from swarmpy.features.snapshots.leader.capture import Resources
     from swarmpy.features.snapshots.leader.driver import SnapshotDriver
+    from swarmpy.features.snapshots.leader.turns import Turns
 
     resources = Resources(
-        leader.open_stream, restic(), blobs, leader.clock, leader.entropy, lambda: leader.state, leader.now
+        leader.open_stream,
+        restic().in_cluster(lambda: leader),
+        blobs,
+        leader.clock,
+        leader.entropy,
+        lambda: leader.state,
+        leader.now,
+        Turns(leader),
     )
     await SnapshotDriver(leader, resources).run()
 
@@ -33,4 +42,13 @@ async def restore_volumes(leader: LeaderContext, restic: Callable[[], Restic]) -
         await watch.wait_until(lambda state: state.restoring_volumes())
     from swarmpy.features.snapshots.leader.restorer import VolumeRestorer
 
-    await VolumeRestorer(leader, restic).run()
+    await VolumeRestorer(leader, lambda: restic().in_cluster(lambda: leader)).run()
+
+
+async def keep_store(leader: LeaderContext) -> None:
+    """Wait for the first files in the built-in repository, then look after them until cancelled."""
+    with leader.watch(lambda old, new: old.snapshot_placements is not new.snapshot_placements) as watch:
+        await watch.wait_until(lambda state: state.snapshot_placements or is_restored(state))
+    from swarmpy.features.snapshots.leader.keeper import StoreKeeper
+
+    await StoreKeeper(leader).run()

@@ -4,15 +4,18 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from swarmpy.features.snapshots.plan import scopes
+from swarmpy.features.snapshots.plan.placement import holders_of, is_busy
 from swarmpy.features.snapshots.plan.schedule import settings_of
 from swarmpy.model import commands as c
 from swarmpy.model import restic
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument, NotFound
 from swarmpy.model.labels import cron
-from swarmpy.model.objects import Snapshot, SnapshotSettings
+from swarmpy.model.objects import Snapshot, SnapshotPlacement, SnapshotSettings
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.admission.cluster import require_cluster
-from swarmpy.plan.declaration import ROUTINE, Admitted, Declaration
+from swarmpy.plan.declaration import ROUTINE, Admitted, Declaration, Permission
+from swarmpy.plan.levels import require_gate
 from swarmpy.plan.volumes.saved import history
 from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.cluster_state import ClusterState
@@ -24,24 +27,36 @@ MAX_FREEZE_TIMEOUT = 300 * SECOND
 MAX_COMMAND_TIMEOUT = 24 * 3600 * SECOND
 MAX_PATTERNS = 200
 MAX_PATTERN_LENGTH = 255
-NOT_CONFIGURED = "snapshots are not configured: run 'swarmpy snapshot configure --repo LOCATION' first"
+NOT_CONFIGURED = (
+    "snapshots are turned off: run 'swarmpy snapshot configure --repo built-in', or name a repository"
+)
 SUSPENDED = (
     "snapshots are suspended, because this cluster was restored and the original may still use the "
     "repository: if it does not, run 'swarmpy snapshot configure --resume'"
 )
 
 
-def _admit_configure(_now: int, state: ClusterState, command: c.ConfigureSnapshots) -> Admitted:
-    return _configure(state, command.settings), c.Result()
+def _admit_configure(now: int, state: ClusterState, command: c.ConfigureSnapshots) -> Admitted:
+    return _configure(now, state, command.settings), c.Result()
 
 
 def _admit_record(_now: int, state: ClusterState, command: c.RecordSnapshot) -> Admitted:
     return _record(state, command.snapshot), c.Result(id=command.snapshot.id)
 
 
-def _admit_isolate(_now: int, state: ClusterState, _command: c.IsolateSnapshots) -> Admitted:
+def _admit_isolate(now: int, state: ClusterState, _command: c.IsolateSnapshots) -> Admitted:
     settings = settings_of(state)
-    return _configure(state, replace(settings, legacy_nodes=())) if settings else [], c.Result()
+    return _configure(now, state, replace(settings, legacy_nodes=())) if settings else [], c.Result()
+
+
+def _admit_place(_now: int, state: ClusterState, command: c.PlaceSnapshots) -> Admitted:
+    if holders_of(state, command.directory) != command.previous or (command.when_idle and is_busy(state)):
+        raise FailedPrecondition("the built-in repository has changed meanwhile: try again")
+    key = f"/{command.directory}"
+    if command.holders is None:
+        return [Delete("snapshot-placement", key, "expired")], c.Result()
+    record = state.snapshot_placements.get(key) or SnapshotPlacement(id=key)
+    return [Put(replace(record, holders=command.holders), "placed")], c.Result()
 
 
 def check_settings(settings: SnapshotSettings) -> None:
@@ -77,14 +92,17 @@ def check_settings(settings: SnapshotSettings) -> None:
         raise InvalidArgument(
             f"invalid number of weeks for the verification: use 1 to {restic.MAX_VERIFY_WEEKS}"
         )
-    valid = (0 < len(pattern) <= MAX_PATTERN_LENGTH and pattern.isprintable() for pattern in settings.exclude)
-    if len(settings.exclude) > MAX_PATTERNS or not all(valid):
+    patterns = *settings.exclude, *settings.include
+    valid = (0 < len(pattern) <= MAX_PATTERN_LENGTH and pattern.isprintable() for pattern in patterns)
+    if len(patterns) > MAX_PATTERNS or not all(valid):
         raise InvalidArgument(
-            f"invalid exclusion: give up to {MAX_PATTERNS} volume names or patterns like cache-*"
+            f"invalid exclusion or inclusion: give up to {MAX_PATTERNS} volume names or patterns like cache-*"
         )
+    if not all(pattern.startswith("/") and not pattern.endswith("/") for pattern in settings.include):
+        raise InvalidArgument("invalid inclusion: give a bind mount's source, such as /srv/media")
 
 
-def _configure(state: ClusterState, settings: SnapshotSettings | None) -> list[Change]:
+def _configure(now: int, state: ClusterState, settings: SnapshotSettings | None) -> list[Change]:
     """Store the snapshot settings, and forget the known snapshots if the repository has changed.
 
     Once the gateway is in use, new settings cannot turn it off.
@@ -93,8 +111,14 @@ def _configure(state: ClusterState, settings: SnapshotSettings | None) -> list[C
     old = settings_of(state)
     if settings is not None:
         check_settings(settings)
+        if settings.include:
+            require_gate(state, "snapshots of bind mounts")
         if old is not None and old.uses_gateway:
             settings = replace(settings, legacy_nodes=())
+    if (built_in := cluster.built_in) is not None:
+        in_use = settings is not None and settings.repository.is_built_in
+        retired_at = 0 if in_use else built_in.retired_at or now
+        cluster = replace(cluster, built_in=replace(built_in, retired_at=retired_at))
     changes: list[Change] = [Put(replace(cluster, snapshots=settings), "snapshot settings")]
     if settings is None or old is None or old.repository.location != settings.repository.location:
         changes += [Delete("snapshot", item.id, "another repository") for item in state.snapshots]
@@ -109,9 +133,14 @@ def _admit_start(_now: int, state: ClusterState, command: c.StartSnapshot) -> Ad
     snapshot = command.snapshot
     if (settings := settings_of(state)) is None:
         raise FailedPrecondition(NOT_CONFIGURED)
-    if settings.suspended and not snapshot.verify:
+    if settings.suspended and not snapshot.verify and not snapshot.precedes_release:
         raise FailedPrecondition(SUSPENDED)
-    for other in state.snapshots:
+    if snapshot.scope is not None:
+        scope, warnings = scopes.narrowed(state, settings, snapshot.scope)
+        is_new = bool(scope.volumes) and snapshot.id not in state.snapshots
+        changes: list[Change] = [Put(replace(snapshot, scope=scope), "requested")] if is_new else []
+        return changes, c.Result(id=snapshot.id if scope.volumes else "", warnings=warnings)
+    for other in history(state):
         reads_a_part = other.verify and other.scheduled
         is_alike = other.verify == snapshot.verify and not reads_a_part
         if other.state == "queued" and is_alike and not snapshot.scheduled:
@@ -123,12 +152,15 @@ def _record(state: ClusterState, snapshot: Snapshot) -> list[Change]:
     if (stored := state.snapshots.get(snapshot.id)) is None:
         raise NotFound(f"snapshot {snapshot.id} was cancelled")
     snapshot = replace(snapshot, created_at=stored.created_at)
+    if stored.copied_at and not snapshot.copied_at:  # the driver's reports do not know of it
+        snapshot = replace(snapshot, copied_at=stored.copied_at, volumes=snapshot.volumes or stored.volumes)
     changes: list[Change] = [Put(snapshot, snapshot.state)]
     if not snapshot.ended:
         return changes
-    runs = [snapshot if item.id == snapshot.id else item for item in history(state)]
+    runs = [snapshot if item.id == snapshot.id else item for item in history(state, scoped=True)]
     sorts = {
-        (one.verify, one.scheduled, one.state, bool(one.restic_id), one.retention): one.id for one in runs
+        (one.verify, one.scheduled, not one.scope, one.state, bool(one.restic_id), one.retention): one.id
+        for one in runs
     }
     kept = {*sorts.values(), *(one.id for one in runs[-HISTORY_LENGTH:])}
     for other in runs:
@@ -136,14 +168,15 @@ def _record(state: ClusterState, snapshot: Snapshot) -> list[Change]:
             continue
         if other.id not in kept:
             changes.append(Delete("snapshot", other.id, "history"))
-        elif other.volumes and snapshot.restic_id:
+        elif other.volumes and snapshot.restic_id and not (snapshot.scope or other.scope):
             changes.append(Put(replace(other, volumes=()), "superseded"))
     return changes
 
 
 COMMANDS = (
     Declaration(c.ConfigureSnapshots, _admit_configure),
-    Declaration(c.StartSnapshot, _admit_start, audit=ROUTINE),
+    Declaration(c.StartSnapshot, _admit_start, Permission.OWN_DATA, audit=ROUTINE),
     Declaration(c.RecordSnapshot, _admit_record, audit=ROUTINE),
+    Declaration(c.PlaceSnapshots, _admit_place, audit=ROUTINE, gated="built-in snapshots"),
     Declaration(c.IsolateSnapshots, _admit_isolate),
 )

@@ -37,6 +37,9 @@ def prepare(state: ClusterState, manifest: Manifest, repository: Repository, *, 
     """Give each volume a restore. Without a `grace` period, all nodes are taken for lost."""
     cluster = require_cluster(state)
     settings = replace(cluster.snapshots or SnapshotSettings(repository=repository), repository=repository)
+    if cluster.built_in is not None:
+        retired_at = 0 if repository.is_built_in else cluster.built_in.retired_at or state.at
+        cluster = replace(cluster, built_in=replace(cluster.built_in, retired_at=retired_at))
     changes: list[Change] = [Put(replace(cluster, snapshots=replace(settings, suspended=True)))]
     changes += [Delete("image", image.id) for image in images.unused(state)]
     changes += _known_snapshots(state, manifest)

@@ -2,29 +2,34 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Collection, Set
-from fnmatch import fnmatchcase
 
-from swarmpy.model.labels.snapshots import is_excluded
+from msgspec.structs import replace
+
+from swarmpy.model.labels.snapshots import is_excluded, matches
 from swarmpy.model.lifecycle import TaskState
-from swarmpy.plan.volumes.kept import kept_volumes
-from swarmpy.plan.volumes.mounts import requested_volume, task_volumes
+from swarmpy.model.objects import Volume
+from swarmpy.model.snapshots import is_path
+from swarmpy.model.storage import is_anonymous
+from swarmpy.plan.levels import gate_is_open
+from swarmpy.plan.volumes.binds import pinned_sources
+from swarmpy.plan.volumes.data import is_dispensable
+from swarmpy.plan.volumes.kept import kept_by_service
+from swarmpy.plan.volumes.mounts import is_local, new_volume, requested_volume, task_volumes
 from swarmpy.state.cluster_state import ClusterState
 
-_ANONYMOUS = re.compile(r"[0-9a-f]{64}")
 
-
-def is_anonymous(name: str) -> bool:
-    """Return whether the Engine made this volume name up."""
-    return _ANONYMOUS.fullmatch(name) is not None
+def made_up_names(state: ClusterState, names: Set[str]) -> set[str]:
+    """Return those of `names` that the Engine made up, and that no later task mounts."""
+    found = set(filter(is_anonymous, names))
+    if found and gate_is_open(state):
+        found -= {volume.name for volumes in kept_by_service(state).values() for volume in volumes}
+    return found
 
 
 def excluded_names(state: ClusterState, names: Set[str], patterns: Collection[str] = ()) -> set[str]:
     """Return those of the volumes `names` that are in no snapshot. `patterns` is the setting `exclude`."""
-    excluded = {
-        name for name in names if is_anonymous(name) or any(fnmatchcase(name, item) for item in patterns)
-    }
+    excluded = made_up_names(state, names) | {name for name in names if matches(name, patterns)}
     if others := names - excluded:  # only then are all tasks read
         excluded.update(others & _excluded_by_mounts(state))
     return excluded
@@ -32,12 +37,22 @@ def excluded_names(state: ClusterState, names: Set[str], patterns: Collection[st
 
 def _excluded_by_mounts(state: ClusterState) -> set[str]:
     """Return the volumes whose mount has the label, because the Engine keeps only those of a volume's
-    creation, and those that only an image declares.
+    creation, and those of images that hold no data.
     """
-    from_images = {volume.name for volume in kept_volumes(state)}
     specs = (service.view.task_template.container for service in state.services)
     mounts = [requested_volume(mount) for spec in specs for mount in spec.mounts]
+    scratch = set[str]()
     for task in state.tasks:  # for the names that are templates
-        if task.desired <= TaskState.RUNNING:
-            mounts += task_volumes(state, task, task.node_id).values()
-    return {mount.name for mount in mounts if is_excluded(mount.labels)} | from_images
+        if task.desired <= TaskState.RUNNING and (own := task_volumes(state, task, task.node_id).values()):
+            mounts += own
+            scratch.update(volume.name for volume in own if is_dispensable(state, task, volume))
+    return {mount.name for mount in mounts if is_excluded(mount.labels)} | scratch
+
+
+def recorded_data(state: ClusterState) -> list[Volume]:
+    """Return the volumes and pinned bind sources that hold a slot's current data on a node of the cluster."""
+    volumes = [item for item in state.volumes if item.users and is_local(item) and not is_path(item.name)]
+    for source in pinned_sources(state):
+        record = new_volume(state, source.path, source.node_id)
+        volumes.append(replace(record, created_at=source.created_at))
+    return [item for item in volumes if item.node_id in state.nodes]

@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from msgspec.structs import replace
 
 from swarmpy import __version__
+from swarmpy.features.snapshots.plan.schedule import settings_of
 from swarmpy.features.snapshots.plan.selection import Selection
 from swarmpy.model.objects import Snapshot, VolumeSnapshot
 from swarmpy.model.snapshots import (
@@ -17,15 +18,18 @@ from swarmpy.model.snapshots import (
     ResticSnapshot,
     SavedCluster,
     SavedVolume,
+    stored_name,
 )
 from swarmpy.model.specs import SECOND
 from swarmpy.model.streams.snapshots import EXCLUDED, Outcome
-from swarmpy.plan.volumes.mounts import node_name
+from swarmpy.plan.levels import gate_is_open
+from swarmpy.plan.volumes.mounts import node_name, record_of
 from swarmpy.plan.volumes.saved import Key
 from swarmpy.state.cluster_state import ClusterState
 
 MAX_ERRORS = 20
 """How many errors a `Snapshot` object keeps. Those of volumes are also in its `volumes`."""
+MAX_FINGERPRINT_LENGTH = 128
 NOT_SHARED = (
     "what the node stored is not in the repository as the leader sees it: the location must be the same "
     "storage on every node"
@@ -99,17 +103,18 @@ def _fresh_entries(
     state: ClusterState, run: Snapshot, results: Results, present: Mapping[str, ResticSnapshot]
 ) -> tuple[dict[Key, SavedVolume], dict[Key, str]]:
     """Return the entries of the volumes that are really in the repository, and the errors of the others."""
+    settings = settings_of(state)
     entries = {}
     errors = dict(results.selection.errors)
     for key, volume in results.selection.volumes.items():
         outcome = results.outcomes.get(key) or Outcome(name=volume.name, error="it was removed meanwhile")
         found = present.get(outcome.restic_id[:SHORT_ID_LENGTH])
-        expected = {VOLUME, f"volume={volume.name}"}
+        expected = {VOLUME, f"volume={stored_name(volume.name)}"}
         expected.add(f"node={key[1]}" if found and found.directory else f"snapshot={run.id}")
         if outcome.error or found is None or not expected.issubset(found.tags):
             errors[key] = outcome.error or NOT_SHARED
             continue
-        record = state.volume_on(*key)
+        record = record_of(state, *key)
         entries[key] = SavedVolume(
             name=volume.name,
             node_id=key[1],
@@ -124,6 +129,8 @@ def _fresh_entries(
             mark=volume.mark,
             users=record.users if record else (),
             directory=found.directory,
+            fingerprint=outcome.fingerprint[:MAX_FINGERPRINT_LENGTH],
+            cost=outcome.cost if settings and settings.repository.is_built_in else 0,
         )
     return entries, errors
 
@@ -149,7 +156,8 @@ def _describe(state: ClusterState, errors: Mapping[Key, str]) -> list[str]:
 def _status(
     state: ClusterState, key: Key, entry: SavedVolume | None, results: Results, error: str
 ) -> VolumeSnapshot:
-    active = key in results.selection.volumes or key in results.selection.errors
+    selection = results.selection
+    active = key in selection.volumes or key in selection.errors or key in selection.postponed
     outcome = results.outcomes.get(key)
     status = VolumeSnapshot(
         name=key[0],
@@ -158,6 +166,7 @@ def _status(
         error=error,
         retired=not active,
         frozen_for=outcome.frozen_for if outcome else 0,
+        left_out=selection.left_out.get(key, "") if gate_is_open(state) else "",
     )
     if entry is not None:
         status = replace(
@@ -168,5 +177,8 @@ def _status(
             size=entry.size,
             method=entry.method,
             directory=entry.directory,
+            cost=entry.cost,
         )
-    return replace(status, method=EXCLUDED) if key in results.selection.excluded else status
+    if error or key in selection.excluded:
+        status = replace(status, size=selection.sizes.get(key, status.size))
+    return replace(status, method=EXCLUDED) if key in selection.excluded else status

@@ -14,12 +14,13 @@ from swarmpy.model.commands import (
 )
 from swarmpy.model.errors import AlreadyExists, FailedPrecondition, NotFound
 from swarmpy.model.objects import Volume
+from swarmpy.model.snapshots import is_path
 from swarmpy.plan.admission.cluster import require_node
 from swarmpy.plan.admission.volume.commands import require_hold
 from swarmpy.plan.admission.volume.moves import MAX_TEXT
 from swarmpy.plan.declaration import ROUTINE, Admitted, Declaration
 from swarmpy.plan.nodes.status import is_active, is_reachable
-from swarmpy.plan.volumes import replicas
+from swarmpy.plan.volumes import binds, replicas
 from swarmpy.plan.volumes.lineage import as_old_copy, as_successor
 from swarmpy.plan.volumes.mounts import is_local, is_moving, mounts_volume, new_volume, user_of
 from swarmpy.plan.volumes.restores import is_restoring, restore_of
@@ -154,6 +155,8 @@ def _report(now: int, state: ClusterState, command: ReportRestore) -> Change:
         )
     since = restore_of(volume).since if restore_of(volume).phase == report.phase else now
     reported = replace(report, since=since, error=report.error[:MAX_TEXT])
+    if report.phase == "failed" and report.written and is_path(volume.name):
+        reported = replace(reported, requested=False)  # so that its tasks wait until an attempt has finished
     return Put(replace(volume, restore=reported), f"its restore is {report.phase}")
 
 
@@ -164,6 +167,8 @@ def complete(state: ClusterState, command: ReportRestore) -> list[Change]:
     old = _reported(state, command)
     restore = command.restore
     new = state.volume_on(restore.name, restore.target) or new_volume(state, restore.name, restore.target)
+    if is_path(new.name):
+        return _complete_bind(state, old, new, restore.id)
     users = tuple(sorted({*old.users, *new.users}))
     new = replace(
         new,
@@ -182,6 +187,7 @@ def complete(state: ClusterState, command: ReportRestore) -> list[Change]:
         restore=None,
         restored_by=restore.id,
         missing=False,
+        kept_for=old.kept_for,
     )
     cause = f"volume {new.name} was restored on node {new.node_name}"
     changes: list[Change] = [Put(as_successor(state, new, old), cause)]
@@ -206,6 +212,16 @@ def complete(state: ClusterState, command: ReportRestore) -> list[Change]:
     # They have waited for this data, so they go to it whatever their affinity.
     following = (replace(task, after_hold=True) for task in waiting if mounts_volume(state, task, new))
     return [*changes, *(Put(task, cause) for task in following)]
+
+
+def _complete_bind(state: ClusterState, old: Volume, new: Volume, restore_id: str) -> list[Change]:
+    """Hand the users to the restored source. The two volume records only stood for the sources."""
+    cause = f"{new.name} was restored on node {new.node_name}"
+    users = tuple(sorted({*old.users, *new.users}))
+    restored = replace(binds.new_record(state, new.name, new.node_id), users=users, restored_by=restore_id)
+    left = (one for one in state.bind_sources_at(old.name) if one.node_id == old.node_id != new.node_id)
+    changes: list[Change] = [Put(one, cause) for one in (restored, *(replace(one, users=()) for one in left))]
+    return [*changes, *(Delete("volume", key, cause) for key in sorted({old.id, new.id}))]
 
 
 COMMANDS = (

@@ -20,7 +20,7 @@ from swarmpy.plan.types import Plan, earliest
 from swarmpy.plan.volume_lifecycle.moves import misfit, next_tasks, node_info
 from swarmpy.plan.volumes import replicas
 from swarmpy.plan.volumes.durability import safety
-from swarmpy.plan.volumes.mounts import task_volumes, user_of
+from swarmpy.plan.volumes.mounts import mounts_volume, user_of
 from swarmpy.plan.volumes.restores import is_restoring, name_for, restore_of
 from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.cluster_state import ClusterState
@@ -239,7 +239,7 @@ class Targets:
                 continue
             user = user_of(task)
             for other in state.volumes_of(user):
-                is_needed = user in other.users and other.name in task_volumes(state, task, other.node_id)
+                is_needed = user in other.users and mounts_volume(state, task, other)
                 node = state.nodes.get(restore_of(other).target if is_restoring(other) else other.node_id)
                 if is_needed and other.id not in members and is_reachable(node):
                     return node

@@ -13,7 +13,8 @@ from datetime import UTC, datetime
 
 from msgspec.structs import replace
 
-from swarmpy.model.objects import Snapshot, SnapshotSettings, VolumeSnapshot
+from swarmpy.model.errors import FailedPrecondition, NotFound
+from swarmpy.model.objects import Snapshot, SnapshotScope, SnapshotSettings, VolumeSnapshot
 from swarmpy.model.snapshots import (
     CLUSTER,
     ERASED,
@@ -137,6 +138,20 @@ def removed_volumes(state: ClusterState) -> list[VolumeSnapshot]:
     return [entry for entry in retired if entry.taken_at and entry not in needed]
 
 
+def erasure(now: int, state: ClusterState, name: str, run_id: str) -> Snapshot:
+    """Return a run that stores nothing, and whose retention erases a removed volume. Raises ClusterError."""
+    if not any(entry.name == name and entry.taken_at for entry in volume_entries(state).values()):
+        raise NotFound(f"volume {name} has no snapshot: see 'swarmpy snapshot ls --volumes'")
+    keys = tuple((one.name, one.node_id) for one in removed_volumes(state) if one.name == name)
+    if not keys:
+        raise FailedPrecondition(
+            f"volume {name} existed at the last snapshot, so its snapshots are kept: once it is removed, run "
+            "'swarmpy snapshot create', and then this command again"
+        )
+    run = Snapshot(id=run_id, state="complete", requested_at=now, ended_at=now, retention="pending")
+    return replace(run, scope=SnapshotScope(reason="request", volumes=keys), erases=True)
+
+
 def due_for_erasure(
     now: int, state: ClusterState, settings: SnapshotSettings, run: Snapshot
 ) -> list[VolumeSnapshot]:
@@ -192,6 +207,13 @@ def without_entries(run: Snapshot, erased: Collection[str]) -> Snapshot:
     left = (one for one in run.volumes if not (one.retired and one.restic_id in erased))
     cleared = (replace(one, taken_at=0, restic_id="") if one.restic_id in erased else one for one in left)
     return replace(run, volumes=tuple(cleared))
+
+
+def with_space(run: Snapshot, shares: Sequence[Share]) -> Snapshot:
+    """Return `run` with the bytes that each volume's snapshots take."""
+    measured = (one for one in run.volumes if one.directory)
+    space = {one: sum(share.sizes.get(one.directory, 0) for share in shares) for one in measured}
+    return replace(run, volumes=tuple(replace(one, space=space.get(one, 0)) for one in run.volumes))
 
 
 def missing_parts(stored: Sequence[ResticSnapshot]) -> list[str]:

@@ -2,23 +2,46 @@
 
 from __future__ import annotations
 
+import math
+from collections import defaultdict
+from collections.abc import Iterable
+
 from swarmpy.model.labels.cron import Schedule, parse_cron
-from swarmpy.model.objects import Snapshot, SnapshotSettings
+from swarmpy.model.objects import Snapshot, SnapshotSettings, VolumeSnapshot
 from swarmpy.model.specs import SECOND
-from swarmpy.plan.volumes.saved import history
+from swarmpy.plan.levels import gate_is_open
+from swarmpy.plan.problem_types import HOUR, MINUTE
+from swarmpy.plan.volumes.saved import Key, history, volume_entries
 from swarmpy.state.cluster_state import ClusterState
 
 DEFAULT_SCHEDULE = "@daily"
 DEFAULT_FREEZE_TIMEOUT = 10 * SECOND
+UNASKED_FREEZE_TIMEOUT = 18 * SECOND // 10
+"""It leaves the thaw some time within 2 s."""
 DEFAULT_COMMAND_TIMEOUT = 1800 * SECOND
 """Short enough that a hung command makes no other volume overdue, if snapshots are hourly or rarer."""
 MIN_GRACE, MAX_GRACE = 300 * SECOND, 3600 * SECOND
 """A scheduled snapshot has until the next is due to succeed, within these bounds."""
+FIRST_DELAY = 2 * MINUTE
+"""From a volume's first task to its first snapshot, so that a database has created its files."""
+CPU_BUDGET = HOUR // 100
+"""The CPU time that a node spends on scheduled snapshots in an hour."""
 
 
 def settings_of(state: ClusterState) -> SnapshotSettings | None:
     """Return the settings, or None if snapshots are not configured."""
     return state.cluster.snapshots if state.cluster else None
+
+
+def is_unasked(settings: SnapshotSettings, run: Snapshot) -> bool:
+    """Return whether nobody has asked for the snapshot or its schedule, so that no visitor may notice it."""
+    return run.precedes_release or (run.scheduled and settings.repository.is_built_in)
+
+
+def freeze_timeout(settings: SnapshotSettings, run: Snapshot) -> int:
+    """Return how long the snapshot may freeze a task."""
+    default = UNASKED_FREEZE_TIMEOUT if is_unasked(settings, run) else DEFAULT_FREEZE_TIMEOUT
+    return settings.freeze_timeout or default
 
 
 def next_after(settings: SnapshotSettings, instant: int) -> int:
@@ -28,14 +51,69 @@ def next_after(settings: SnapshotSettings, instant: int) -> int:
     return Schedule(parse_cron(settings.schedule), settings.timezone or "UTC").next_after(instant)
 
 
+def data_times(state: ClusterState, settings: SnapshotSettings) -> dict[Key, int]:
+    """Return when each recorded volume that is not excluded can have its first snapshot."""
+    from swarmpy.features.snapshots.plan.exclusion import excluded_names, recorded_data
+
+    records = [item for item in recorded_data(state) if "device" not in item.options]
+    excluded = excluded_names(state, {item.name for item in records}, settings.exclude)
+    return {
+        (one.name, one.node_id): one.created_at + FIRST_DELAY for one in records if one.name not in excluded
+    }
+
+
 def due_at(now: int, state: ClusterState) -> int:
-    """Return when the next scheduled snapshot is due, or 0. All that were missed are made up for by one."""
+    """Return when the next scheduled snapshot is due, or 0. All that were missed are made up for by one.
+
+    A new volume does not wait for the schedule. The built-in repository gets none while there is no data.
+    """
     settings = settings_of(state)
-    if settings is None or settings.suspended:
+    if settings is None or settings.suspended or not settings.schedule:
         return 0
-    scheduled = (item for item in state.snapshots if item.scheduled and not item.verify)
-    begun = (settings.since, *(item.requested_at for item in scheduled))
-    return next_after(settings, max((time for time in begun if time < now + MAX_GRACE), default=0))
+    scheduled = (item.requested_at for item in state.snapshots if item.scheduled and not item.verify)
+    last = max((time for time in scheduled if time < now + MAX_GRACE), default=0)
+    due = next_after(settings, max(last, settings.since if settings.since < now + MAX_GRACE else 0))
+    if not gate_is_open(state):
+        return due
+    stored = {key for key, entry in volume_entries(state).items() if entry.taken_at}
+    times = data_times(state, settings)
+    if settings.repository.is_built_in and not stored:
+        due = max(due, min(times.values())) if times else 0
+    firsts = [
+        max(time, last + FIRST_DELAY) for key, time in times.items() if time > last and key not in stored
+    ]
+    return min(filter(None, (due, *firsts)), default=0)
+
+
+def rests(entries: Iterable[VolumeSnapshot]) -> dict[Key, int]:
+    """Return how long each volume is left out of the schedule after a snapshot, to keep within `CPU_BUDGET`.
+
+    A node's volumes have equal parts of that, and the cheap ones pass on what they do not need.
+    """
+    by_node = defaultdict[str, list[VolumeSnapshot]](list)
+    for entry in sorted((one for one in entries if not one.retired), key=lambda one: -one.cost):
+        by_node[entry.node_id].append(entry)
+    found = {}
+    for waiting in by_node.values():
+        budget = CPU_BUDGET
+        while waiting:
+            part = max(budget // len(waiting), 1)
+            entry = waiting.pop()
+            hours = min(max(math.ceil(entry.cost / part), 1), 24)
+            budget -= entry.cost // hours
+            found[entry.name, entry.node_id] = (hours - 1) * HOUR
+    return found
+
+
+def recent(now: int, state: ClusterState, settings: SnapshotSettings) -> set[Key]:
+    """Return the volumes that a scheduled snapshot need not read yet."""
+    entries = volume_entries(state)
+    return {
+        key
+        for key, rest in rests(entries.values()).items()
+        if not entries[key].error
+        and 0 < entries[key].taken_at <= now < next_after(settings, entries[key].taken_at + rest)
+    }
 
 
 def overdue_at(settings: SnapshotSettings, last_good: int) -> int:
@@ -46,4 +124,5 @@ def overdue_at(settings: SnapshotSettings, last_good: int) -> int:
 
 def next_run(state: ClusterState) -> Snapshot | None:
     """Return the snapshot or verification to work on. They run one at a time, each with its retention."""
-    return next((item for item in history(state) if not item.ended or item.retention == "pending"), None)
+    runs = history(state, scoped=True)
+    return next((one for one in runs if not (one.ended or one.scope) or one.retention == "pending"), None)

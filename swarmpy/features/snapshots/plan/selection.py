@@ -2,26 +2,30 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping, Sequence, Set
 from dataclasses import dataclass, field
 
-from swarmpy.features.snapshots.plan.exclusion import excluded_names, is_anonymous
-from swarmpy.model.labels.snapshots import COMMAND_LABEL, is_excluded
+from swarmpy.features.snapshots.plan.exclusion import excluded_names, made_up_names
+from swarmpy.features.snapshots.plan.schedule import is_unasked
+from swarmpy.model import storage
+from swarmpy.model.labels.snapshots import COMMAND_LABEL, is_excluded, matches
 from swarmpy.model.lifecycle import TaskState, holds_resources
-from swarmpy.model.objects import SnapshotSettings, Volume, VolumeSnapshot
-from swarmpy.model.snapshots import is_volume_directory, volume_directory
+from swarmpy.model.objects import LeftOut, Snapshot, SnapshotSettings, VolumeSnapshot
+from swarmpy.model.snapshots import MAX_BIND_BYTES, is_path, is_volume_directory, volume_directory
 from swarmpy.model.streams.snapshots import EXCLUDED
 from swarmpy.model.streams.volumes import LocalVolume
+from swarmpy.plan.volume_lifecycle.moves import next_tasks
 from swarmpy.plan.volumes import replicas
-from swarmpy.plan.volumes.mounts import NamedVolume, is_local, task_volumes
+from swarmpy.plan.volumes.binds import pinned_sources
+from swarmpy.plan.volumes.data import classify
+from swarmpy.plan.volumes.mounts import is_local, task_volumes, user_of
 from swarmpy.plan.volumes.restores import is_restoring
 from swarmpy.plan.volumes.saved import Key, volume_entries
 from swarmpy.state.cluster_state import ClusterState
 
-NOT_IN_ENGINE = (
-    "it is bound to a device or a host directory, which snapshots cannot restore: back that up by other "
-    "means, and leave the volume out with 'swarmpy snapshot configure --exclude'"
-)
+MISSING = "it is gone from its node, although a service needs it: restore it with 'swarmpy snapshot restore'"
+NOT_A_VOLUME = "lost+found"
+"""The Engine lists it as a volume if its directory for volumes is the root of a file system."""
 
 Group = dict[str, tuple[str, ...]]
 """The names of volumes that are read at one instant, by node ID."""
@@ -36,6 +40,12 @@ class Selection:
     errors: dict[Key, str] = field(default_factory=dict)
     """The volumes that the snapshot should read but cannot, each with the reason."""
     excluded: set[Key] = field(default_factory=set)
+    left_out: dict[Key, LeftOut] = field(default_factory=dict)
+    """Those of `excluded` that the user has not asked to exclude."""
+    sizes: dict[Key, int] = field(default_factory=dict)
+    """The bytes of volumes that are not stored, as far as they were measured."""
+    postponed: set[Key] = field(default_factory=set)
+    """The volumes whose last snapshot is recent enough."""
     groups: list[Group] = field(default_factory=list)
 
 
@@ -55,70 +65,137 @@ def needing_command(state: ClusterState, node_id: str) -> set[str]:
     }
 
 
+def bind_paths(state: ClusterState, settings: SnapshotSettings, node_id: str) -> dict[str, bool]:
+    """Return the bind sources to ask a node for, each with whether its size decides if it is stored."""
+    paths = (item.path for item in pinned_sources(state) if item.node_id == node_id)
+    return {path: not matches(path, (*settings.include, *settings.exclude)) for path in paths}
+
+
 def select(
-    state: ClusterState, settings: SnapshotSettings, listings: Mapping[str, Sequence[LocalVolume] | str]
+    state: ClusterState,
+    settings: SnapshotSettings,
+    listings: Mapping[str, Sequence[LocalVolume] | str],
+    run: Snapshot | None = None,
 ) -> Selection:
-    """Decide on every volume, given each node's volumes or why it did not list them."""
+    """Decide on every volume, given each node's volumes and bind sources or why it did not list them."""
     selection = Selection()
     entries = volume_entries(state)
+    needed = _needed(state).union(run.keys if run and run.is_of_replaced_data else ())
     for node_id, listing in sorted(listings.items()):
         if isinstance(listing, str):
             known = {key: entry for key, entry in entries.items() if key[1] == node_id}
-            selection.errors |= dict.fromkeys(_expected_on(state, node_id, known), listing)
+            expected = [*_expected_on(state, node_id, known), *(key for key in needed if key[1] == node_id)]
+            selection.errors |= dict.fromkeys(expected, listing)
+            selection.left_out |= {key: entry.left_out for key, entry in known.items() if entry.left_out}
             selection.excluded.update(key for key, entry in known.items() if entry.method == EXCLUDED)
-            continue
-        for volume in listing:
-            key = volume.name, node_id
-            if not _holds_data(volume, state.volume_on(*key)) or replicas.is_dormant(state, *key):
-                continue
-            if is_excluded(volume.labels):
-                selection.excluded.add(key)
-            elif not is_volume_directory(volume_directory("cluster", node_id, volume.name)):
-                selection.errors[key] = "its name is not one that the Engine's local driver allows"
-            elif volume.on_disk and "device" not in volume.options:  # a restore would apply these options
-                selection.volumes[key] = volume
-            else:
-                selection.errors[key] = NOT_IN_ENGINE
+        else:
+            made_up = made_up_names(state, {volume.name for volume in listing})
+            for volume in listing:
+                key = volume.name, node_id
+                if volume.name not in made_up and _holds_data(state, volume, node_id, key in needed):
+                    _add(selection, key, volume)
+    seen = selection.volumes.keys() | selection.errors.keys() | selection.excluded
+    selection.errors |= dict.fromkeys(needed - seen, MISSING)
     for record in filter(is_restoring, state.restoring_volumes()):
         selection.errors[record.name, record.node_id] = "it is being restored"
-    found = (*selection.volumes, *selection.errors)
+    found = (*selection.volumes, *selection.errors, *selection.left_out)
     names = excluded_names(state, {name for name, _ in found}, settings.exclude)
     selection.excluded.update(key for key in found if key[0] in names)
+    selection.left_out = {key: one for key, one in selection.left_out.items() if key[0] not in names}
     selection.errors = {key: one for key, one in selection.errors.items() if key not in selection.excluded}
-    left_out = selection.excluded | selection.errors.keys()
-    selection.volumes = {key: one for key, one in selection.volumes.items() if key not in left_out}
-    selection.groups = _groups(state, selection.volumes)
+    skipped = selection.excluded | selection.errors.keys()
+    selection.volumes = {key: one for key, one in selection.volumes.items() if key not in skipped}
+    selection.groups = _groups(
+        state, selection.volumes, by_replica=run is not None and is_unasked(settings, run)
+    )
     return selection
 
 
-def _holds_data(volume: LocalVolume, record: Volume | None) -> bool:
-    if is_anonymous(volume.name) or not is_local(NamedVolume(volume.name, volume.driver, volume.options)):
+def _add(selection: Selection, key: Key, volume: LocalVolume) -> None:
+    if is_excluded(volume.labels):
+        selection.excluded.add(key)
+    elif reason := _left_out(volume):
+        selection.excluded.add(key)
+        selection.left_out[key] = reason
+    elif not is_volume_directory(volume_directory("cluster", key[1], volume.name)):
+        selection.errors[key] = "its name is not one that the Engine's local driver allows"
+    elif not volume.on_disk:
+        selection.errors[key] = "its file system is not mounted"
+    else:
+        selection.volumes[key] = volume
+    if volume.size is not None:
+        selection.sizes[key] = volume.size
+
+
+def _left_out(volume: LocalVolume) -> LeftOut:
+    if is_path(volume.name) and not volume.on_disk:
+        return "system"
+    if is_path(volume.name) and (volume.size or 0) > MAX_BIND_BYTES:
+        return "size"
+    if not storage.is_node_local(volume.driver, volume.options):
+        return "remote"
+    return "device" if "device" in volume.options else ""  # a restore would apply these options
+
+
+def _holds_data(state: ClusterState, volume: LocalVolume, node_id: str, is_needed: bool) -> bool:
+    """Return whether what a node has listed is current data. Only the cluster state can name a path."""
+    if is_path(volume.name):
+        return is_needed
+    if volume.name == NOT_A_VOLUME or volume.options.get("type") in storage.MEMORY_TYPES:
         return False
-    return record is None or not record.moved_to
+    record = state.volume_on(volume.name, node_id)
+    is_gone = record is not None and (bool(record.moved_to) or (record.missing and volume.empty))
+    return not is_gone and not replicas.is_dormant(state, volume.name, node_id)
+
+
+def _needed(state: ClusterState) -> set[Key]:
+    """Return the volumes and bind sources whose data an existing service needs, also on a removed node."""
+    records = (one for one in state.volumes if one.users and is_local(one) and "device" not in one.options)
+    keys = [(one.name, one.node_id) for one in records if not is_path(one.name)]
+    used = {
+        key for key in keys if not replicas.is_dormant(state, *key) and next_tasks(state, key[:1], key[1])
+    }
+    return used | {(item.path, item.node_id) for item in pinned_sources(state)}
 
 
 def _expected_on(state: ClusterState, node_id: str, entries: Mapping[Key, VolumeSnapshot]) -> list[Key]:
     """Return the volumes with current data that a node that does not answer is known to have."""
-    known = {key for key, entry in entries.items() if not entry.retired}
+    known = {key for key, entry in entries.items() if not entry.retired and not is_path(entry.name)}
     for record in state.volumes_on(node_id):
-        if record.moved_to or (record.left_by and not record.users) or not is_local(record):
+        is_elsewhere = not is_local(record) or "device" in record.options
+        if record.moved_to or (record.left_by and not record.users) or is_elsewhere:
             known.discard((record.name, node_id))
         elif record.users or record.unclaimed:
             known.add((record.name, node_id))
     return sorted(key for key in known if not replicas.is_dormant(state, *key))
 
 
-def _groups(state: ClusterState, volumes: Mapping[Key, LocalVolume]) -> list[Group]:
-    """Join the volumes that one service writes to on any node, or that one standalone container mounts."""
+def keys_of(group: Group) -> list[Key]:
+    """Return a group's volumes."""
+    return [(name, node_id) for node_id, names in group.items() for name in names]
+
+
+def postpone(selection: Selection, recent: Set[Key]) -> None:
+    """Take out the groups that have only `recent` volumes."""
+    for group in [one for one in selection.groups if recent >= set(keys_of(one))]:
+        selection.groups.remove(group)
+        selection.postponed.update(keys_of(group))
+    selection.volumes = {key: one for key, one in selection.volumes.items() if key not in selection.postponed}
+
+
+def _groups(state: ClusterState, volumes: Mapping[Key, LocalVolume], *, by_replica: bool) -> list[Group]:
+    """Join the volumes that one service or replica writes to, or that one standalone container mounts."""
     owners = {
         key: {item.id for item in volume.containers if item.running and not item.task_id}
         for key, volume in volumes.items()
     }
     for task in state.tasks:
         if task.node_id and holds_resources(task.status.state):
-            for name, mount in task_volumes(state, task, task.node_id).items():
-                if mount.writable and (name, task.node_id) in owners:
-                    owners[name, task.node_id].add(task.service_id)
+            for item in classify(state, task):
+                if item.is_written and (item.source, task.node_id) in owners:
+                    owners[item.source, task.node_id].add(
+                        user_of(task).name if by_replica else task.service_id
+                    )
     joined: list[tuple[set[str], list[Key]]] = []
     for key, own in sorted(owners.items()):
         related = [item for item in joined if item[0] & own]

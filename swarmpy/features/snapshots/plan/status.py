@@ -7,11 +7,11 @@ from typing import Literal
 
 from msgspec.structs import replace
 
-from swarmpy.features.snapshots.plan.exclusion import excluded_names
-from swarmpy.features.snapshots.plan.schedule import overdue_at, settings_of
+from swarmpy.features.snapshots.plan.exclusion import excluded_names, recorded_data
+from swarmpy.features.snapshots.plan.schedule import data_times, overdue_at, rests, settings_of
 from swarmpy.model.objects import Snapshot, VolumeSnapshot
 from swarmpy.model.streams.snapshots import EXCLUDED
-from swarmpy.plan.volumes.mounts import is_local, node_name
+from swarmpy.plan.volumes.mounts import node_name
 from swarmpy.plan.volumes.saved import Key, history, last_good, latest_stored, volume_entries
 from swarmpy.state.cluster_state import ClusterState
 
@@ -40,7 +40,9 @@ def last_complete(state: ClusterState) -> Snapshot | None:
 
 def latest_retention(state: ClusterState) -> Snapshot | None:
     """Return the latest snapshot whose retention has ended."""
-    return next((one for one in reversed(history(state)) if one.retention not in ("", "pending")), None)
+    return next(
+        (one for one in reversed(history(state, scoped=True)) if one.retention not in ("", "pending")), None
+    )
 
 
 def protections(now: int, state: ClusterState) -> dict[Key, Protection]:
@@ -54,18 +56,19 @@ def protections(now: int, state: ClusterState) -> dict[Key, Protection]:
     last = latest(state)
     stored = latest_stored(state)
     since = {key: entry.taken_at or (stored.started_at if stored else 0) for key, entry in entries.items()}
+    since |= {key: since[key] + rest for key, rest in rests(entries.values()).items()}
     recorded = dict(entries)
     unseen = set[Key]()
-    for record in state.volumes:
+    for record in recorded_data(state):
         key = record.name, record.node_id
         is_new = key not in entries or (
             entries[key].retired and stored and record.created_at > stored.started_at
         )
-        if is_new and record.users and is_local(record) and record.node_id in state.nodes:
+        if is_new:
             entries[key] = VolumeSnapshot(name=key[0], node_id=key[1], node_name=node_name(state, key[1]))
             since[key] = max(record.created_at, stored.started_at if stored else 0)
             unseen.add(key)
-        earlier = last_good(state, recorded, record) if record.users and key in entries else None
+        earlier = last_good(state, recorded, record)
         if earlier is not None and earlier.node_id != record.node_id:
             since[key] = earlier.taken_at
             entries[key] = replace(
@@ -95,7 +98,16 @@ def protections(now: int, state: ClusterState) -> dict[Key, Protection]:
 
 
 def is_overdue(now: int, state: ClusterState) -> bool:
-    """Return whether a scheduled snapshot should have been complete by now."""
-    settings = settings_of(state)
-    complete = last_complete(state)
-    return settings is not None and 0 < overdue_at(settings, complete.started_at if complete else 0) < now
+    """Return whether a scheduled snapshot should have been complete by now.
+
+    In the built-in repository a partial one will do, because what it lacks is a risk, and none is due before
+    there is data.
+    """
+    if (settings := settings_of(state)) is None:
+        return False
+    is_built_in = settings.repository.is_built_in
+    good = latest_stored(state) if is_built_in else last_complete(state)
+    since = good.started_at if good else 0
+    if is_built_in and 0 < overdue_at(settings, since) < now:
+        since = max(since, min(data_times(state, settings).values(), default=now))
+    return 0 < overdue_at(settings, since) < now

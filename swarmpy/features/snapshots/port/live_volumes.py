@@ -7,7 +7,7 @@ from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass
 from typing import Protocol
 
-from swarmpy.model.streams.volumes import LocalVolume
+from swarmpy.model.streams.volumes import ImportParams, LocalVolume
 from swarmpy.ports.volumes import VolumeError
 
 
@@ -47,8 +47,34 @@ class Freeze(Protocol):
         """
 
 
+class Binds(Protocol):
+    """The sources of bind mounts, as volumes named by their path. Raises `VolumeError` or `EngineError`."""
+
+    async def find(self, path: str, *, measure: bool) -> LocalVolume | None:
+        """Describe a file or directory. A system folder, the Engine's or the daemon's is not `on_disk`."""
+
+    def attached(self, path: str) -> AbstractAsyncContextManager[LocalVolume]:
+        """Let `LiveVolumes` read the source during the block, without the mounts below it."""
+
+    async def remove_copies(self, keep: Collection[str]) -> None:
+        """Remove the local copies of all sources but `keep`."""
+
+    async def check_target(self, target: ImportParams) -> object:
+        """Raise unless the source may be replaced: AlreadyExists if it has data that must stay."""
+
+    async def replace(self, target: ImportParams, staged: str) -> None:
+        """Give the source the files of the directory `staged`. If it raises Unavailable, it has some."""
+
+
 class LiveVolumes(Protocol):
     """Local copies of volumes, and their writers. All methods raise `VolumeError` or `EngineError`."""
+
+    @property
+    def binds(self) -> Binds:
+        """The sources of bind mounts."""
+
+    def cpu_time(self) -> float:
+        """Return the CPU seconds that this node's ended child processes have used."""
 
     async def writers(self, names: Collection[str]) -> list[Writer]:
         """Return the writers of any of the volumes, sorted by ID."""

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from swarmpy.features.snapshots.port.gateway import Gateway
+from swarmpy.features.snapshots.port.store import Control
 from swarmpy.model.objects import Repository
 from swarmpy.model.snapshots import ResticSnapshot
 from swarmpy.model.streams.snapshots import Lock
@@ -51,6 +52,9 @@ class Restic(Protocol):
     @property
     def gateway(self) -> Gateway:
         """The way to the storage for nodes that have no credentials."""
+
+    def in_cluster(self, control: Callable[[], Control]) -> Restic:
+        """Return a restic that also reaches the built-in repository, through this manager."""
 
     async def init(self, repository: Repository) -> None:
         """Create the repository."""

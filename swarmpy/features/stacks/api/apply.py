@@ -13,7 +13,7 @@ from swarmpy.api.resources.networks import submit_network
 from swarmpy.features.stacks.plan.deploy import StackError, Step
 from swarmpy.features.stacks.plan.releases import steps as stored
 from swarmpy.features.stacks.plan.releases.execution import check_idle
-from swarmpy.features.stacks.streams import create_directory, with_route_check
+from swarmpy.features.stacks.streams import create_directory, with_route_check, with_snapshot
 from swarmpy.model.commands import AnyCommand, CreateNetwork, ReviseFile, StartRelease, UpdateService
 from swarmpy.model.errors import ClusterError, FailedPrecondition, InvalidArgument, OutOfSequence, Unavailable
 from swarmpy.model.lifecycle import holds_resources
@@ -40,22 +40,25 @@ async def apply_as_release(
     """Hand the steps to the leader, wait until it has applied them, and return the release's number.
 
     Directories, secrets and configs come first. They change nothing that the stack runs, and can be larger
-    than a Raft log entry. So can the other steps, which are then applied one by one. Raises StackError.
+    than a Raft log entry. So can the other steps, which are then applied one by one. The notes on the
+    release's snapshot are added to `steps`. Raises StackError.
     """
     first = [step for step in steps if _is_preparation(step)]
     rest = [step for step in steps if step.command is not None and not _is_preparation(step)]
     encoded = stored.encode(stored.from_plan(rest))
     try:
         check_idle(planned_on, release.stack)  # or the steps would miss what that release changed next
+        if len(encoded) > stored.MAX_BYTES and release.atomic:
+            raise InvalidArgument("it is too large for a release: split it, or deploy without --atomic")
+        control = context.unfiltered_control()
+        is_rollback = release.source == "rollback"
+        steps[:] = await with_snapshot(control, planned_on, steps, rollback=is_rollback)
         if len(encoded) > stored.MAX_BYTES:
-            if release.atomic:
-                raise InvalidArgument("it is too large for a release: split it, or deploy without --atomic")
             await apply(context, steps, applied)
             return None
         check_idle(await context.control().read_state(), release.stack)
         removed = tuple(step.id for step in rest if (step.kind, step.action) == ("service", "remove"))
         await apply(context, [_sparing(step, removed) for step in first], applied)
-        control = context.unfiltered_control()
         state = await control.read_state()
         now = max(state.at, context.clock.now())
         release = await with_route_check(control.open_stream, now, state, replace(release, steps=encoded))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from dataclasses import replace
 from functools import partial
 from typing import Annotated, Any, Literal
@@ -40,6 +41,7 @@ from swarmpy.plan.access.roles import DEPLOY
 from swarmpy.plan.releases import history
 from swarmpy.plan.volume_lifecycle.image_volumes import deployment_warnings
 from swarmpy.state.cluster_state import ClusterState
+from swarmpy.streams.kept_data import copy_ahead
 
 MAX_BODY_BYTES = 32 * 1024 * 1024
 MAX_BUILDS = 1000
@@ -83,6 +85,8 @@ class StacksApi:
     def __init__(self, context: ApiContext, blobs: BlobStore | None) -> None:
         self._blobs = blobs
         self._context = context
+        self._copying: dict[str, asyncio.Task[None]] = {}
+        """By stack, until its volumes have been copied ahead of a release."""
 
     def routes(self) -> list[Route]:
         """Declare the routes."""
@@ -101,7 +105,7 @@ class StacksApi:
         ]
 
     async def check(self, request: web.Request) -> web.Response:
-        """Report all that a deployer's stack lacks, before its images are built. This changes nothing."""
+        """Before a stack's images are built, report all that a deployer lacks, and prepare the release."""
         params = body.convert(_DeployBody, await body.read_large_object(request, MAX_BODY_BYTES))
         stack = await self._read_stack(request, params)
         if (user := restricted_user()) is not None:
@@ -109,6 +113,13 @@ class StacksApi:
                 await self._prepare(user, stack, params)
             except stacks.StackError as error:
                 return error_response(error, [])
+        control = self._context.unfiltered_control()
+        state = await control.read_state()
+        if stack.name not in self._copying:
+            self._copying[stack.name] = asyncio.create_task(
+                copy_ahead(control.open_stream, state, stack.name)
+            )
+            self._copying[stack.name].add_done_callback(lambda _: self._copying.pop(stack.name))
         return render.json_response({})
 
     async def _read_stack(self, request: web.Request, params: _DeployBody) -> stacks.Stack:

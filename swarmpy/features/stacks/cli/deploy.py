@@ -118,7 +118,7 @@ def deploy(parsed: ParsedArgs) -> int:
         for warning in variables.other_warnings(stack.warnings, lost):
             log.add(warning)
         variables.check(lost, plan=parsed.get_bool("plan"))
-        if is_deployer and parsed.get_bool("build"):
+        if parsed.get_bool("build") and (is_deployer or not parsed.get_bool("plan")):
             deployer.check(client, project, name, stack)
         if branch := followed.by_stack(client).get(name, {}).get("branch"):
             log.add(

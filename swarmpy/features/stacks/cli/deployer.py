@@ -41,7 +41,7 @@ def name_images(client: Client, project: compose.Project, stack: str, *, builds:
 
 
 def check(client: Client, project: compose.Project, name: str, stack: compose.Stack) -> None:
-    """Before a long build, raise CommandError for all that the stack lacks."""
+    """Before a build, raise CommandError for all that the stack lacks. The daemon prepares the release."""
     request = describe_stack(project, name, stack) | {"Builds": sorted(built_images.buildable(project, name))}
     try:
         client.call("POST", f"/swarmpy/v1/stacks/{name}/check", request)

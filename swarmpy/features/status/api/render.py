@@ -10,6 +10,7 @@ from swarmpy.api.summary import problem_row
 from swarmpy.features.routes.api.render import routes
 from swarmpy.features.snapshots.plan.schedule import settings_of
 from swarmpy.features.snapshots.plan.status import last_complete
+from swarmpy.features.snapshots.plan.store_problems import is_password_at_risk
 from swarmpy.features.status.plan.findings import Finding, is_selected, parent_of, verdict
 from swarmpy.plan.lookup.routes import cluster_routes
 from swarmpy.plan.problem_types import Facts
@@ -113,5 +114,6 @@ def snapshot(state: ClusterState) -> Json:
     last = last_complete(state)
     return {
         "configured": settings_of(state) is not None,
+        "password_at_risk": is_password_at_risk(state),
         "last_complete_at": timestamp(last.started_at) if last else None,
     }

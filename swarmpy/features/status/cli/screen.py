@@ -103,7 +103,12 @@ def _facts(cluster: Json) -> Iterator[tuple[str, str]]:
         yield "Services", _services(cluster["services"])
     if snapshot := cluster["snapshot"]:
         if snapshot["last_complete_at"]:
-            yield "Snapshot", _age(cluster, snapshot["last_complete_at"])
+            advice = (
+                "; keep its password elsewhere: swarmpy snapshot password"
+                if snapshot.get("password_at_risk")
+                else ""
+            )
+            yield "Snapshot", _age(cluster, snapshot["last_complete_at"]) + advice
         elif cluster["current"]:
             command = "create" if snapshot["configured"] else "configure --help"
             yield "Snapshot", f"none: swarmpy snapshot {command}"

@@ -39,7 +39,12 @@ def _request(now: int, state: ClusterState, command: MoveVolume) -> Admitted:
                 f"for that, or run 'swarmpy volume move --cancel {volume.name}'"
             )
     move = VolumeMove(
-        id=command.id, target=command.target, requested=True, overwrite=command.overwrite, since=now
+        id=command.id,
+        target=command.target,
+        requested=True,
+        overwrite=command.overwrite,
+        skips_snapshot=command.skips_snapshot,
+        since=now,
     )
     moving = (replace(volume, move=move, provisional=False) for volume in volumes)
     return [Put(volume, "volume move") for volume in moving], Result(id=move.id)

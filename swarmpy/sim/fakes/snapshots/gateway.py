@@ -4,15 +4,19 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
-from contextlib import asynccontextmanager, suppress
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from itertools import count
 
 from swarmpy.features.snapshots.port.gateway import Access, Contents, Grant
 from swarmpy.features.snapshots.port.restic import ResticError
+from swarmpy.features.snapshots.streams.store import NodeStore, Session
 from swarmpy.model.errors import ClusterError
 from swarmpy.model.objects import Repository
 from swarmpy.model.snapshots import ResticSnapshot
 from swarmpy.ports import Channel, Stream
+
+Upload = tuple[str, str, bytes, "asyncio.Future[str]"]
+"""A file's directory, name and content, and the error in storing it if there is one."""
 
 
 class SimGateway:
@@ -23,17 +27,61 @@ class SimGateway:
         self._numbers = count()
         self._grants: dict[str, Grant] = {}
         """The grants in effect, by the location that the node was told."""
+        self._uploads: dict[str, asyncio.Queue[Upload]] = {}
+        """By the same locations, the way to the manager for a grant in the built-in repository."""
+        self.store: NodeStore | None = None
+
+    def is_built_in(self, repository: Repository) -> bool:
+        """Return whether `repository` is the built-in one, or a grant in it."""
+        return repository.is_built_in or repository.location in self._uploads
+
+    def session(self) -> AbstractAsyncContextManager[Session]:
+        """Open the built-in repository."""
+        assert self.store is not None
+        return self.store.session()
+
+    async def put(self, repository: Repository, name: str, content: bytes) -> None:
+        """Store a file in the built-in repository, on a node through the manager that has granted that."""
+        if repository.is_built_in:
+            async with self.session() as session:
+                await session.write(self.directory(repository), name, content)
+            return
+        outcome = asyncio.get_running_loop().create_future()
+        self._uploads[repository.location].put_nowait((self.directory(repository), name, content, outcome))
+        if error := await outcome:
+            raise ResticError(error)
+
+    async def _pass_on(self, uploads: asyncio.Queue[Upload]) -> None:
+        while True:
+            directory, name, content, outcome = await uploads.get()
+            failure = ""
+            try:
+                async with self.session() as session:
+                    if await session.read(directory, "config") is None:
+                        await session.write(directory, "config", b"config")
+                    await session.write(directory, name, content)
+            except ResticError as error:
+                failure = str(error)
+            if not outcome.done():
+                outcome.set_result(failure)
 
     def directory(self, repository: Repository) -> str:
         """Return the directory behind `repository`. Raises ResticError if its grant has ended."""
         if not repository.location.startswith("rest:"):
-            return ""
+            return repository.location.partition("/")[2] if repository.is_built_in else ""
         if repository.location not in self._grants:
             raise ResticError("connection refused")
         return self._grants[repository.location].directory
 
-    async def check(self, _storage: Repository) -> None:
-        """Find nothing wrong."""
+    async def check(self, storage: Repository) -> None:
+        """Find nothing wrong, unless the built-in repository has yet to be created."""
+        if storage.is_built_in:
+            async with self.session() as session:
+                if await session.read("", "config") is None:
+                    raise ResticError("there is no repository", missing=True)
+
+    async def discard_unfinished(self, _storage: Repository) -> None:
+        """Find nothing to discard."""
 
     async def damaged_indexes(self, _storage: Repository, _directory: str) -> frozenset[str]:
         """Find none: the simulated storage has no files."""
@@ -44,8 +92,10 @@ class SimGateway:
     ) -> None:
         """Find nothing to repair."""
 
-    async def repositories(self, _storage: Repository, _cluster_id: str) -> Mapping[str, Contents]:
+    async def repositories(self, storage: Repository, _cluster_id: str) -> Mapping[str, Contents]:
         """See `Gateway.repositories`."""
+        if storage.is_built_in and self.store is not None:
+            return await self.store.repositories()
         found: dict[str, Contents] = {}
         for order, item in enumerate(self._stored.values()):
             if item.directory:
@@ -58,6 +108,9 @@ class SimGateway:
         await stream.recv()
         own = {f"rest:{next(self._numbers)}": grant for grant in grants}
         self._grants |= own
+        uploads = asyncio.Queue[Upload]()
+        self._uploads |= {key: uploads for key, grant in own.items() if grant.storage.is_built_in}
+        passing = asyncio.create_task(self._pass_on(uploads))
         ended = asyncio.Event()
 
         async def watch() -> None:
@@ -70,6 +123,7 @@ class SimGateway:
             yield [Access(Repository(location=key, password=key), ended=ended) for key in own]
         finally:
             watching.cancel()
+            passing.cancel()
             for location in own:
                 del self._grants[location]
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import copy
 import hashlib
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection, Sequence
 from contextlib import asynccontextmanager
@@ -12,6 +13,8 @@ from typing import Any
 
 from swarmpy.features.snapshots.port.live_volumes import Writer
 from swarmpy.features.snapshots.port.restic import ResticError, Saved
+from swarmpy.features.snapshots.port.store import Control
+from swarmpy.features.snapshots.streams.store import NodeStore
 from swarmpy.model.objects import Repository
 from swarmpy.model.snapshots import ResticSnapshot
 from swarmpy.model.streams.snapshots import Lock
@@ -34,16 +37,35 @@ class SimRestic:
         self.directories: dict[str, bytes] = {}
         """The nodes' local copies of volumes, by path."""
         self.gateway = SimGateway(self.stored)
+        self.on_nodes: dict[str, ResticSnapshot] = {}
+        """All that were ever sent to the built-in repository, where each is one file on the nodes."""
         self._numbers = count()
+
+    def in_cluster(self, control: Callable[[], Control]) -> SimRestic:
+        """See `Restic.in_cluster`."""
+        restic = copy.copy(self)
+        restic.gateway = copy.copy(self.gateway)
+        restic.gateway.store = NodeStore(control)
+        return restic
+
+    async def init(self, repository: Repository) -> None:
+        """Create the built-in main repository."""
+        await self.gateway.put(repository, "config", b"config")
 
     async def _store(
         self, repository: Repository, data: bytes, host: str, tags: Sequence[str], time: int = 0
     ) -> Saved:
         await asyncio.sleep(LATENCY)
         directory = self.gateway.directory(repository)
-        key = hashlib.sha256(b"%d" % next(self._numbers)).hexdigest()
-        self.stored[key] = ResticSnapshot(id=key, time=time, host=host, tags=tuple(tags), directory=directory)
+        content = b"%d" % next(self._numbers)
+        key = hashlib.sha256(content).hexdigest()
+        item = ResticSnapshot(id=key, time=time, host=host, tags=tuple(tags), directory=directory)
         self.files[key] = data
+        if self.gateway.is_built_in(repository):
+            self.on_nodes[key] = item
+            await self.gateway.put(repository, f"snapshots/{key}", content)
+        else:
+            self.stored[key] = item
         return Saved(key, len(data), len(data))
 
     async def backup(
@@ -73,22 +95,29 @@ class SimRestic:
         """See `Restic.backup_stream`."""
         return await self._store(repository, b"".join([chunk async for chunk in chunks]), host, tags, time)
 
-    async def snapshots(self, _repository: Repository, _host: str = "") -> list[ResticSnapshot]:
+    async def snapshots(self, repository: Repository, _host: str = "") -> list[ResticSnapshot]:
         """See `Restic.snapshots`."""
         await asyncio.sleep(LATENCY)
+        if repository.is_built_in:
+            async with self.gateway.session() as session:
+                names = await session.list("", "snapshots/")
+            return [item for key, item in self.on_nodes.items() if f"snapshots/{key}" in names]
         return [item for item in self.stored.values() if not item.directory]
 
     async def dump(self, _repository: Repository, snapshot: str, _path: str) -> AsyncGenerator[bytes, None]:
         """See `Restic.dump`."""
-        if snapshot not in self.stored:
+        if snapshot not in self.stored and snapshot not in self.on_nodes:
             raise ResticError(f"no matching ID found for prefix {snapshot[:8]}")
         yield self.files[snapshot]
 
-    async def forget(self, _repository: Repository, snapshots: Sequence[str]) -> None:
+    async def forget(self, repository: Repository, snapshots: Sequence[str]) -> None:
         """Remove snapshots one by one, so that a crash can fall between two."""
         for key in snapshots:
             await asyncio.sleep(LATENCY / 10)
             self.stored.pop(key, None)
+            if repository.is_built_in:
+                async with self.gateway.session() as session:
+                    await session.remove(self.gateway.directory(repository), f"snapshots/{key}")
 
     async def prune(self, _repository: Repository, **_: Any) -> None:
         """Do nothing."""
@@ -111,6 +140,16 @@ def frozen_containers(program_state: dict[str, Any]) -> set[str]:
     return frozen
 
 
+class SimBinds:
+    """A machine on which no source of a bind mount exists."""
+
+    async def find(self, _path: str, *, measure: bool) -> None:
+        """Return None."""
+
+    async def remove_copies(self, _keep: Collection[str]) -> None:
+        """Do nothing."""
+
+
 class SimLiveVolumes:
     """One process's copies of volumes. No volume counts as unchanged, and a freeze has no time limit."""
 
@@ -122,6 +161,11 @@ class SimLiveVolumes:
         self._dockerd = dockerd
         self._copies = restic.directories
         self._frozen = frozen
+        self.binds = SimBinds()
+
+    def cpu_time(self) -> float:
+        """Return 0."""
+        return 0.0
 
     async def writers(self, names: Collection[str]) -> list[Writer]:
         """See `LiveVolumes.writers`."""

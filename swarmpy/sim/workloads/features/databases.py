@@ -6,6 +6,8 @@ import asyncio
 import json
 from collections.abc import Iterator
 
+from msgspec.structs import replace
+
 from swarmpy.features.snapshots.streams.repository import manifests
 from swarmpy.model import commands as c
 from swarmpy.model import decoding
@@ -40,6 +42,8 @@ class Databases(Feature):
         super().__init__(operator)
         self._volumes = VolumeChecker(self.sim)
         self._version = 0
+        self._configures = self.rng.random() < 1 / 3
+        """Whether a repository takes the place of the built-in one."""
         self._requests: dict[str, tuple[bytes, set[str]]] = {}
         """By snapshot ID, the rows that it must have, unless one of the nodes is removed meanwhile."""
 
@@ -76,10 +80,13 @@ class Databases(Feature):
             )
 
     async def _take_snapshot(self, control: ControlPlane, state: ClusterState) -> None:
-        if state.cluster is not None and state.cluster.snapshots is None:
+        settings = state.cluster.snapshots if state.cluster else None
+        if self._configures and (settings is None or settings.repository.is_built_in):
             repository = Repository(location="/backups", password="secret")  # noqa: S106  simulated
             settings = SnapshotSettings(repository=repository, keep={"last": 1})
             await control.submit(c.ConfigureSnapshots(settings=settings))
+        elif settings is not None and settings.keep != {"last": 1}:
+            await control.submit(c.ConfigureSnapshots(settings=replace(settings, keep={"last": 1})))
         snapshot = Snapshot(id=self.new_id(), requested_at=state.at)
         rows = self._volumes.acknowledged.get(VOLUME, b"") if all(_homes(state)) else b""
         self._requests[snapshot.id] = rows, set(state.nodes.rows)
@@ -101,7 +108,7 @@ class Databases(Feature):
             before = transition.old.snapshots.get(run.id)
             if run.state != "complete" or (before is not None and before.ended):
                 continue
-            files, (rows, nodes) = self.sim.restic.files, self._requests[run.id]
+            files, (rows, nodes) = self.sim.restic.files, self._requests.get(run.id, (b"", set()))
             manifest = decoding.from_json(files[run.restic_id], Manifest)
             copies = [files[item.restic_id] for item in manifest.volumes if item.snapshot_id == run.id]
             if (

@@ -24,8 +24,10 @@ from swarmpy.adapters.linux import children
 from swarmpy.adapters.volumes import copies, files
 from swarmpy.adapters.volumes.engine import volume_errors
 from swarmpy.features.snapshots.adapter.live_volumes import FROZEN_FILE, freezer, mirror
+from swarmpy.features.snapshots.adapter.live_volumes.binds import HostBinds
 from swarmpy.features.snapshots.port.live_volumes import DisturbedError, Freeze, FreezeTimeoutError, Writer
-from swarmpy.model.snapshots import DATA_DIRECTORY
+from swarmpy.model import storage
+from swarmpy.model.snapshots import DATA_DIRECTORY, is_path
 from swarmpy.model.streams.volumes import LocalVolume
 from swarmpy.ports import EngineError, VolumeError
 
@@ -177,16 +179,25 @@ class EngineLiveVolumes:
     def __init__(self, client: DockerClient, socket: str, state_dir: Path) -> None:
         self._client = client
         self.socket = socket
+        self.binds = HostBinds(client, state_dir)
         self.record = state_dir / FROZEN_FILE
         self._sizes: dict[str, int] = {}
         """The most bytes that each volume's copy has had."""
 
+    def cpu_time(self) -> float:
+        """Return the CPU seconds of the daemon's ended children."""
+        return os.times().children_user + os.times().children_system
+
     async def writers(self, names: Collection[str]) -> list[Writer]:
         """Return the running containers that mount any of the volumes read-write."""
         found = []
-        filters = json.dumps({"volume": sorted(names)})
+        paths = list(filter(is_path, names))
+        filters = json.dumps({} if paths else {"volume": sorted(names)})
         for item in await self._client.request("GET", "/containers/json", query={"filters": filters}):
-            written = frozenset(one.get("Name", "") for one in item.get("Mounts") or () if one.get("RW"))
+            mounts = [one for one in item.get("Mounts") or () if one.get("RW")]
+            sources = [one["Source"] for one in mounts if one.get("Type") == "bind"]
+            written = frozenset(one.get("Name", "") for one in mounts)
+            written |= {path for path in paths if storage.reaches(sources, path)}
             if written.isdisjoint(names):
                 continue
             try:
@@ -249,7 +260,7 @@ class EngineLiveVolumes:
     def directory(self, volume: LocalVolume, *, copy: bool) -> str:
         """Return the Engine's directory for the volume, or that of the copy."""
         parent = Path(volume.mountpoint).parent
-        return str(parent / copies.DIRECTORY if copy else parent)
+        return str(self.binds.homes.get(volume.name, parent) / copies.DIRECTORY if copy else parent)
 
     @asynccontextmanager
     async def reserving(self, volumes: Sequence[LocalVolume]) -> AsyncIterator[None]:

@@ -9,7 +9,7 @@ import secrets
 import shutil
 import subprocess
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
-from contextlib import AbstractAsyncContextManager, ExitStack, aclosing, suppress
+from contextlib import ExitStack, aclosing, asynccontextmanager, suppress
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
@@ -17,8 +17,9 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from swarmpy.features.snapshots.adapter.restic import exact, extras
+from swarmpy.features.snapshots.adapter.restic import built_in, exact, extras
 from swarmpy.features.snapshots.adapter.restic.gateway import RcloneGateway
+from swarmpy.features.snapshots.adapter.restic.keys import MasterKey
 from swarmpy.features.snapshots.adapter.restic.process import (
     LockedError,
     Process,
@@ -29,6 +30,8 @@ from swarmpy.features.snapshots.adapter.restic.process import (
 )
 from swarmpy.features.snapshots.port.gateway import Gateway
 from swarmpy.features.snapshots.port.restic import IncompleteListingError, ResticError, Saved
+from swarmpy.features.snapshots.port.store import Control
+from swarmpy.features.snapshots.streams.store import NodeStore
 from swarmpy.model import decoding
 from swarmpy.model.objects import Repository
 from swarmpy.model.snapshots import DATA_DIRECTORY, TAG, ResticSnapshot, process_name
@@ -165,10 +168,15 @@ async def _follow_backup(
 class ResticCommands:
     """Implements `Restic`."""
 
-    def __init__(self, cache: Path, node_id: str = "") -> None:
+    def __init__(self, cache: Path, node_id: str = "", store: NodeStore | None = None) -> None:
+        self._store = store
         self._cache = cache
         self._node_id = node_id
-        self.gateway: Gateway = RcloneGateway(self, cache)
+        self.gateway: Gateway = RcloneGateway(self, cache, store)
+
+    def in_cluster(self, control: Callable[[], Control]) -> ResticCommands:
+        """Return a restic that also reaches the built-in repository."""
+        return ResticCommands(self._cache, self._node_id, NodeStore(control))
 
     async def init(self, repository: Repository) -> None:
         """Create the repository. A path's parent must exist, since it is usually a mount point."""
@@ -176,6 +184,9 @@ class ResticCommands:
         if parent.is_absolute() and not await asyncio.to_thread(os.path.isdir, parent):
             raise ResticError(f"{parent} does not exist: mount the storage there, on every node")
         await self._output(repository, "init", limit=ANSWER_TIMEOUT)
+        if repository.is_built_in:
+            key = MasterKey(await self.master_key(repository))
+            await built_in.replace_keys(self._store, repository, key.key_file(repository.password))
 
     async def is_local(self, repository: Repository) -> bool:
         """Return whether the location is a path on anything but a network file system."""
@@ -194,6 +205,8 @@ class ResticCommands:
         restic only warns of those that it cannot load. After any warning, a second listing is therefore
         compared with the names of the repository's files.
         """
+        if repository.is_built_in and not await built_in.exists(self._store, repository):
+            return []  # the first snapshot creates it
         listed, warning = await self._all_snapshots(repository)
         if not warning:
             return _own_snapshots(listed, host)
@@ -300,7 +313,7 @@ class ResticCommands:
         for path in (entry.paths[0] for entry in separate):
             dump = ("dump", "--no-lock", "--quiet", "--", snapshot, _snapshot_path(path))
             try:
-                await self._answer(repository, dump, wrapper=(*exact.SCRIPT, "write", root, path))
+                await self._answer(repository, dump, wrapper=(*exact.script(), "write", root, path))
             except ResticError as error:
                 if not (found.live and _NOT_IN_SNAPSHOT in str(error)):
                     raise
@@ -422,12 +435,18 @@ class ResticCommands:
             raise _stall_error(restic) from None
         return False
 
-    def _run(
+    @asynccontextmanager
+    async def _run(
         self, repository: Repository, command: Sequence[str], *, name: str = "", **options: Any
-    ) -> AbstractAsyncContextManager[Process]:
+    ) -> AsyncIterator[Process]:
         """Run restic, by default under a host name that no other process has."""
         name = name or process_name(self._node_id, secrets.token_hex(8))
-        return run(repository, self._cache, command, name=name, **options)
+        async with (
+            built_in.reached(self._store, repository) as (served, failures),
+            run(served, self._cache, command, name=name, **options) as restic,
+        ):
+            failures.append(restic.abort)
+            yield restic
 
     async def _ids(self, repository: Repository, kind: str) -> list[str]:
         """Return the names of the repository's files of one kind. Unlike `snapshots`, it skips none."""

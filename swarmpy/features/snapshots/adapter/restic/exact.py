@@ -16,21 +16,21 @@ from swarmpy.features.snapshots.adapter.restic.extras import Entry, Extras
 from swarmpy.features.snapshots.adapter.restic.process import PYTHON
 from swarmpy.features.snapshots.port.restic import ResticError
 
-SCRIPT = (
-    *PYTHON,
-    "-X",
-    "utf8",
-    "-c",
-    f"import sys; sys.path.append(sys.argv[1]); from {extras.__name__} import main; main(*sys.argv[2:])",
-    str(Path(swarmpy.__file__).parents[1]),
-)
 LARGE_HOLE_BYTES = 256 << 20
 
 
-async def run_script(failure: str, *arguments: str, stdin: bytes = b"") -> bytes:
-    """Run extras.py at low priority and return its output. Raises ResticError, beginning with `failure`."""
+def script(module: str = extras.__name__) -> tuple[str, ...]:
+    """Return the command that calls the `main` of a module that needs only the standard library."""
+    code = f"import sys; sys.path.append(sys.argv[1]); from {module} import main; main(*sys.argv[2:])"
+    return *PYTHON, "-X", "utf8", "-c", code, str(Path(swarmpy.__file__).parents[1])
+
+
+async def run_script(
+    failure: str, *arguments: str, stdin: bytes = b"", module: str = extras.__name__
+) -> bytes:
+    """Run a script at low priority and return its output. Raises ResticError, beginning with `failure`."""
     pipe = asyncio.subprocess.PIPE
-    command = (*children.ends_with_daemon("INT"), *SCRIPT, *arguments)
+    command = (*children.ends_with_daemon("INT"), *script(module), *arguments)
     try:
         process = await children.start(children.BACKGROUND, *command, stdin=pipe, stdout=pipe, stderr=pipe)
     except OSError as error:

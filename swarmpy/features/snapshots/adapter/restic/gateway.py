@@ -18,13 +18,14 @@ from pathlib import Path
 
 import msgspec
 
-from swarmpy.features.snapshots.adapter.restic import damage, rclone
+from swarmpy.features.snapshots.adapter.restic import built_in, damage, rclone
 from swarmpy.features.snapshots.adapter.restic.guard import Guard
 from swarmpy.features.snapshots.adapter.restic.keys import MasterKey
 from swarmpy.features.snapshots.adapter.restic.relay import relay
 from swarmpy.features.snapshots.adapter.restic.session import Session
 from swarmpy.features.snapshots.port.gateway import Access, Contents, Grant
 from swarmpy.features.snapshots.port.restic import Restic, ResticError
+from swarmpy.features.snapshots.streams.store import NodeStore
 from swarmpy.model import decoding
 from swarmpy.model.errors import Unavailable
 from swarmpy.model.objects import Repository
@@ -58,7 +59,8 @@ class _Shared:
 class RcloneGateway:
     """Implements `Gateway`. `cache` is a directory for temporary files."""
 
-    def __init__(self, restic: Restic, cache: Path) -> None:
+    def __init__(self, restic: Restic, cache: Path, store: NodeStore | None = None) -> None:
+        self._store = store
         self._restic = restic
         self._cache = cache
         self._servers = defaultdict[bytes, _Shared](_Shared)
@@ -71,7 +73,10 @@ class RcloneGateway:
 
     async def check(self, storage: Repository) -> None:
         """Test that rclone finds the main repository where restic does."""
-        if b"config" not in (await rclone.output(storage, "", "lsf", "--files-only") or b"").split():
+        if storage.is_built_in:
+            if not await built_in.exists(self._store, storage):
+                raise ResticError("the built-in repository has no snapshot yet", missing=True)
+        elif b"config" not in (await rclone.output(storage, "", "lsf", "--files-only") or b"").split():
             raise ResticError(f"rclone finds no repository at {storage.location}: check the location")
 
     async def check_writing(self, storage: Repository, cluster_id: str) -> None:
@@ -132,6 +137,8 @@ class RcloneGateway:
 
     async def repositories(self, storage: Repository, cluster_id: str) -> Mapping[str, Contents]:
         """List the files of all repositories at once, except their data."""
+        if storage.is_built_in and self._store is not None:
+            return await self._store.repositories()
         root = cluster_directory(cluster_id)
         found = defaultdict[str, Contents](Contents)
         patterns = (f"--include=/*/*/{name}" for name in ("config", "snapshots/*", "locks/*"))
@@ -234,7 +241,12 @@ class RcloneGateway:
         try:
             async with shared.starting:
                 if shared.server is None or shared.server.ended:
-                    shared.server = await shared.stack.enter_async_context(rclone.serving(storage))
+                    serving = (
+                        built_in.serving(self._store, storage)
+                        if storage.is_built_in
+                        else rclone.serving(storage)
+                    )
+                    shared.server = await shared.stack.enter_async_context(serving)
             yield shared.server
         finally:
             shared.users -= 1

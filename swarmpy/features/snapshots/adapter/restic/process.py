@@ -82,6 +82,7 @@ class Process:
         self._unreadable: set[str] = set()
         """The files that a backup left out, unless restic said that they had vanished."""
         self._lost_attribute = False
+        self._failure = ""
         self._collector = asyncio.create_task(self._collect_errors())
 
     async def _collect_errors(self) -> None:
@@ -97,13 +98,20 @@ class Process:
                 with suppress(ProcessLookupError):
                     self._process.kill()  # it has no lock yet
 
+    def abort(self, failure: str) -> None:
+        """Interrupt restic because its storage has failed. It would otherwise retry for minutes."""
+        if not self._failure:
+            self._failure = failure
+            with suppress(ProcessLookupError):
+                self._process.send_signal(signal.SIGINT)
+
     async def finish(self, *, live: bool = False) -> None:
         """Wait for the exit, and raise ResticError if it failed. With `live`, files may have vanished."""
         status = await self._process.wait()
         await asyncio.wait([self._collector])
         if live and status == _INCOMPLETE and not await asyncio.to_thread(self._any_exists):
             return
-        if status or (self._lost_attribute and not live):
+        if status or self._failure or (self._lost_attribute and not live):
             raise self.error(f"restic ended with status {status}")
 
     @asynccontextmanager
@@ -141,6 +149,8 @@ class Process:
 
     def error(self, default: str) -> ResticError:
         """Return the error that the output so far describes."""
+        if self._failure:
+            return ResticError(self._failure)
         ssh_error = self._ssh_log.read_text(errors="replace").splitlines()[-1:]
         errors = ssh_error or self._errors
         location = self._repository.location

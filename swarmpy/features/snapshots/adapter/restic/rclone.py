@@ -234,12 +234,16 @@ class Server:
                 self._url = self._url or found[1]
                 self._known.set()
             elif line[:1].isdigit() and "NOTICE" not in line:
-                self._log = line
-                self._next_error.set()
-                self._next_error = asyncio.Event()
+                self.note(line)
         self.ended = True
         self._next_error.set()
         self._known.set()
+
+    def note(self, failure: str) -> None:
+        """Take a line as the explanation of the requests that are failing."""
+        self._log = failure
+        self._next_error.set()
+        self._next_error = asyncio.Event()
 
     async def wait_ready(self) -> None:
         """Wait until rclone listens. Raises ResticError."""

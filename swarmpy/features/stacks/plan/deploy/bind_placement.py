@@ -20,12 +20,12 @@ from swarmpy.model.labels.volumes import NONE
 from swarmpy.model.lifecycle import TERMINAL, TaskState
 from swarmpy.model.objects import Service
 from swarmpy.model.specs import Mount, ServiceSpec
+from swarmpy.model.storage import may_be_data
 from swarmpy.model.streams.bind_sources import Source
 from swarmpy.plan import constraints
 from swarmpy.plan.api_socket import is_docker_socket
 from swarmpy.plan.scheduler import filters
 from swarmpy.plan.volumes import affinity
-from swarmpy.plan.volumes.data import may_be_data
 from swarmpy.plan.volumes.mounts import is_local, node_name, task_volumes
 from swarmpy.state.cluster_state import ClusterState
 

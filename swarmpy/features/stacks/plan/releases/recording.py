@@ -9,7 +9,6 @@ from swarmpy.features.stacks.plan.route_check import baseline
 from swarmpy.model import commands as c
 from swarmpy.model.audit import Caller
 from swarmpy.model.objects import Release, RouteCheck, Service
-from swarmpy.model.specs import SECOND
 from swarmpy.plan.diagnostics import release_outcome
 from swarmpy.plan.orchestrator.update_failures import ROLLBACK_STARTED
 from swarmpy.plan.releases import history, specs
@@ -18,10 +17,6 @@ from swarmpy.state.cluster_state import ClusterState
 
 RECORDED = (c.CreateService, c.UpdateService, c.RemoveService, c.ReviseFile)
 """Autoscaling, restarts and runs of a job are not among them."""
-GROUPING_WINDOW, UNKNOWN_PROCESS_WINDOW = 30 * SECOND, 5 * SECOND
-"""One process's changes to different services form one release if they follow each other this closely.
-`docker stack deploy` sends a request for each service. A process in another PID namespace is unknown.
-"""
 
 
 def author_of(state: ClusterState, caller: Caller | None) -> str:
@@ -77,16 +72,12 @@ def _open(ledger: Ledger, stack: str, names: set[str], caller: Caller | None) ->
     last = history.latest(ledger.state, stack)
     if last is not None and last.steps:
         return None
-    process = f"{caller.node}/{caller.uid}/{caller.pid}" if caller else ""
-    if caller and caller.user_id:
-        process = f"{caller.user_id}/{caller.address}"
-    window = GROUPING_WINDOW if caller and caller.pid else UNKNOWN_PROCESS_WINDOW
-    recent = last is not None and ledger.now - last.applied_at <= window
-    if last and recent and process and last.process == process and names.isdisjoint(last.changed):
+    if last and history.joined(ledger.now, ledger.state, stack, names, caller):
         return replace(last, state="running", reason="", failed=(), ended_at=0)
     number = ledger.close_latest(stack) + 1
     author = author_of(ledger.state, caller)
     key = ledger.new_id(stack, number)
+    process = history.process_of(caller)
     release = Release(id=key, stack=stack, number=number, source="api", author=author, process=process)
     return ledger.with_earlier_failures(release)
 

@@ -1,0 +1,71 @@
+"""What `status` says of the built-in repository."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from swarmpy.features.snapshots.plan.placement import homes
+from swarmpy.features.snapshots.plan.schedule import settings_of
+from swarmpy.model.lifecycle import Role
+from swarmpy.plan.problem_types import Facts, Problem
+from swarmpy.plan.volumes.waits import listed
+from swarmpy.state.cluster_state import ClusterState
+
+_ELSEWHERE = "give 'swarmpy snapshot configure' a repository elsewhere"
+
+
+def erased(facts: Facts) -> Iterator[Problem]:
+    """Yield the volumes whose snapshots are all gone, until they have a new one."""
+    gone = (item.directory for item in facts.state.snapshot_placements if not item.holders)
+    if names := {directory.split("/")[-2] for directory in gone if directory}:
+        yield Problem(
+            kind="snapshot",
+            subject="erased",
+            name="Snapshots",
+            severity="critical",
+            label="Snapshots erased",
+            detail=f"a disk was almost full, so all snapshots of {listed(names)} were erased",
+            fix=f"free some disk space, add a node, or {_ELSEWHERE}",
+            link="volumes",
+            delay=0,
+        )
+
+
+def is_password_at_risk(state: ClusterState) -> bool:
+    """Return whether the password of the built-in repository in use is on one machine only."""
+    if (settings := settings_of(state)) is None or not settings.repository.is_built_in:
+        return False
+    return not settings.password_shown and sum(node.role is Role.MANAGER for node in state.nodes) == 1
+
+
+def store_risks(facts: Facts) -> Iterator[Problem]:
+    """Yield what the loss of one machine would take: volumes with their snapshots, or the password."""
+    state = facts.state
+    if (settings := settings_of(state)) is None or not settings.repository.is_built_in:
+        return
+    stored = [item for item in state.snapshot_placements if item.directory and item.holders]
+    alone = (
+        item for item in stored if len(item.holders) == 1 and item.holders[0] in homes(state, item.directory)
+    )
+    if names := {item.directory.split("/")[-2] for item in alone}:
+        yield Problem(
+            kind="volume-snapshot",
+            subject="same machine",
+            name=listed(names),
+            severity="warning",
+            label="Snapshots on the same machine",
+            detail="no other node stores them, so they would be lost with the data",
+            fix=f"add a node with free disk space, or {_ELSEWHERE}",
+            link="volumes",
+        )
+    if stored and is_password_at_risk(state):
+        yield Problem(
+            kind="volume-snapshot",
+            subject="password",
+            name="Snapshots",
+            severity="warning",
+            label="Password on one machine",
+            detail="only the manager has the snapshots' password, and a restore after its loss needs that",
+            fix="keep the output of 'swarmpy snapshot password' outside the cluster",
+            link="volumes",
+        )

@@ -1,0 +1,105 @@
+"""Which releases begin with a snapshot of their stack's volumes, and which cannot do without it."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+from contextlib import suppress
+from dataclasses import dataclass
+
+from msgspec.structs import replace
+
+from swarmpy.model.commands import AnyCommand, CreateService, UpdateService
+from swarmpy.model.errors import ClusterError
+from swarmpy.model.labels import NAMESPACE_LABEL, cron
+from swarmpy.model.labels.snapshots import RELEASE_LABEL
+from swarmpy.model.objects import Release, SnapshotScope
+from swarmpy.model.specs import SECOND, ServiceSpec, compact_json, parse_spec, service_view
+from swarmpy.plan.admission import image_references
+from swarmpy.plan.admission.service import normalise
+from swarmpy.plan.releases import history
+from swarmpy.plan.volumes.checkpoints import image_of
+from swarmpy.plan.volumes.saved import Key, data_of
+from swarmpy.state.cluster_state import ClusterState
+
+MAX_LEAD = 120 * SECOND
+"""A snapshot that is older than its release by more than this belongs to an earlier attempt."""
+
+
+@dataclass(frozen=True, slots=True)
+class Need:
+    """The snapshot before a release."""
+
+    scope: SnapshotScope
+    required: dict[Key, set[str]]
+    """The volumes without whose copy the release fails, each with the services that make it so."""
+
+
+def need(state: ClusterState, commands: Iterable[AnyCommand], *, rollback: bool = False) -> Need | None:
+    """Return the snapshot that precedes the commands of one stack's next release, if any does."""
+    specs = [spec for command in commands if (spec := _risky_spec(state, command))]
+    if not specs:
+        return None
+    stack = specs[0].labels.get(NAMESPACE_LABEL, "")
+    members = history.service_names(state, stack) if stack else set()
+    data = data_of(state, members.union(spec.name for spec in specs))
+    required: dict[Key, set[str]] = {}
+    for spec in specs:
+        if rollback or spec.labels.get(RELEASE_LABEL) == "optional":
+            continue
+        for key, users in data.items():
+            if _runs_now(spec) or _writers(state, key[0], users) == {spec.name}:
+                required.setdefault(key, set()).add(spec.name)
+    last = history.latest(state, stack)
+    number = (
+        last.number if last else bool(members)
+    ) + 1  # a stack without history is first recorded as it is
+    scope = SnapshotScope(reason="release", stack=stack, volumes=tuple(data), release=number if stack else 0)
+    return Need(scope, required) if data else None
+
+
+def within(state: ClusterState, wanted: Need, release: Release) -> Need | None:
+    """Return what is left to do for a request that is a further part of `release`."""
+    scope = replace(wanted.scope, release=release.number)
+    covered = {
+        (one.name, one.node_id)
+        for run in state.snapshots
+        if run.scope and (run.scope.stack, run.scope.release) == (scope.stack, scope.release)
+        if run.created_at >= release.created_at - MAX_LEAD
+        for one in run.volumes
+        if not (one.error and (one.name, one.node_id) in wanted.required)
+    }
+    older = (one for one in state.volumes if one.created_at < release.created_at)
+    keys = {(one.name, one.node_id) for one in older}.intersection(scope.volumes) - covered
+    return Need(replace(scope, volumes=tuple(sorted(keys))), wanted.required) if keys else None
+
+
+def _risky_spec(state: ClusterState, command: AnyCommand) -> ServiceSpec | None:
+    """Return the command's spec if it gives a service another image, or runs a job."""
+    if not isinstance(command, CreateService | UpdateService):
+        return None
+    old = state.services.get(command.service) if isinstance(command, UpdateService) else None
+    image = image_of(old.requested.spec) if old else ""
+    with suppress(ClusterError):  # admission refuses the command
+        if old and isinstance(command, UpdateService) and command.rollback:
+            spec = service_view(old.requested.previous_spec or old.spec)
+        else:
+            raw = normalise(parse_spec(command.spec))
+            image_references.pin(state, raw, image)
+            spec = service_view(compact_json(raw))
+        if _runs_now(spec) or spec.task_template.container.image != image:
+            return spec
+    return None
+
+
+def _runs_now(spec: ServiceSpec) -> bool:
+    return spec.is_job and cron.LABEL not in spec.labels
+
+
+def _writers(state: ClusterState, source: str, users: Collection[str]) -> set[str]:
+    """Return the users without those that mount the source read-only."""
+    writers = set(users)
+    for service in filter(None, map(state.service_named, users)):
+        mounts = [one for one in service.view.task_template.container.mounts if one.source == source]
+        if mounts and all(one.read_only for one in mounts):
+            writers.remove(service.name)
+    return writers

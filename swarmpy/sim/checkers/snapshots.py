@@ -1,0 +1,74 @@
+"""The loss of any one machine takes neither a volume together with its built-in snapshot, nor the manifests.
+
+The files on the machines' disks decide, not the cluster's records of them.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator
+
+from swarmpy.features.snapshots.plan.placement import holders_of
+from swarmpy.plan.nodes.status import is_reachable
+from swarmpy.plan.volumes.saved import last_good, latest_stored, volume_entries
+from swarmpy.sim.checkers.base import Checker, CheckFailure, Transition
+from swarmpy.sim.fakes.environment import SimMachine, Simulation
+from swarmpy.state.cluster_state import ClusterState
+
+
+class SnapshotChecker(Checker):
+    """Watches the newest manifest, and the last snapshot of each volume in use."""
+
+    def __init__(self, sim: Simulation) -> None:
+        self._sim = sim
+        self._seen_on = defaultdict[str, set[str]](set)
+        """By restic ID, the names of the machines that have had the file."""
+
+    def _needed(self, state: ClusterState) -> Iterator[tuple[str, str, str]]:
+        """Yield the directory and restic ID of each, and the ID of the node with its volume or ""."""
+        if (last := latest_stored(state)) is None or last.restic_id not in self._sim.restic.on_nodes:
+            return
+        yield "", last.restic_id, ""
+        entries = volume_entries(state)
+        for volume in state.volumes:
+            if volume.users and (entry := last_good(state, entries, volume)):
+                yield entry.directory, entry.restic_id, volume.node_id
+
+    def _machines_with(self, key: str) -> list[SimMachine]:
+        return [one for one in self._sim.machines.values() if key in one.snapshot_files.names()]
+
+    def _destroyed_on(self, key: str) -> set[str]:
+        return {one.name for one in self._sim.machines.values() if key in one.snapshot_files.destroyed}
+
+    def check_transition(self, transition: Transition) -> Iterator[CheckFailure]:
+        """Check each state."""
+        return self.check_state(transition.new)
+
+    def check_state(self, state: ClusterState) -> Iterator[CheckFailure]:
+        """Check that only a fault ever leaves a file on fewer than two machines, wherever its volume goes."""
+        for directory, key, _ in self._needed(state):
+            present = {machine.name for machine in self._machines_with(key)}
+            is_short = len(present | self._destroyed_on(key)) < len(holders_of(state, directory))
+            if key not in self._seen_on and is_short and not self._is_superseded(key):
+                yield "snapshot-on-holders", f"a holder of /{directory} lacks {key[:8]}"
+            self._seen_on[key] |= present
+            erased = self._seen_on[key] - present - self._destroyed_on(key)
+            if erased and len(present | self._destroyed_on(key)) < 2 and not self._is_superseded(key):
+                yield "snapshot-kept-twice", f"{key[:8]} of /{directory} was erased from {sorted(erased)}"
+
+    def _is_superseded(self, key: str) -> bool:
+        """Return whether a later one was stored. The leader may have been lost before it recorded that."""
+        stored = self._sim.restic.on_nodes
+        later = list(stored.values())[list(stored).index(key) + 1 :]
+        return any(
+            one.directory == stored[key].directory and one.tags[1] == stored[key].tags[1] for one in later
+        )
+
+    def check_converged(self, state: ClusterState, _exempt: frozenset[str]) -> Iterator[CheckFailure]:
+        """Check that the cluster has made up for the faults."""
+        up = {node.id for node in state.nodes if is_reachable(node)}
+        for directory, key, home in self._needed(state):
+            daemons = (machine.program_state.get("node") for machine in self._machines_with(key))
+            holders = {daemon.view().node_id for daemon in daemons if daemon} & up
+            if len(up) > 1 and holders and len(holders | {home} - {""}) < 2 and not self._is_superseded(key):
+                yield "snapshot-survives-a-loss", f"one machine's loss would take {key[:8]} of /{directory}"

@@ -1,0 +1,156 @@
+"""Has the leader take a snapshot before a release or a command changes data, and waits for it.
+
+`control` must have the whole cluster state. See docs/design/snapshots.md.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import shlex
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Literal, Protocol
+
+from swarmpy.model.commands import AnyCommand, Result, StartSnapshot
+from swarmpy.model.errors import ClusterError, FailedPrecondition
+from swarmpy.model.ids import SHORT_ID_LENGTH, derive_id
+from swarmpy.model.labels.snapshots import RELEASE_LABEL
+from swarmpy.model.objects import Node, Snapshot, SnapshotScope
+from swarmpy.model.snapshots import is_path
+from swarmpy.model.streams import snapshots as ss
+from swarmpy.plan.levels import gate_is_open
+from swarmpy.plan.nodes.status import is_reachable
+from swarmpy.plan.releases import history
+from swarmpy.plan.volumes import saved
+from swarmpy.plan.volumes.mounts import node_name
+from swarmpy.plan.volumes.saved import Key
+from swarmpy.state.cluster_state import ClusterState
+from swarmpy.streams.calls import OpenStream, open_call
+from swarmpy.streams.fan_out import ask_each
+from swarmpy.streams.volume_copy import find_volumes
+
+if TYPE_CHECKING:
+    from swarmpy.plan.admission.release_data import Need
+
+RELEASE_WAIT = 60.0
+"""Seconds that a release waits for its snapshot at most."""
+
+
+class Control(Protocol):
+    """The part of `ControlPlane` that reads and changes the cluster state."""
+
+    async def read_state(self) -> ClusterState:
+        """Return the current state."""
+
+    async def submit(self, command: AnyCommand) -> Result:
+        """Commit a command."""
+
+    async def wait_changed(self, since: int, *, timeout: float) -> ClusterState:
+        """Return the state once its version exceeds `since`, or after `timeout` seconds."""
+
+
+@dataclass(slots=True)
+class Kept:
+    """What came of a snapshot. It is empty if snapshots are off."""
+
+    notes: list[str] = field(default_factory=list)
+    """A line for each volume that it has, with the command that brings its data back."""
+    errors: dict[Key, str] = field(default_factory=dict)
+    """The volumes that it should have, each with the reason why it does not."""
+    warnings: list[str] = field(default_factory=list)
+    """A line for each volume with an error, and for each that was left out."""
+
+
+def _takes_snapshots(state: ClusterState) -> bool:
+    return gate_is_open(state) and state.cluster is not None and state.cluster.snapshots is not None
+
+
+async def _keep(control: Control, state: ClusterState, scope: SnapshotScope, timeout: float | None) -> Kept:
+    """Take a snapshot. One before a release has only its local copies on return."""
+    key = derive_id("snapshot", state.version, *scope.tags, *(node_id for _, node_id in scope.volumes))
+    run = Snapshot(id=key, scope=scope, requested_at=state.at)
+    warnings: tuple[str, ...] = ()
+    try:
+        async with asyncio.timeout(timeout):
+            result = await control.submit(StartSnapshot(snapshot=run))
+            warnings = result.warnings
+            if not result.id:
+                return Kept(warnings=list(warnings))
+            state = await control.read_state()
+            while key in state.snapshots and not ((run := state.snapshots[key]).ended or run.copied_at):
+                state = await control.wait_changed(state.version, timeout=RELEASE_WAIT)
+        errors = saved.failures(run)
+    except (ClusterError, TimeoutError) as error:
+        errors = dict.fromkeys(run.keys, str(error) or f"it was not copied within {timeout:g}s")
+    lines = [saved.without_snapshot(state, one, error) for one, error in errors.items()]
+    volumes = [(one.name, one.node_id) for one in run.volumes if one.taken_at and not one.error]
+    return Kept(way_back(state, key, volumes), errors, [*warnings, *lines])
+
+
+async def keep_volumes(
+    control: Control,
+    open_stream: OpenStream,
+    node: Node,
+    names: tuple[str, ...],
+    reason: Literal["replaced", "removed"],
+) -> Kept:
+    """Take a snapshot of those of the node's volumes that have data. Raises ClusterError."""
+    if not _takes_snapshots(state := await control.read_state()):
+        return Kept()
+    volumes = tuple(name for name in names if not is_path(name))
+    found = await find_volumes(open_stream, node, survey=volumes) if volumes else []
+    filled = [one.name for one in found if one.on_disk and not one.empty]
+    keys = tuple((name, node.id) for name in names if is_path(name) or name in filled)
+    return await _keep(control, state, SnapshotScope(reason=reason, volumes=keys), None) if keys else Kept()
+
+
+async def before_release(control: Control, need: Need) -> Kept:
+    """Wait until the release may begin. Raises FailedPrecondition if it may not."""
+    if not _takes_snapshots(state := await control.read_state()):
+        return Kept()
+    kept = await _keep(control, state, need.scope, RELEASE_WAIT)
+    state = await control.read_state()
+    failed = [one for one in kept.errors if one in need.required and is_reachable(state.nodes.get(one[1]))]
+    if failed:
+        services = ", ".join(sorted(set().union(*(need.required[one] for one in failed))))
+        raise FailedPrecondition(
+            f"{saved.without_snapshot(state, failed[0], kept.errors[failed[0]])}. The release has not begun, "
+            f"because it could not be undone. To go on without a snapshot, give service {services} the label "
+            f"{RELEASE_LABEL}=optional: under deploy.labels in a Compose file, or with --label-add"
+        )
+    return kept
+
+
+def way_back(state: ClusterState, snapshot_id: str, keys: Iterable[Key]) -> list[str]:
+    """Return a line for each volume, with the command that takes it back to a snapshot."""
+    command = f"swarmpy snapshot restore --overwrite --at {snapshot_id[:SHORT_ID_LENGTH]}"
+    return [
+        f"To get the earlier data back: {command} --from {node_name(state, node)} {shlex.quote(name)}"
+        for name, node in keys
+    ]
+
+
+async def copy_ahead(open_stream: OpenStream, state: ClusterState, stack: str) -> None:
+    """Update the local copies of a stack's volumes without a freeze, which shortens its next release."""
+    entries = saved.volume_entries(state)
+    known = (entries.get(key) for key in saved.data_of(state, history.service_names(state, stack)))
+    wanted = [one for one in known if one and one.taken_at and not one.error and saved.is_copied(one)]
+
+    async def copy(node: Node) -> str:
+        names = tuple(one.name for one in wanted if one.node_id == node.id)
+        params = ss.SaveParams(
+            host="",
+            snapshot_id="",
+            node_name="",
+            volumes=names,
+            changing=names,
+            freeze_timeout=1,
+            command_timeout=0,
+        )
+        async with open_call(open_stream, node, ss.SAVE, params) as stream:
+            while "progress" in await stream.recv():  # it is closed at `ready`, before any freeze
+                pass
+        return ""
+
+    if _takes_snapshots(state):
+        await ask_each((node for node in state.nodes if any(one.node_id == node.id for one in wanted)), copy)

@@ -1,0 +1,351 @@
+"""The built-in repository: where its files go, and what becomes of them when nodes fail, fill up or lie."""
+
+import hashlib
+import json
+import os
+import subprocess
+
+import pytest
+from msgspec.structs import replace
+
+from swarmpy.features.snapshots.adapter.files import DirectoryFiles
+from swarmpy.features.snapshots.adapter.restic import process
+from swarmpy.features.snapshots.plan import placement
+from swarmpy.features.snapshots.plan.store_problems import erased, store_risks
+from swarmpy.features.snapshots.port.gateway import Grant
+from swarmpy.features.snapshots.port.restic import ResticError
+from swarmpy.features.snapshots.streams.repository import write_file
+from swarmpy.features.snapshots.streams.store import NodeStore, shares
+from swarmpy.model.commands import ConfigureSnapshots, PlaceSnapshots
+from swarmpy.model.errors import FailedPrecondition
+from swarmpy.model.lifecycle import NodeState
+from swarmpy.model.objects import Snapshot, Volume, VolumeUser
+from swarmpy.model.snapshots import TAG, volume_directory, within
+from swarmpy.sim.fakes.snapshots.files import SimFiles
+from swarmpy.state.changes import Put
+from tests import restic_servers as servers
+from tests.features.snapshots.gateway_rig import OWN, VERSIONS, Nodes
+from tests.features.snapshots.store_rig import Rig
+
+MIB = 1 << 20
+
+
+async def save(rig, directory=OWN, size=100):
+    """Store one restic snapshot as a node would, and return its file's name."""
+    content = os.urandom(size)
+    name = f"snapshots/{hashlib.sha256(content).hexdigest()}"
+    async with NodeStore(lambda: rig).session(for_nodes=bool(directory)) as session:
+        await session.write(directory, "config", b"config")
+        await session.write(directory, name, content)
+    return name
+
+
+async def listed(rig, directory=OWN):
+    async with rig.store.session() as session:
+        return set(await session.list(directory, "snapshots/"))
+
+
+def small(*names):
+    rig = Rig(*names)
+    for files in rig.files.values():
+        files.capacity = 100 * MIB
+    return rig
+
+
+def labels(find, rig):
+    return [problem.label for problem in find(rig)]
+
+
+@pytest.mark.parametrize("kind", ["real", "fake"])
+async def test_the_contract_of_stored_files(kind, tmp_path):
+    files = DirectoryFiles(tmp_path / "snapshots") if kind == "real" else SimFiles()
+    assert await files.list("") == {}
+    capacity, free = await files.space()
+    assert 0 < free <= capacity
+    for path in ("c/config", "c/data/ab/abc", "c/config"):
+        await files.write(path, path.encode())
+    assert {name: file.size for name, file in (await files.list("c")).items()} == {
+        "config": 8,
+        "data/ab/abc": 13,
+    }
+    assert list(await files.list("c/data/")) == ["ab/abc"]
+    assert await files.read("c/config") == b"c/config"
+    for _ in range(2):
+        await files.remove("c/data/ab/abc")
+    with pytest.raises(FileNotFoundError):
+        await files.read("c/data/ab/abc")
+    assert list(await files.list("")) == ["c/config"]
+
+
+@pytest.mark.parametrize(
+    ("nodes", "writer", "holders"),
+    [
+        (["m1"], "m1", {"m1"}),
+        (["m1", "w1"], "m1", {"m1", "w1"}),
+        (["m1", "w1"], "w1", {"m1"}),
+        (["m1", "w1", "w2"], "m1", {"w1", "w2"}),
+        (["m1", "w1", "w2"], "w1", {"m1", "w2"}),
+    ],
+)
+async def test_a_directory_goes_to_two_other_nodes_and_never_to_the_worker_with_its_key(
+    nodes, writer, holders
+):
+    rig = Rig(*nodes)
+    directory = volume_directory("cluster", writer, "data")
+    await save(rig, directory)
+    await save(rig, "")
+    assert await rig.tend()
+    assert rig.placed(directory) == rig.having(directory) == holders
+    assert "m1" in rig.placed("")
+    assert len(rig.placed("")) == min(len(nodes), 2)
+    assert ("Snapshots on the same machine" in labels(store_risks, rig)) == (len(nodes) == 1)
+
+
+async def test_directories_are_spread_over_the_nodes():
+    rig = Rig("m1", *(f"w{number}" for number in range(1, 10)))
+    for number in range(20):
+        await save(rig, volume_directory("cluster", "w1", f"v{number}"))
+    counts = [sum(name in item.holders for item in rig.state.snapshot_placements) for name in rig.files]
+    assert sorted(counts)[1:] == [4] * 5 + [5] * 4
+
+
+async def test_a_node_that_joins_gets_a_copy():
+    rig = Rig("m1")
+    directory = volume_directory("cluster", "m1", "data")
+    await save(rig, directory)
+    await save(rig, "")
+    rig.join("w1")
+    await rig.tend()
+    assert rig.placed("") == rig.placed(directory) == {"m1", "w1"}
+    assert rig.files["w1"].stored.keys() == rig.files["m1"].stored.keys()
+
+
+async def test_with_two_nodes_the_snapshots_go_to_the_node_that_the_volume_left():
+    rig = Rig("m1", "w1")
+    await save(rig)
+    users = (VolumeUser(service="db", slot=1),)
+    rig.change(Put(Volume(id="moved", name="data", node_id="m1", users=users, earlier_nodes=("w1",))))
+    assert "Snapshots on the same machine" in labels(store_risks, rig)
+    await rig.tend()
+    assert rig.having(OWN) == {"m1", "w1"}
+
+
+@pytest.mark.parametrize("fate", ["removed", "down", "written to"])
+async def test_a_lost_holder_is_replaced_but_a_reboot_copies_nothing(fate):
+    rig = Rig("m1", "w1", "w2", "w3")
+    names = {await save(rig)}
+    before = rig.placed(OWN)
+    rig.set_state(lost := max(before), NodeState.DOWN)
+    assert not await rig.tend()
+    assert rig.placed(OWN) == rig.having(OWN) == before
+    if fate == "removed":
+        rig.remove(lost)
+    elif fate == "down":
+        rig.wait(placement.GRACE)
+    else:
+        names.add(await save(rig))
+    await rig.tend()
+    assert rig.placed(OWN) == {"m1", "w2", "w3"} - {lost}
+    rig.set_state(min(before), NodeState.DOWN)
+    assert await listed(rig) == names
+
+
+async def test_a_holder_that_returns_loses_its_copy_once_there_are_two_others():
+    rig = Rig("m1", "w1", "w2", "w3")
+    await save(rig)
+    rig.set_state(lost := max(rig.placed(OWN)), NodeState.DOWN)
+    await save(rig)
+    await rig.tend()
+    rig.set_state(lost, NodeState.READY)
+    await rig.tend()
+    assert lost not in rig.having(OWN)
+    assert len(rig.having(OWN)) == 2
+
+
+async def test_an_outdated_copy_is_better_than_none():
+    rig = Rig("m1", "w1", "w2")
+    first = await save(rig)
+    rig.set_state("w2", NodeState.DOWN)
+    await save(rig)
+    rig.set_state("w2", NodeState.READY)
+    rig.remove("m1")
+    assert await listed(rig) == {first}
+    assert {await save(rig), first} == await listed(rig)
+
+
+async def test_without_any_holder_snapshots_begin_elsewhere_after_a_while():
+    rig = Rig("m1", "w1", "w2", "w3", "w4")
+    await save(rig)
+    for name in rig.placed(OWN):
+        rig.set_state(name, NodeState.DOWN)
+    for attempt in (save(rig), rig.store.repositories()):
+        with pytest.raises(ResticError, match="new ones begin elsewhere after 5 minutes"):
+            await attempt
+    rig.wait(placement.GRACE)
+    assert {await save(rig)} == await listed(rig)
+
+
+async def test_one_of_two_drained_holders_is_replaced():
+    rig = Rig("m1", "w1", "w2", "w3")
+    await save(rig)
+    before = rig.placed(OWN)
+    for count, name in enumerate(before):
+        rig.change(Put(replace(rig.state.nodes[name], spec=json.dumps({"Availability": "drain"}))))
+        await rig.tend()
+        assert len(rig.having(OWN) - before) == count
+
+
+async def test_a_copy_is_not_recorded_while_a_snapshot_writes():
+    rig = Rig("m1", "w1")
+    await save(rig)
+    rig.join("w2")
+    rig.change(Put(Snapshot(id="run")))
+    await rig.tend()
+    with pytest.raises(FailedPrecondition):
+        await rig.submit(
+            PlaceSnapshots(directory=OWN, previous=("m1",), holders=("m1", "w2"), when_idle=True)
+        )
+    assert rig.placed(OWN) == {"m1"}
+
+
+async def test_a_former_leader_erases_nothing_that_was_written_since():
+    rig = Rig("m1", "w1")
+    earlier = rig.state
+    await save(rig)
+    with pytest.raises(ResticError, match="written to meanwhile"):
+        async with rig.store.session() as session:
+            await session.erase(earlier, OWN, ["m1"])
+    assert rig.having(OWN)
+
+
+@pytest.mark.parametrize("liar", ["m1", "w2"])
+@pytest.mark.parametrize("lie", ["hides", "changes"])
+async def test_one_holder_can_neither_hide_nor_change_a_file(liar, lie):
+    rig = Rig("m1", "w1", "w2")
+    name = await save(rig)
+    stored, path = rig.files[liar].stored, f"cluster/{OWN}/{name}"
+    content, _ = stored.pop(path)
+    if lie == "changes":
+        stored[path] = b"x", 0
+    assert await listed(rig) == {name}
+    async with rig.store.session() as session:
+        assert await session.read(OWN, name) == content
+    await rig.tend()
+    assert stored[path][0] == content
+
+
+async def test_a_worker_that_claims_to_be_full_shortens_no_history():
+    rig = small("m1", "w1", "w2")
+    await save(rig, size=10 * MIB)
+    rig.files["w2"].capacity = 44 * MIB
+    assert [share.sizes for share in await shares(rig)] == [{}]
+
+
+@pytest.mark.parametrize("name", ["../config", "snapshots/../../x", "other/file"])
+async def test_a_node_stores_only_a_repositorys_files(name):
+    rig = Rig("m1")
+    with pytest.raises(ResticError, match="not a file of a repository"):
+        async with rig.store.session() as session:
+            await session.write("", name, b"x")
+
+
+@pytest.mark.parametrize(("others", "room"), [(0, 25), (75, 10)])
+async def test_uploads_stop_at_the_share_and_at_the_threshold(others, room):
+    rig = small("m1", "w1")
+    rig.files["m1"].others = others * MIB
+    await save(rig, size=room * MIB - 100)
+    with pytest.raises(ResticError, match=f"no room: snapshots may take {room} MiB"):
+        await save(rig)
+    await save(rig, "")  # a manifest, or the lock with which retention frees space
+
+
+async def test_a_filling_disk_hands_its_copies_over():
+    rig = small("m1", "w1", "w2", "w3")
+    await save(rig, size=10 * MIB)
+    full = max(rig.placed(OWN))
+    rig.files[full].others = 80 * MIB
+    await rig.tend()
+    assert rig.having(OWN) == rig.placed(OWN) == {"m1", "w2", "w3"} - {full}
+
+
+async def test_the_only_copy_is_left_to_retention_until_the_disk_is_almost_full():
+    rig = small("m1", "w1")
+    await save(rig, size=10 * MIB)
+    rig.files["m1"].others = 80 * MIB
+    await rig.tend()
+    (share,) = await shares(rig)
+    assert share.sizes[OWN] > share.limit == 5 * MIB
+    assert not labels(erased, rig)
+    rig.files["m1"].others = 86 * MIB
+    rig.change(Put(Snapshot(id="run")))  # it waits for no snapshot
+    await rig.tend()
+    assert not rig.having(OWN)
+    assert labels(erased, rig) == ["Snapshots erased"]
+
+
+async def test_a_directory_without_snapshots_is_deleted():
+    rig = Rig("m1", "w1", "w2")
+    name = await save(rig)
+    async with rig.store.session() as session:
+        await session.remove(OWN, name)
+    await rig.tend()
+    assert not rig.state.snapshot_placements
+    assert not rig.having(OWN)
+
+
+async def test_the_files_outlast_the_end_of_their_use_by_a_week():
+    rig = Rig("m1", "w1", "w2")
+    await save(rig)
+    await save(rig, "")
+    await rig.submit(ConfigureSnapshots(settings=None))
+    for left in (True, False):
+        rig.wait(placement.LIFETIME)
+        await rig.tend()
+        assert any(files.stored for files in rig.files.values()) == left
+
+
+async def test_a_restored_cluster_takes_over_what_its_nodes_have():
+    rig = Rig("m1", "w1", "w2")
+    earlier = rig.state
+    name = await save(rig)
+    rig.state = earlier.with_changes([], rig.state.version + 1, rig.time)
+    await rig.submit(ConfigureSnapshots(settings=replace(earlier.cluster.snapshots, suspended=True)))
+    assert await listed(rig) == {name}
+    await rig.tend()
+    assert rig.placed(OWN) == {"m1", "w2"}
+
+
+@pytest.mark.restic
+@pytest.mark.parametrize("version", VERSIONS)
+async def test_with_real_restic(version, tmp_path, monkeypatch):
+    if version == "recent":
+        monkeypatch.setattr(process, "PATH", f"{servers.TOOLS}:{process.PATH}")
+    rig = Rig("m1", "w1", "w2", files=lambda name: DirectoryFiles(tmp_path / f"files-{name}"))
+    nodes = Nodes(tmp_path)
+    restic = nodes.manager = nodes.manager.in_cluster(lambda: rig)
+    assert await restic.snapshots(rig.storage) == []
+    await restic.init(rig.storage)
+    await write_file(restic, rig.storage, "file", b"manifest", "ours", (TAG,))
+    first = await nodes.save(rig.storage)
+    (nodes.data / "file").write_bytes(content := os.urandom(100_000))
+    second = await nodes.save(rig.storage, parent=first)
+
+    rig.set_state("m1", NodeState.DOWN)
+    found = await nodes.repositories(rig.storage)
+    assert await found.repair(lambda _: None) == await found.forget({first}) == []
+    assert await found.prune([OWN], repack=True) == await found.check(lambda *_: None, (1, 1)) == []
+    assert await nodes.restored(Grant(rig.storage, OWN, restore=second)) == content
+
+    command = [
+        "restic",
+        "--no-cache",
+        "--no-lock",
+        f"--repo={tmp_path}/files-w2/cluster/{OWN}",
+        "dump",
+        "latest",
+    ]
+    env = {"PATH": process.PATH, "RESTIC_PASSWORD": within(rig.storage, OWN).password}
+    assert subprocess.check_output([*command, "/_data/file"], env=env) == content
+    rig.set_state("w2", NodeState.DOWN)
+    with pytest.raises(ResticError, match="cannot be reached"):
+        await restic.identify(within(rig.storage, OWN))
