@@ -28,7 +28,8 @@ class Cluster(VolumeHarness):
 
     def configure(self, **fields):
         repository = Repository(location="built-in", password="p")
-        self.settings = SnapshotSettings(repository=repository, schedule="@hourly", since=self.now, **fields)
+        fields |= {"schedule": "@hourly", "since": self.now, "legacy_nodes": ()}
+        self.settings = SnapshotSettings(repository=repository, **fields)
         self.put(Put(replace(self.state.cluster, snapshots=self.settings)))
 
     def snapshot(self, *listing, **outcome):
