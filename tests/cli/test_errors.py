@@ -343,9 +343,10 @@ def test_init_starts_daemon_if_not_running(
     assert (done.code, done.out) == (0, INIT)
     process = int(done.err.split("(process ")[1].split(")")[0])
     try:
-        assert (
-            done.err == f"Started the swarmpy daemon (process {process}); its log is {tmp_path}/daemon.log. "
-            "To start it at boot, run `swarmpy install`\n"
+        assert done.err == (
+            f"Started the swarmpy daemon (process {process}); its log is {tmp_path}/daemon.log. "
+            "To start it at boot, run `swarmpy install`\n\nVolumes get hourly snapshots. "
+            "Keep the output of 'swarmpy snapshot password' off this machine.\n"
         )
         assert os.getsid(process) == process  # its own session, so it outlives the terminal
         assert swarmpy("-H", host, "node", "ls").code == 0

@@ -18,7 +18,7 @@ MAX_FILE_BYTES = 128 << 20
 SHARE = 25
 """The percentage of a disk that the repository may take."""
 PATH = re.compile(
-    r"(?:(?P<directory>volumes(?:/[a-zA-Z0-9][a-zA-Z0-9_.-]{0,254}){3})/)?"
+    r"(?:(?P<directory>volumes(?:/[a-zA-Z0-9_][a-zA-Z0-9_.-]{0,254}){3})/)?"
     r"(?P<name>config|(?:data|index|keys|locks|snapshots|uploads|damaged)/(?:[a-z0-9-]{1,64}/){0,2}[a-z0-9]{0,64})"
 )
 """A file of a repository, or with a final slash all files below a folder."""

@@ -3,7 +3,8 @@
 | Kind | Messages from the agent (<) and from the manager (>), if there is more than the reply |
 |---|---|
 | `SAVE` | < `ready`; > `freeze` with the parents by volume; < `frozen`; > `thaw`; < the reply |
-| | if deferred, before the reply: < `copied` with whether all volumes are; > `store` with `StoreParams` |
+| | if deferred, before the reply: < `copied` with whether all volumes are, but for those with an error |
+| | in `failed`; > `store` with `StoreParams` |
 | `RELAY` | < `url`; then for each of restic's requests: < `request`, its body as `data`, `end`; |
 | | > `status` and `size`, `data`, `end` with whether it is complete, each with the `id` |
 

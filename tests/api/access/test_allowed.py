@@ -162,6 +162,7 @@ ROUTES = {
 """The routes, by the action that they need and the target that is checked."""
 
 DEPLOYER_COMMANDS = {
+    Permission.OWN_DATA: {"start-snapshot"},
     Permission.NEW_SERVICE: {"create-service"},
     Permission.OWN_SERVICE: {
         "update-service",

@@ -45,7 +45,9 @@ class Rig:
         for name in names:
             self.files[name] = self.make_files(name)
             self.holders[name] = Holder(self.files[name], "cluster", self)
-            self.change(Put(replace(make_node(name), id=name, role=Role.MANAGER if name[0] == "m" else Role.WORKER)))
+            self.change(
+                Put(replace(make_node(name), id=name, role=Role.MANAGER if name[0] == "m" else Role.WORKER))
+            )
 
     def set_state(self, name, state):
         node = self.state.nodes[name]

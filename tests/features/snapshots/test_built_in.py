@@ -101,6 +101,12 @@ async def test_a_directory_goes_to_two_other_nodes_and_never_to_the_worker_with_
     assert ("Snapshots on the same machine" in labels(store_risks, rig)) == (len(nodes) == 1)
 
 
+async def test_a_bind_mount_has_a_directory_too():
+    rig = Rig("m1", "w1")
+    directory = volume_directory("cluster", "w1", "/srv/my files")
+    assert {await save(rig, directory)} == await listed(rig, directory)
+
+
 async def test_directories_are_spread_over_the_nodes():
     rig = Rig("m1", *(f"w{number}" for number in range(1, 10)))
     for number in range(20):

@@ -51,7 +51,7 @@ def password(tmp_path):
         (("snapshot", "restore", "--cancel", "--overwrite", "data"), "cannot be combined"),
         (("snapshot", "restore", "--as", "", "--overwrite", "data"), "--as is empty"),
         (("snapshot", "restore", "--as", "../data", "data"), "invalid volume name"),
-        (("snapshot", "restore", "data"), "no repository is configured"),
+        (("snapshot", "restore", "data"), "cannot run restic"),
     ],
 )
 async def test_bad_input_changes_nothing(api, run, words, said):  # noqa: F811  a fixture

@@ -44,7 +44,9 @@ def spec_of(name, image="web:1", *, job=False, volume="", labels=None, env=()):
         service_spec(name, replicas=1, image=image, mark="1", constraints=("node.hostname==w1",))
     )
     spec["Labels"] = {NAMESPACE_LABEL: name.partition("_")[0]} | (labels or {})
-    spec["TaskTemplate"]["ContainerSpec"]["Mounts"] = [{"Source": volume, "Target": "/data"}] * bool(volume)
+    spec["TaskTemplate"]["ContainerSpec"]["Mounts"] = [
+        {"Source": one, "Target": f"/{one}"} for one in volume.split(",") if one
+    ]
     spec["TaskTemplate"]["ContainerSpec"].setdefault("Env", []).extend(env)
     if job:
         spec = {key: spec[key] for key in ("Name", "Labels", "TaskTemplate")} | {
@@ -224,13 +226,33 @@ def test_without_a_copy_only_the_releases_that_could_not_be_undone_fail(shop):
             ):
                 await shop.release(name, **options)
         assert (await shop.state()).services.rows == before.rows
-        said = ["no snapshot was taken of data on node w1: node w1: no room for a copy"]
+        said = ["no snapshot was taken of data on node w1: no room for a copy"]
         optional = {"image": "web:2", "volume": "data", "labels": {RELEASE_LABEL: "optional"}}
         assert (await shop.release("shop_web", image="web:2"))[0] == said
         assert (await shop.release("shop_db", **optional))[0] == said
         await asyncio.sleep(30)
         assert (await shop.release("shop_db", volume="data", rollback="previous"))[0] == said
 
+    run(shop, scenario)
+
+
+def test_a_volume_without_a_copy_stops_a_release_although_its_companion_has_one(shop):
+    async def refuse_one(self, volume, progress):
+        if volume.name == "wal":
+            raise VolumeError("no room for a copy")
+        await update_copy(self, volume, progress)
+
+    async def scenario():
+        await shop.release("shop_db", volume="data,wal")
+        await asyncio.sleep(30)
+        shop.monkeypatch.setattr(SimLiveVolumes, "update_copy", refuse_one)
+        with pytest.raises(FailedPrecondition, match="of wal on node w1: no room"):
+            await shop.release("shop_job", job=True)
+        await asyncio.sleep(10)
+        (snapshot,) = await shop.scoped()
+        assert (snapshot.state, await shop.stored(snapshot.id) != b"") == ("partial", True)
+
+    update_copy = SimLiveVolumes.update_copy
     run(shop, scenario)
 
 

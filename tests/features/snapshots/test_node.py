@@ -549,6 +549,7 @@ def test_settings_of_0_3_keep_their_snapshots_until_the_leader_has_rclone(db):
 
     async def scenario():
         await db.deploy()
+        await db.submit(ConfigureSnapshots(settings=None))
         await db.configure()
         installed, db.gateway.check = db.gateway.check, missing
         assert await snapshot() == ({db.source}, {False}, ["credentials"])

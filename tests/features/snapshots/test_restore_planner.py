@@ -552,7 +552,7 @@ def test_advice_recommends_the_newest_data_and_following_it_works(cluster, snaps
     restore, use = f"'swarmpy snapshot restore --from {home} data'", f"'swarmpy volume use --node {old} data'"
     recommended, _, listed = cluster.reasons().partition(". What is left, newest first: ")
     assert recommended.endswith(f"if it is gone, run {restore if snapshot_is_newer else use}")
-    assert listed.endswith(f"with {use if snapshot_is_newer else restore}")
+    assert f"with {use if snapshot_is_newer else restore}; or start empty" in listed
     assert ("(10 minutes before the loss)" if snapshot_is_newer else "(2 hours before the loss)") in listed
     assert "(70 minutes before the loss)" in listed
     cluster.request(source=home)
@@ -648,6 +648,8 @@ def test_a_bind_source_is_restored_with_its_tasks_stopped_until_it_is_whole(clus
 @pytest.mark.parametrize("named", ["data", "/srv/db", None])
 def test_a_lost_nodes_bind_source_and_volume_return_together(cluster, named):
     home = deploy_with_bind(cluster)
+    cluster.submit(c.RemoveService(service=cluster.state.service_named("proxy").id))
+    cluster.settle()
     if named:
         cluster.lose(home)
         cluster.request(named)

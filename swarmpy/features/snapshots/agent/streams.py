@@ -270,8 +270,8 @@ class _Save:
             await self._await_turn()
             await self._channel.send({"frozen": True})
             await self._receive()
-        if self._params.deferred:
-            await self._channel.send({"copied": len(copied) == len(volumes)})
+        if self._params.deferred and volumes:
+            await self._channel.send({"copied": len(copied) == len(volumes), "failed": failed})
             store = decoding.convert((await self._receive()).get("store"), ss.StoreParams)
             self._params = replace(self._params, repositories=store.repositories)
             self._parents = store.parents

@@ -31,6 +31,7 @@ from swarmpy.features.snapshots.streams.repository import (
     write_manifest,
 )
 from swarmpy.features.snapshots.streams.volume_repositories import VolumeRepositories
+from swarmpy.model import decoding
 from swarmpy.model.errors import ClusterError, FailedPrecondition, Unavailable
 from swarmpy.model.lifecycle import NodeState
 from swarmpy.model.objects import Node, Repository, Snapshot, SnapshotSettings
@@ -397,6 +398,8 @@ class Part:
         """Whether it ended because the node could not be reached."""
         self.copied = False
         """In a deferred save, whether the node reads only its local copies from now on."""
+        self.failed: dict[str, str] = {}
+        """The errors of the volumes that it has given up by then, by name."""
         self._exit = AsyncExitStack()
         self._stream: Stream
 
@@ -441,7 +444,9 @@ class Part:
         """Let the node thaw once it has its copies, and wait for its next message, which follows that."""
         await self._stream.send({"thaw": True})
         if self.params.deferred:
-            self.copied = (await self._expect("copied")).get("copied") is True
+            message = await self._expect("copied")
+            self.failed = decoding.convert(message.get("failed", {}), dict[str, str])
+            self.copied = message.get("copied") is True
         else:
             await self._expect("progress")
 

@@ -22,6 +22,7 @@ from swarmpy.model.snapshots import is_path
 from swarmpy.model.specs import SECOND
 from swarmpy.model.streams import snapshots as ss
 from swarmpy.plan.volumes.saved import Key, is_copied, volume_entries
+from swarmpy.streams.fan_out import MAX_ERROR_LENGTH
 from swarmpy.streams.kept_data import RELEASE_WAIT
 from swarmpy.streams.task_group import TaskGroup
 
@@ -149,13 +150,17 @@ class ScopedCapture(Capture):
     async def _attempt(self, parts: list[Part]) -> int:
         if not self._run.precedes_release:
             return await super()._attempt(parts)
-        keys = [(name, part.node.id) for part in parts for name in part.params.volumes]
         async with AsyncExitStack() as locks, AsyncExitStack() as streams:
             await take_step(parts, lambda part: part.prepare(streams, self._resources))
             instant = await self._copy_frozen(parts, defaultdict(dict))
             if all(part.copied for part in parts):
-                self._uncopied[keys[0]].reschedule(None)
-                await self._settle(dict.fromkeys(keys, ""), keys)
+                errors = {
+                    (name, part.node.id): part.failed.get(name, "")[: 2 * MAX_ERROR_LENGTH]
+                    for part in parts
+                    for name in part.params.volumes
+                }
+                self._uncopied[min(errors)].reschedule(None)
+                await self._settle(errors, list(errors))
             if not all(part.ended for part in parts):
                 await self._open()
                 await self._take_turn(locks, parts)

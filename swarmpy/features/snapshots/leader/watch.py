@@ -7,18 +7,25 @@ from typing import TYPE_CHECKING
 
 from swarmpy.manager.leader_loop import LeaderContext
 from swarmpy.plan.volumes.saved import is_restored
+from swarmpy.state.cluster_state import ClusterState
 
 if TYPE_CHECKING:
     from swarmpy.features.images.port import BlobStore
     from swarmpy.features.snapshots.port.restic import Restic
 
 
+def _has_work(state: ClusterState) -> bool:
+    if state.cluster is None or (settings := state.cluster.snapshots) is None:
+        return False
+    return bool(state.volumes or state.bind_sources or state.snapshots) or not settings.repository.is_built_in
+
+
 async def take_snapshots(
     leader: LeaderContext, restic: Callable[[], Restic], blobs: BlobStore | None
 ) -> None:
-    """Wait for the first settings, then run the driver until cancelled."""
-    with leader.watch(lambda old, new: old.cluster is not new.cluster) as watch:
-        await watch.wait_until(lambda state: state.cluster and state.cluster.snapshots)
+    """Wait for the first data, request or configured repository, then run the driver until cancelled."""
+    with leader.watch(lambda _old, new: _has_work(new)) as watch:
+        await watch.wait_until(_has_work)
     from swarmpy.features.snapshots.leader.capture import Resources
     from swarmpy.features.snapshots.leader.driver import SnapshotDriver
     from swarmpy.features.snapshots.leader.turns import Turns
