@@ -11,7 +11,7 @@ from swarmpy.client.api import ApiError
 from swarmpy.host.versions import PREVIOUS_RELEASE, is_before_previous
 from swarmpy.model import new_defaults
 from swarmpy.model.labels.settings import AFFINITY, ROTATION, SETTINGS, THRESHOLD
-from swarmpy.model.snapshots import MAX_BIND_BYTES, is_path
+from swarmpy.model.storage import MAX_BIND_BYTES
 
 Get = Callable[[str], Any]
 """Reads a path of a manager's API. Raises CommandError."""
@@ -111,7 +111,7 @@ def snapshot_notice(get: Get, measure: Measure = lambda _node_id, _path: None) -
     ]
     for name, node_id, size in found:
         amount = "size unknown" if size is None else format_bytes(size)
-        is_large = is_path(name) and (size or 0) > MAX_BIND_BYTES
+        is_large = name.startswith("/") and (size or 0) > MAX_BIND_BYTES
         note = ", so it is left out until you include it" if is_large else ""
         lines.append(f"  {name} on {nodes.get(node_id, {}).get('Hostname', node_id)}: {amount}{note}")
     return [*lines, "", "To leave some out: swarmpy snapshot configure --exclude NAME"]

@@ -10,11 +10,10 @@ import re
 from collections.abc import Mapping, Sequence
 from typing import Any, TypedDict
 
-from swarmpy.model import decoding, storage
+from swarmpy.model import storage
 from swarmpy.model.labels import ROUTES_LABEL, settings, volumes
 from swarmpy.model.labels.settings import Setting, Value
 from swarmpy.model.labels.snapshots import is_excluded, matches
-from swarmpy.model.specs import Mount
 
 Json = Mapping[str, Any]
 _PIN = re.compile(r"\s*node\.(id|hostname)\s*==[^|]*")
@@ -157,8 +156,9 @@ def new_binds(tasks: Sequence[Json], snapshots: Json | None) -> list[tuple[str, 
     """Return the sources of the writable bind mounts of running replicas, each with its node's ID."""
     found = set()
     for task in (one for one in tasks if one.get("Slot") and _get(one, "Status.State") == "running"):
-        for item in _get(task, "Spec.ContainerSpec.Mounts") or ():
-            mount = decoding.convert(item, Mount)
-            if mount.type == "bind" and storage.may_be_data(mount):
-                found.add((posixpath.normpath(mount.source), task["NodeID"]))
+        for mount in _get(task, "Spec.ContainerSpec.Mounts") or ():
+            source = mount.get("Source") or ""
+            is_data = not (mount.get("ReadOnly") or "{{" in source or storage.is_system_path(source))
+            if mount.get("Type") == "bind" and is_data:
+                found.add((posixpath.normpath(source), task["NodeID"]))
     return sorted(key for key in found if not matches(key[0], _get(snapshots, "exclude") or ()))

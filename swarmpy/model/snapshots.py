@@ -32,8 +32,6 @@ DATA_DIRECTORY = "_data"
 """The one directory in the restic snapshot of a volume."""
 MANIFEST_FILE = "manifest.json"
 SHORT_ID_LENGTH = 8
-MAX_BIND_BYTES = 10 * 10**9
-"""A larger bind mount is stored only if the user includes it."""
 RESTIC_ID = re.compile(r"[0-9a-f]{64}")
 SCRATCH = "scratch"
 """The directory of the repositories that last for one test or restore."""

@@ -8,15 +8,13 @@ from __future__ import annotations
 import posixpath
 import re
 from collections.abc import Iterable, Mapping
-from typing import TYPE_CHECKING
 
 from swarmpy.model import databases
 
-if TYPE_CHECKING:
-    from swarmpy.model.specs import Mount
-
 DEPENDENCY_FOLDERS = frozenset({"node_modules", "vendor", ".venv", "venv", ".next", ".nuxt"})
 """Folders that a build fills, so that each task should get those of its image."""
+MAX_BIND_BYTES = 10 * 10**9
+"""A larger bind mount is in snapshots only if the user includes it."""
 MEMORY_TYPES = frozenset({"ramfs", "tmpfs"})
 _NETWORK_TYPES = frozenset(
     {"9p", "ceph", "cifs", "davfs", "gfs2", "glusterfs", "lustre", "nfs", "nfs4", "ocfs2", "smb3", "smbfs"}
@@ -45,13 +43,6 @@ def is_node_local(driver: str, options: Mapping[str, str]) -> bool:
 def is_system_path(source: str) -> bool:
     """Return whether a bind source belongs to each node's own system. Many are mounted without `:ro`."""
     return posixpath.normpath(source) in _HOST_PATHS or _is_under(source, _HOST_TREES)
-
-
-def may_be_data(mount: Mount) -> bool:
-    """Return whether a bind mount holds data, unless its node finds a socket or a device there. A source with
-    a template names no fixed path, so it is left out.
-    """
-    return mount.may_store_data and "{{" not in mount.source and not is_system_path(mount.source)
 
 
 def is_anonymous(name: str) -> bool:

@@ -9,6 +9,7 @@ import msgspec
 
 from swarmpy.model.specs.base import SECOND, Int64, Spec, UInt32
 from swarmpy.model.specs.files import ConfigFile, FileReference, SecretFile
+from swarmpy.model.storage import is_system_path
 
 SYSTEM_FILES = frozenset(
     {
@@ -88,6 +89,13 @@ class Mount(Spec, frozen=True):
         source = posixpath.normpath(self.source)
         is_time_zone = source.startswith("/usr/share/zoneinfo/") and self.target == "/etc/localtime"
         return source not in SYSTEM_FILES and not is_time_zone
+
+    @property
+    def may_be_data(self) -> bool:
+        """Whether a bind mount holds data, unless its node finds a socket or a device there. A source with a
+        template names no fixed path, so it is left out.
+        """
+        return self.may_store_data and "{{" not in self.source and not is_system_path(self.source)
 
 
 class DNSConfig(Spec, frozen=True):

@@ -18,7 +18,6 @@ from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.labels.volumes import NONE
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import BindContent, BindSource, Node, Service, Task
-from swarmpy.model.storage import may_be_data
 from swarmpy.model.streams.bind_sources import Source
 from swarmpy.plan import constraints, levels
 from swarmpy.plan.nodes.status import has_same_address, is_reachable
@@ -65,7 +64,7 @@ def pinned_sources(state: ClusterState) -> list[BindSource]:
         if service is None or affinity_of(state, service) == NONE:
             return False
         mounts = (one for one in service.view.task_template.container.mounts if one.type == "bind")
-        return any(may_be_data(one) and posixpath.normpath(one.source) == path for one in mounts)
+        return any(one.may_be_data and posixpath.normpath(one.source) == path for one in mounts)
 
     local = (item for item in state.bind_sources if item.content not in ("network", "special"))
     return [

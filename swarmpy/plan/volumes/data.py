@@ -23,7 +23,6 @@ from swarmpy.model.labels.volumes import SHARED
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task
 from swarmpy.model.specs import Mount, template_view
-from swarmpy.model.storage import may_be_data
 from swarmpy.plan.volumes.affinity import (
     affinity_of,
     contested_volumes,
@@ -160,7 +159,7 @@ def _bind(state: ClusterState, service: Service | None, task: Task, mount: Mount
         source=path,
         target=mount.target,
         is_written=mount.may_store_data,
-        is_scratch=not may_be_data(mount) or "special" in contents,
+        is_scratch=not mount.may_be_data or "special" in contents,
         is_only_writer=mount.may_store_data and is_alone,
     )
 
@@ -169,7 +168,7 @@ def _bind(state: ClusterState, service: Service | None, task: Task, mount: Mount
 def bound_paths(template: str) -> tuple[str, ...]:
     """Return the bind sources of a task template (JSON) for which `may_be_data` holds."""
     mounts = (mount for mount in template_view(template).container.mounts if mount.type == "bind")
-    return tuple(sorted({posixpath.normpath(mount.source) for mount in mounts if may_be_data(mount)}))
+    return tuple(sorted({posixpath.normpath(mount.source) for mount in mounts if mount.may_be_data}))
 
 
 def needs_name(mount: Mount) -> bool:
@@ -209,7 +208,7 @@ def is_dispensable(state: ClusterState, task: Task, volume: NamedVolume) -> bool
 
 
 def _is_data_mount(mount: Mount) -> bool:
-    return mount.type != "bind" or may_be_data(mount)
+    return mount.type != "bind" or mount.may_be_data
 
 
 def other_users(state: ClusterState, task: Task, item: Storage) -> list[tuple[Service, bool]]:

@@ -37,6 +37,9 @@ class _Leader:
     def state(self):
         return self._harness.state
 
+    async def read_state(self):
+        return self.state
+
     def now(self):
         return self._harness.now
 
@@ -58,7 +61,13 @@ class Commits(Releases):
 
     def __init__(self, folder):
         super().__init__()
-        self.put(Put(replace(self.state.cluster, volume_affinity="auto", feature_level=FEATURE_LEVEL)))
+        self.put(
+            Put(
+                replace(
+                    self.state.cluster, volume_affinity="auto", snapshots=None, feature_level=FEATURE_LEVEL
+                )
+            )
+        )
         self.folder = folder
         self.stored = {}
         self.head = "c0"

@@ -237,7 +237,7 @@ def test_without_a_copy_only_the_releases_that_could_not_be_undone_fail(shop):
 
 
 def test_a_volume_without_a_copy_stops_a_release_although_its_companion_has_one(shop):
-    async def refuse_one(self, volume, progress):
+    async def refuse_one(self, volume, progress=None):
         if volume.name == "wal":
             raise VolumeError("no room for a copy")
         await update_copy(self, volume, progress)

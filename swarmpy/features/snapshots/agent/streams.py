@@ -33,7 +33,6 @@ from swarmpy.model.calls import DONE, Done, NodeCall, R
 from swarmpy.model.errors import FailedPrecondition, Unavailable
 from swarmpy.model.snapshots import (
     DATA_DIRECTORY,
-    MAX_BIND_BYTES,
     PROBE,
     VOLUME,
     is_path,
@@ -41,6 +40,7 @@ from swarmpy.model.snapshots import (
     tags_of,
 )
 from swarmpy.model.specs import SECOND
+from swarmpy.model.storage import MAX_BIND_BYTES
 from swarmpy.model.streams import snapshots as ss
 from swarmpy.model.streams.volumes import LocalVolume
 from swarmpy.ports import Body, Channel, EngineError, VolumeError, Volumes

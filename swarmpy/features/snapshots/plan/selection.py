@@ -11,7 +11,7 @@ from swarmpy.model import storage
 from swarmpy.model.labels.snapshots import COMMAND_LABEL, is_excluded, matches
 from swarmpy.model.lifecycle import TaskState, holds_resources
 from swarmpy.model.objects import LeftOut, Snapshot, SnapshotSettings, VolumeSnapshot
-from swarmpy.model.snapshots import MAX_BIND_BYTES, is_path, is_volume_directory, volume_directory
+from swarmpy.model.snapshots import is_path, is_volume_directory, volume_directory
 from swarmpy.model.streams.snapshots import EXCLUDED
 from swarmpy.model.streams.volumes import LocalVolume
 from swarmpy.plan.volume_lifecycle.moves import next_tasks
@@ -130,7 +130,7 @@ def _add(selection: Selection, key: Key, volume: LocalVolume) -> None:
 def _left_out(volume: LocalVolume) -> LeftOut:
     if is_path(volume.name) and not volume.on_disk:
         return "system"
-    if is_path(volume.name) and (volume.size or 0) > MAX_BIND_BYTES:
+    if is_path(volume.name) and (volume.size or 0) > storage.MAX_BIND_BYTES:
         return "size"
     if not storage.is_node_local(volume.driver, volume.options):
         return "remote"

@@ -19,11 +19,11 @@ from swarmpy.adapters.linux.bind_sources import PLACEHOLDERS
 from swarmpy.adapters.volumes import files
 from swarmpy.adapters.volumes.engine import STAGING_LABEL, create_volume, volume_errors
 from swarmpy.features.snapshots.adapter.live_volumes import mirror, views
-from swarmpy.features.snapshots.adapter.restic import exact
+from swarmpy.features.snapshots.adapter.scripts import run_script
 from swarmpy.features.snapshots.port.restic import ResticError
 from swarmpy.model import storage
 from swarmpy.model.errors import AlreadyExists, Unavailable
-from swarmpy.model.snapshots import MAX_BIND_BYTES, is_path, stored_name
+from swarmpy.model.snapshots import is_path, stored_name
 from swarmpy.model.streams.volumes import ImportParams, LocalVolume
 from swarmpy.ports import EngineError, VolumeError
 
@@ -66,7 +66,7 @@ class HostBinds:
         if time.monotonic() >= until:
             async with self._view(real, "measured") as directory:
                 size = await files.disk_usage(directory)
-            if size > MAX_BIND_BYTES:
+            if size > storage.MAX_BIND_BYTES:
                 self._large[real] = time.monotonic() + MEASURE_INTERVAL, size
         return size
 
@@ -127,7 +127,7 @@ class HostBinds:
                 growth = await files.disk_usage(Path(staged)) - await files.disk_usage(directory)
             await asyncio.to_thread(mirror.check_room, real, max(growth, 0))
         try:
-            await exact.run_script(f"cannot write to {real}", staged, real, module=views.__name__)
+            await run_script(views, f"cannot write to {real}", staged, real)
             await files.flush(Path(real).parent if FILE_LABEL in target.labels else Path(real))
         except (ResticError, VolumeError) as error:
             raise Unavailable(str(error)) from None

@@ -28,6 +28,7 @@ from swarmpy.features.snapshots.adapter.restic.process import (
     read_line,
     run,
 )
+from swarmpy.features.snapshots.adapter.scripts import run_script, script
 from swarmpy.features.snapshots.port.gateway import Gateway
 from swarmpy.features.snapshots.port.restic import IncompleteListingError, ResticError, Saved
 from swarmpy.features.snapshots.port.store import Control
@@ -303,7 +304,7 @@ class ResticCommands:
         if (found := await self._extras(repository, snapshot)) is None:
             await self._output(repository, *command, "--", snapshot)
             if await asyncio.to_thread(os.path.isdir, root):
-                await exact.run_script(failure, "dig", root)
+                await run_script(extras, failure, "dig", root)
             return
         separate = exact.written_separately(found, await asyncio.to_thread(_free_space, target))
         paths = (_snapshot_path(path) for entry in separate for path in entry.paths)
@@ -313,11 +314,11 @@ class ResticCommands:
         for path in (entry.paths[0] for entry in separate):
             dump = ("dump", "--no-lock", "--quiet", "--", snapshot, _snapshot_path(path))
             try:
-                await self._answer(repository, dump, wrapper=(*exact.script(), "write", root, path))
+                await self._answer(repository, dump, wrapper=(*script(extras), "write", root, path))
             except ResticError as error:
                 if not (found.live and _NOT_IN_SNAPSHOT in str(error)):
                     raise
-        await exact.run_script(failure, "apply", root, stdin=msgspec.json.encode(found))
+        await run_script(extras, failure, "apply", root, stdin=msgspec.json.encode(found))
 
     async def _extras(self, repository: Repository, snapshot: str) -> extras.Extras | None:
         """Return what a snapshot says of the things that restic loses. Those before 0.4.0 say nothing."""

@@ -20,7 +20,6 @@ from swarmpy.model.labels.volumes import NONE
 from swarmpy.model.lifecycle import TERMINAL, TaskState
 from swarmpy.model.objects import Service
 from swarmpy.model.specs import Mount, ServiceSpec
-from swarmpy.model.storage import may_be_data
 from swarmpy.model.streams.bind_sources import Source
 from swarmpy.plan import constraints
 from swarmpy.plan.api_socket import is_docker_socket
@@ -56,7 +55,7 @@ def checked_mounts(spec: ServiceSpec) -> list[Mount]:
 
 def may_hold_data(mount: Mount, bind: Bind) -> bool:
     """Return whether tasks may keep data in the mount's source."""
-    return not mount.read_only and (bool(bind.project_path) or may_be_data(mount))
+    return not mount.read_only and (bool(bind.project_path) or mount.may_be_data)
 
 
 def is_node_constraint(text: str) -> bool:
@@ -395,7 +394,7 @@ class ServiceBinds:
             return True
         mounts = self.spec.task_template.container.mounts
         kept = {path for other in mounts for path in (other.source, other.target)}
-        loses_data = any(may_be_data(old) and kept.isdisjoint((old.source, old.target)) for old in before)
+        loses_data = any(old.may_be_data and kept.isdisjoint((old.source, old.target)) for old in before)
         return loses_data and not self._mounted_before(mount)
 
     def _is_running(self) -> bool:
