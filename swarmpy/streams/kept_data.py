@@ -95,7 +95,8 @@ async def keep_volumes(
     reason: Literal["replaced", "removed"],
 ) -> Kept:
     """Take a snapshot of those of the node's volumes that have data. Raises ClusterError."""
-    if not _takes_snapshots(state := await control.read_state()):
+    state = await control.read_state()
+    if not _takes_snapshots(state):
         return Kept()
     volumes = tuple(name for name in names if not is_path(name))
     found = await find_volumes(open_stream, node, survey=volumes) if volumes else []
@@ -106,7 +107,8 @@ async def keep_volumes(
 
 async def before_release(control: Control, need: Need) -> Kept:
     """Wait until the release may begin. Raises FailedPrecondition if it may not."""
-    if not _takes_snapshots(state := await control.read_state()):
+    state = await control.read_state()
+    if not _takes_snapshots(state):
         return Kept()
     kept = await _keep(control, state, need.scope, RELEASE_WAIT)
     state = await control.read_state()

@@ -70,18 +70,7 @@ def test_binds_and_an_images_volume_are_restored_and_idle_volumes_are_not_read(t
         cluster.exec_on("w1", "sh", "-c", f"for data in {VOLUMES}/idle*/_data; do date >$data/file; done")
         quiet_at = time.monotonic() + 61
         start_services(cluster, host)
-        (tmp_path / "password").write_text("secret words\n")  # TEMPORARY
-        cluster.swarmpy(
-            "snapshot",
-            "configure",
-            "--schedule",
-            "none",
-            "--repo",
-            str(tmp_path / "repo"),
-            "--password-file",
-            str(tmp_path / "password"),
-            seconds=120,
-        )  # TEMPORARY
+        cluster.swarmpy("snapshot", "configure", "--schedule", "none")
         wait_until(lambda: sql("select 1", check=False), 90, "PostgreSQL accepts queries")
         sql("create table rows as select generate_series(1, 1000) as n")
         shell("echo saved >/state/file")

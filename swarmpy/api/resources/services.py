@@ -144,7 +144,9 @@ class ServicesApi:
             return command, []
         name = service_view(command.spec).name
         joined = history.joined(now, before, need.scope.stack, {name}, current_caller.get())
-        if (need := release_data.within(before, need, joined) if joined else need) is None:
+        if joined:
+            need = release_data.within(before, need, joined)
+        if need is None:
             return command, []
         kept = await kept_data.before_release(control, need)
         new = (await control.read_state()).services.get(old.id) if old else None

@@ -51,13 +51,13 @@ def latest_stored(state: ClusterState) -> Snapshot | None:
 
 def volume_entries(state: ClusterState) -> dict[Key, VolumeSnapshot]:
     """Return what the latest stored snapshot says of each volume, or a later one that has stored it."""
-    snapshot = latest_stored(state)
-    entries = {(entry.name, entry.node_id): entry for entry in (snapshot.volumes if snapshot else ())}
+    snapshot = latest_stored(state) or Snapshot(id="")
+    entries = {(entry.name, entry.node_id): entry for entry in snapshot.volumes}
     for run in state.snapshots:
         if run.scope and run.restic_id and not run.is_of_replaced_data:
             for entry in (one for one in run.volumes if not one.error):
-                known = entries.get(key := (entry.name, entry.node_id))
-                if entry.taken_at > (known.taken_at if known else snapshot.started_at if snapshot else 0):
+                key = entry.name, entry.node_id
+                if entry.taken_at > (entries[key].taken_at if key in entries else snapshot.started_at):
                     entries[key] = replace(entry, retired=run.scope.reason == "removed")
     return entries
 

@@ -4,6 +4,7 @@ import hashlib
 import json
 import os
 import subprocess
+from types import SimpleNamespace
 
 import pytest
 from msgspec.structs import replace
@@ -53,7 +54,8 @@ def small(*names):
 
 
 def labels(find, rig):
-    return [problem.label for problem in find(rig)]
+    facts = SimpleNamespace(state=rig.state, now=rig.time)
+    return [problem.label for problem in find(facts)]
 
 
 @pytest.mark.parametrize("kind", ["real", "fake"])

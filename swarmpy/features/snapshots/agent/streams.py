@@ -322,7 +322,8 @@ class _Save:
         for _ in range(MAX_PASSES):
             began = loop.time()
             for volume in (one for one in volumes if one.name not in failed):
-                self._report(doing := f"copying {volume.name}")
+                doing = f"copying {volume.name}"
+                self._report(doing)
                 with _noting(failed, volume.name):
                     await self._live.update_copy(volume, partial(self._report_bytes, doing))
             if loop.time() - began < SHORT_PASS:

@@ -251,7 +251,8 @@ def _warnings(
 ) -> Iterator[str]:
     """Unless the user has `chosen` the entry, name the other copies of its data."""
     restored = {restore.snapshot for command in commands for restore in command.restores.values()}
-    if len(times := {one.taken_at for one in manifest.volumes if one.restic_id in restored}) > 1:
+    times = {one.taken_at for one in manifest.volumes if one.restic_id in restored}
+    if len(times) > 1:
         yield f"the volumes are of different times: if they must match, use --at {short_time(min(times))}"
     for other in manifest.volumes:
         if other.restic_id in restored:

@@ -1,4 +1,4 @@
-"""Keeps the built-in repository as plan/placement.py wants it: copies directories, and erases them.
+"""Keeps the built-in repository as `placement.plan` wants it: copies directories, and erases them.
 
 Copying happens between snapshots, and stops for one. It is resumed cheaply, since the files never change.
 """

@@ -1,4 +1,4 @@
-"""Removes the snapshots that plan/retention.py chooses, and frees their space."""
+"""Removes the snapshots that have expired or must give way, and frees their space."""
 
 from __future__ import annotations
 

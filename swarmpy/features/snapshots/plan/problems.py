@@ -8,7 +8,7 @@ from functools import partial
 
 from swarmpy.model.lifecycle import Role
 from swarmpy.model.specs import SECOND
-from swarmpy.plan.problem_types import EVENT_LIFETIME, Facts, Problem
+from swarmpy.plan.problem_types import Facts, Problem
 
 MAX_DETAIL_LENGTH = 500
 
@@ -61,17 +61,6 @@ def snapshot_problems(facts: Facts) -> Iterator[Problem]:
             label="Expired snapshots not removed",
             detail=cleanup.retention_error[:MAX_DETAIL_LENGTH],
             fix="check that the credentials may delete from the repository; the next snapshot tries again",
-        )
-    for run in (
-        one for one in state.snapshots if one.displaced and facts.now < one.updated_at + EVENT_LIFETIME
-    ):
-        yield problem(
-            subject=f"displaced-{run.id}",
-            severity="critical",
-            label="Last snapshot removed for disk space",
-            detail=f"of {', '.join(run.displaced)}"[:MAX_DETAIL_LENGTH],
-            fix="free disk space, add a node, or run 'swarmpy snapshot configure --repo LOCATION'",
-            occurred_at=run.updated_at,
         )
     workers = sorted(node.hostname for node in state.nodes if node.role is not Role.MANAGER)
     if workers and not settings.uses_gateway:

@@ -78,5 +78,6 @@ def select_within(
     selection = select(state, settings, listings, run)
     errors = ((key, error) for key, error in selection.errors.items() if key in run.keys)
     selection.errors = {key: error for key, error in errors if error != MISSING or reason == "request"}
-    selection.errors |= {key: text for key in run.keys if isinstance(text := listings.get(key[1]), str)}
+    failed = {node_id: text for node_id, text in listings.items() if isinstance(text, str)}
+    selection.errors |= {key: failed[key[1]] for key in run.keys if key[1] in failed}
     return selection

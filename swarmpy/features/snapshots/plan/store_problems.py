@@ -2,22 +2,34 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 from swarmpy.features.snapshots.plan.placement import homes
 from swarmpy.features.snapshots.plan.schedule import settings_of
 from swarmpy.model.lifecycle import Role
-from swarmpy.plan.problem_types import Facts, Problem
+from swarmpy.model.snapshots import stored_name
+from swarmpy.plan.problem_types import EVENT_LIFETIME, Facts, Problem
 from swarmpy.plan.volumes.waits import listed
 from swarmpy.state.cluster_state import ClusterState
 
 _ELSEWHERE = "give 'swarmpy snapshot configure' a repository elsewhere"
 
 
+def _names(state: ClusterState, directories: Iterable[str]) -> set[str]:
+    """Return the volumes' names, and for a bind mount its source."""
+    paths = {stored_name(item.path): item.path for item in state.bind_sources}
+    names = (directory.split("/")[-2] for directory in directories if directory)
+    return {paths.get(name, name) for name in names}
+
+
 def erased(facts: Facts) -> Iterator[Problem]:
-    """Yield the volumes whose snapshots are all gone, until they have a new one."""
-    gone = (item.directory for item in facts.state.snapshot_placements if not item.holders)
-    if names := {directory.split("/")[-2] for directory in gone if directory}:
+    """Yield the volumes whose snapshots are all gone, because a disk was short of room."""
+    state = facts.state
+    names = _names(state, (item.directory for item in state.snapshot_placements if not item.holders))
+    for run in state.snapshots:
+        if facts.now < run.updated_at + EVENT_LIFETIME:
+            names.update(run.displaced)
+    if names:
         yield Problem(
             kind="snapshot",
             subject="erased",
@@ -47,7 +59,7 @@ def store_risks(facts: Facts) -> Iterator[Problem]:
     alone = (
         item for item in stored if len(item.holders) == 1 and item.holders[0] in homes(state, item.directory)
     )
-    if names := {item.directory.split("/")[-2] for item in alone}:
+    if names := _names(state, (item.directory for item in alone)):
         yield Problem(
             kind="volume-snapshot",
             subject="same machine",

@@ -144,6 +144,7 @@ def _has_data(path: Path, is_file: bool) -> bool:
 
 
 def _create(path: Path, is_file: bool) -> None:
-    (path.parent if is_file else path).mkdir(parents=True, exist_ok=True)
+    directory = path.parent if is_file else path
+    directory.mkdir(parents=True, exist_ok=True)
     if not path.exists():
         path.touch()
