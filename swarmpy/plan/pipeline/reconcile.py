@@ -201,6 +201,14 @@ def _start_moves(now: int, state: ClusterState, cached: ServiceCache, limit: int
     return drainer.start_moves(now, state, cached.service, cached.slot_index, limit)
 
 
+def _borrow(now: int, state: ClusterState, cached: ServiceCache, _limit: int) -> Plan:
+    return borrowers.plan(now, state, cached.service) if cached.service else EMPTY_PLAN
+
+
+def _borrows(cached: ServiceCache) -> bool:
+    return borrowers.borrows(cached.service)
+
+
 def _rebalance(now: int, state: ClusterState, cached: ServiceCache, _limit: int) -> Plan:
     return mover.advance(now, state, cached.service, cached.slot_index) if cached.service else EMPTY_PLAN
 
@@ -299,7 +307,7 @@ STEPS = (
     Step(cluster=records.drop_lost),
     Step(cluster=held_services.plan),
     Step(cluster=inference.plan),
-    Step(cluster=borrowers.plan),
+    Step(service=_borrow, applies_to=_borrows, volatile=_borrows),
     Step(cluster=relocation.plan),
     _slot_step(enforcer.enforce_constraints, _is_constrained),
     Step(node=enforcer.enforce_resources),

@@ -44,6 +44,7 @@ def test_the_known_labels_are_those_of_the_reference():
         "image": "container",
         "image.platforms": "container",
         "project-mounts": "container",
+        "volumes-from": "container",
         "built": "service",
         "built-over": "service",
     }
