@@ -187,8 +187,10 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True):
     def without(self, erased: Set[str]) -> Manifest:
         """Return it without the parts that have these short IDs."""
         volumes = tuple(one for one in self.volumes if one.restic_id[:SHORT_ID_LENGTH] not in erased)
-        parts = self.cluster.restic_ids if self.cluster else ()
-        cluster = self.cluster if erased.isdisjoint(key[:SHORT_ID_LENGTH] for key in parts) else None
+        cluster = None
+        if self.cluster and self.cluster.restic_ids[0][:SHORT_ID_LENGTH] not in erased:
+            parts = tuple(key for key in self.cluster.restic_ids if key[:SHORT_ID_LENGTH] not in erased)
+            cluster = msgspec.structs.replace(self.cluster, restic_ids=parts)
         return msgspec.structs.replace(self, volumes=volumes, cluster=cluster)
 
     @property

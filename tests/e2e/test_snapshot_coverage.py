@@ -34,8 +34,9 @@ def saved(cluster, template):
 def start_services(cluster, host):
     (context := cluster.lab.folder / "image").mkdir()
     (context / "Dockerfile").write_text("FROM sleeper\nVOLUME /state\n")
-    cluster.engine("build", "-q", "-t", "registry:5000/state", str(context), node="m1")
-    cluster.engine("push", "-q", "registry:5000/state", node="m1")
+    for image in ("registry:5000/state", "registry:5000/state:2"):
+        cluster.engine("build", "-q", "-t", image, "--label", f"name={image}", str(context), node="m1")
+        cluster.engine("push", "-q", image, node="m1")
     script = f"""
         mkdir -p {host}/db {host}/files/below && echo saved >{host}/single && ln -s /var/log {host}/link
         mount -t tmpfs tmpfs {host}/files/below && echo mounted >{host}/files/below/file
@@ -96,14 +97,24 @@ def test_binds_and_an_images_volume_are_restored_and_idle_volumes_are_not_read(t
         advice = re.search(r"swarmpy (snapshot restore .*)", listing.stderr)[1].replace("TIME", at)
         refused = cluster.swarmpy("snapshot", "restore", f"{host}/files", check=False)
         assert (refused.returncode, "use --overwrite" in refused.stderr) == (1, True), refused.stderr
-        for name in (f"{host}/db", f"{host}/files", f"{host}/single", image_volume):
-            print(cluster.swarmpy(*shlex.split(advice.replace("VOLUME", name)), seconds=120).stderr)
+        for name in (f"{host}/db", f"{host}/files", image_volume, f"{host}/single"):
+            said = cluster.swarmpy(*shlex.split(advice.replace("VOLUME", name)), seconds=120).stderr
+            print(said)
         wait_until(lambda: sql("select count(*) from rows", check=False) == "1000", 60, "the rows are back")
         assert shell("cat /state/file /files/file /single; ls /files") == [*["saved"] * 3, "below", "file"]
         assert cluster.exec_on("w1", "cat", f"{host}/files/below/file").stdout == "mounted\n"
         cluster.swarmpy("snapshot", "restore", "--as", "peek", f"{host}/files", seconds=120)
         assert not cluster.exec_on("w1", "ls", f"{VOLUMES}/peek/_data/below").stdout
         print(cluster.swarmpy("volume", "ls").stdout)
+
+        cluster.swarmpy(*shlex.split(re.search(r"swarmpy (snapshot restore .*)", said)[1]), seconds=120)
+        assert shell("cat /single; echo released >/files/file") == ["later"]
+        cluster.swarmpy("service", "update", "--image", "registry:5000/state:2", "app", seconds=120)
+        shell("echo broken >/files/file")
+        rows = cluster.swarmpy("snapshot", "ls", "--format={{.ID}} {{.Type}}").stdout
+        (before_release,) = re.findall(r"(\w+) .* before release", rows)
+        cluster.swarmpy(*shlex.split(advice.replace(at, before_release))[:-1], f"{host}/files", seconds=120)
+        assert shell("cat /files/file") == ["released"]
 
         for command in (("service", "rm", "app", "db"), ("volume", "rm", "--force", "peek", "idle0")):
             cluster.swarmpy(*command, seconds=120)

@@ -122,7 +122,7 @@ def test_storage_that_takes_the_cluster_state_but_no_volume_is_refused(cluster, 
     assert refused.returncode == 1
     assert "m1: the storage does not accept volumes" in refused.stderr
     assert "not a directory" in refused.stderr
-    assert "not configured" in snapshot(cluster, "configure").stdout
+    assert str(tmp_path) not in snapshot(cluster, "configure").stdout
 
 
 def test_a_path_that_is_a_separate_copy_on_one_manager_is_refused(cluster, configure, tmp_path):

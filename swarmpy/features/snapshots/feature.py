@@ -56,7 +56,12 @@ class Snapshots(Feature):
 
         return Rules(
             commands=(*admission.COMMANDS, *restore_admission.COMMANDS),
-            problems=(problems.snapshot_problems, restore_problems.restore_problems, store_problems.erased),
+            problems=(
+                problems.snapshot_problems,
+                problems.lost_copies,
+                restore_problems.restore_problems,
+                store_problems.erased,
+            ),
             notes=(notes.snapshot_notes,),
             gauges=(metrics.snapshot_gauges,),
             risks=(

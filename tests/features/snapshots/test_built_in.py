@@ -16,7 +16,7 @@ from swarmpy.features.snapshots.plan.store_problems import erased, store_risks
 from swarmpy.features.snapshots.port.gateway import Grant
 from swarmpy.features.snapshots.port.restic import ResticError
 from swarmpy.features.snapshots.streams.repository import write_file
-from swarmpy.features.snapshots.streams.store import NodeStore, shares
+from swarmpy.features.snapshots.streams.store import NodeStore, measure
 from swarmpy.model.commands import ConfigureSnapshots, PlaceSnapshots
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.lifecycle import NodeState
@@ -246,7 +246,7 @@ async def test_a_worker_that_claims_to_be_full_shortens_no_history():
     rig = small("m1", "w1", "w2")
     await save(rig, size=10 * MIB)
     rig.files["w2"].capacity = 44 * MIB
-    assert [share.sizes for share in await shares(rig)] == [{}]
+    assert [share.sizes for share in (await measure(rig)).shares] == [{}]
 
 
 @pytest.mark.parametrize("name", ["../config", "snapshots/../../x", "other/file"])
@@ -281,7 +281,7 @@ async def test_the_only_copy_is_left_to_retention_until_the_disk_is_almost_full(
     await save(rig, size=10 * MIB)
     rig.files["m1"].others = 80 * MIB
     await rig.tend()
-    (share,) = await shares(rig)
+    (share,) = (await measure(rig)).shares
     assert share.sizes[OWN] > share.limit == 5 * MIB
     assert not labels(erased, rig)
     rig.files["m1"].others = 86 * MIB
@@ -289,6 +289,17 @@ async def test_the_only_copy_is_left_to_retention_until_the_disk_is_almost_full(
     await rig.tend()
     assert not rig.having(OWN)
     assert labels(erased, rig) == ["Snapshots erased"]
+
+
+@pytest.mark.parametrize(("size", "holders"), [(MIB, {"m1", "w1"}), (20 * MIB, {"m1"})])
+async def test_only_a_small_main_repository_stays_on_a_full_disk(size, holders):
+    rig = small("m1", "w1")
+    await save(rig, "", size=size)
+    assert (await measure(rig)).space == {"": 2 * (size + len("config"))}
+    rig.files["w1"].others = 98 * MIB - size
+    await rig.tend()
+    assert rig.placed("") == {name for name, files in rig.files.items() if files.stored} == holders
+    assert ("Manifests on one machine" in labels(store_risks, rig)) == (len(holders) == 1)
 
 
 async def test_a_directory_without_snapshots_is_deleted():

@@ -32,11 +32,11 @@ class Cluster(VolumeHarness):
         self.settings = SnapshotSettings(repository=repository, **fields)
         self.put(Put(replace(self.state.cluster, snapshots=self.settings)))
 
-    def snapshot(self, *listing, **outcome):
+    def snapshot(self, *listing, errors=(), **outcome):
         """Take a scheduled snapshot, for which the node of `db` has this listing."""
         node_id = self.slots()[0].node_id
         run = Snapshot(id=f"s{self.now}", scheduled=True, requested_at=self.now, started_at=self.now)
-        results = Results(selection.select(self.state, self.settings, {node_id: listing}))
+        results = Results(selection.select(self.state, self.settings, {node_id: listing}), errors=errors)
         stored = []
         for key in results.selection.volumes:
             name = stored_name(key[0])
@@ -130,6 +130,13 @@ def test_a_large_bind_mount_is_a_risk_until_the_user_decides(cluster):
         assert selection.bind_paths(cluster.state, cluster.settings, node_id) == {"/srv/media": False}
         assert cluster.snapshot(replace(MEDIA, size=None)).stored == stored
         assert cluster.reports() == ([], [])
+
+
+def test_a_cluster_state_that_was_not_stored_is_a_problem(cluster):
+    cluster.deploy(stateful())
+    cluster.snapshot(DATA, errors=["the cluster state: no room"], error="too large")
+    (problem,), (risk,) = cluster.reports()
+    assert (problem.detail, risk.fix) == ("none is complete; the cluster state: no room", "too large")
 
 
 def test_what_cannot_be_protected_is_one_risk_and_no_problem(cluster):

@@ -7,6 +7,7 @@ import itertools
 import json
 import re
 from contextlib import asynccontextmanager
+from types import SimpleNamespace
 
 import pytest
 from msgspec.structs import replace
@@ -16,6 +17,7 @@ from swarmpy.api.resources.services import ServicesApi
 from swarmpy.api.volumes.moves import VolumeMoves
 from swarmpy.api.volumes.operations import VolumeOperations
 from swarmpy.features.snapshots.api.volume_restores import find_manifest, run_request
+from swarmpy.features.snapshots.plan.problems import lost_copies
 from swarmpy.features.snapshots.port.restic import ResticError
 from swarmpy.model import commands as c
 from swarmpy.model.audit import Caller
@@ -318,6 +320,9 @@ def test_a_new_leader_never_stores_later_data_as_that_before_a_release(monkeypat
         shop.box(leader).kill()
         await asyncio.sleep(30)
         assert [(one.state, one.restic_id) for one in await shop.scoped()] == [("failed", "")]
+        state = await shop.state()
+        (problem,) = lost_copies(SimpleNamespace(state=state, now=state.at))
+        assert "the leader changed" in problem.detail
 
     run(shop, scenario)
 

@@ -18,7 +18,7 @@ from swarmpy.model.objects import (
     SnapshotSettings,
     VolumeSnapshot,
 )
-from swarmpy.model.snapshots import ResticSnapshot
+from swarmpy.model.snapshots import Manifest, ResticSnapshot, SavedCluster
 from swarmpy.plan.problem_types import DAY, HOUR, MINUTE
 from swarmpy.state.changes import Put
 from swarmpy.state.cluster_state import ClusterState
@@ -122,6 +122,15 @@ def test_removed_volumes_go_first_then_the_oldest_and_a_last_one_only_over_the_l
     state = state_with(entry("big"), entry("small"), entry("gone", retired=True), entry("elsewhere"))
     order = [("g1", "g2", "g3"), ("b1", "s1"), ("b2", "s2"), ("b3", "big!"), ("s3", "small!")]
     assert erase_until_content(state, stored, limit) == order[:count]
+
+
+def test_the_pushed_images_go_before_a_last_snapshot_and_the_cluster_state_stays():
+    images = ResticSnapshot(id="images", time=0, host="h", tags=("cluster", "images=1"))
+    stored = [images, part("b1", "big"), manifest("m", 0, "uses=images", "uses=b1")]
+    step = retention.giving_way(state_with(entry("big")), stored, [Share(50, {"": 10, "big": 50})], ())
+    cluster = SavedCluster(restic_ids=("state", "images"), snapshot_id="m", taken_at=0)
+    whole = Manifest(id="m", cluster_id="c", taken_at=0, cluster=cluster)
+    assert (whole.without(set(step.ids)).restic_ids, whole.without({"state"}).cluster) == (("state",), None)
 
 
 def test_only_the_built_in_repository_erases_removed_volumes_unasked():

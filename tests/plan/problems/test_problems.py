@@ -182,7 +182,7 @@ def test_a_volume_needs_a_recent_snapshot():
     cluster.deploy(stateful("shared", mounts=[mount("nas", type="nfs")]))
     assert reasons() == []
     cluster.deploy(stateful())
-    assert reasons() == [("data", "snapshots are not configured")]
+    assert reasons() == [("data", "snapshots are turned off")]
     cluster.put(Put(replace(cluster.state.cluster, snapshots=SnapshotSettings(repository=REPOSITORY))))
     assert reasons() == [("data", "none was taken yet")]
     [volume] = cluster.state.volumes_named("data")

@@ -28,7 +28,7 @@ def settings(now: int, state: ClusterState, item: SnapshotSettings) -> Json:
         "keep": item.keep,
         "exclude": item.exclude,
         "include": item.include,
-        "freeze_timeout": item.freeze_timeout or schedule.DEFAULT_FREEZE_TIMEOUT,
+        "freeze_timeout": schedule.freeze_timeout(item, Snapshot(id="", scheduled=True)),
         "command_timeout": item.command_timeout or schedule.DEFAULT_COMMAND_TIMEOUT,
         "verify_weeks": item.verify_weeks or DEFAULT_VERIFY_WEEKS,
         "suspended": item.suspended,

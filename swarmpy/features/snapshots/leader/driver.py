@@ -21,7 +21,6 @@ from swarmpy.features.snapshots.port.restic import ResticError
 from swarmpy.features.snapshots.streams.gateway import isolate
 from swarmpy.features.snapshots.streams.locks import clear_locks
 from swarmpy.features.snapshots.streams.repository import manifests, read_manifest
-from swarmpy.features.snapshots.streams.store import shares
 from swarmpy.features.snapshots.streams.volume_repositories import VolumeRepositories
 from swarmpy.manager.leader_loop import LeaderContext
 from swarmpy.model.commands import RecordSnapshot, StartSnapshot
@@ -204,5 +203,4 @@ class SnapshotDriver:
         return replace(run, state="failed" if errors else "complete", errors=errors, stored=len(found))
 
     async def _apply_retention(self, run: Snapshot, settings: SnapshotSettings) -> None:
-        measure = partial(shares, self._leader) if settings.repository.is_built_in else None
-        await Retention(self._leader, self._restic, run, settings).apply(measure)
+        await Retention(self._leader, self._restic, run, settings).apply()

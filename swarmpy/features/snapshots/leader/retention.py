@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Awaitable, Callable, Collection, Sequence
+from collections.abc import Collection, Sequence
 from contextlib import suppress
 
 from msgspec.structs import replace
@@ -12,6 +12,7 @@ from swarmpy.features.snapshots.plan import retention
 from swarmpy.features.snapshots.port.restic import Restic, ResticError
 from swarmpy.features.snapshots.streams.locks import clear_locks
 from swarmpy.features.snapshots.streams.repository import forget_in_order, write_file
+from swarmpy.features.snapshots.streams.store import measure
 from swarmpy.features.snapshots.streams.volume_repositories import VolumeRepositories
 from swarmpy.manager.leader_loop import LeaderContext
 from swarmpy.model.commands import RecordSnapshot
@@ -21,9 +22,6 @@ from swarmpy.plan.admission.cluster import require_cluster
 from swarmpy.plan.volumes.saved import latest_stored
 
 logger = logging.getLogger(__name__)
-
-Measure = Callable[[], Awaitable[Sequence[retention.Share]]]
-"""Returns the bounded disks that hold repositories, as they are now. Raises ResticError."""
 
 
 class Retention:
@@ -44,14 +42,14 @@ class Retention:
         self._erased: list[str] = []
         self._errors: list[str] = []
 
-    async def apply(self, measure: Measure | None = None) -> None:
+    async def apply(self) -> None:
         """Remove what has expired or must make room, and record the result. Raises ClusterError."""
         try:
             await self._list()
             await self._record(self._run)  # proves that no later leader had stored anything by the listing
             await self._expire()
-            if measure is not None:
-                await self._make_room(measure)
+            if self._repository.is_built_in:
+                await self._make_room()
         except ResticError as error:
             self._errors.append(str(error))
         if error_text := "; ".join(dict.fromkeys(self._errors)):
@@ -92,13 +90,13 @@ class Retention:
             await self._prune({"", *self._volumes.directories}, repack=True)
             self._run = replace(self._run, retention="pruned")
 
-    async def _make_room(self, measure: Measure) -> None:
+    async def _make_room(self) -> None:
         """Erase one step at a time. Snapshots share data, so only a measurement tells what a step freed."""
         while not self._errors:
-            shares = await measure()
-            step = retention.giving_way(self._leader.state, self._stored, shares, self._in_use())
+            layout = await measure(self._leader)
+            step = retention.giving_way(self._leader.state, self._stored, layout.shares, self._in_use())
             if not step.ids:
-                self._run = retention.with_space(self._run, shares)
+                self._run = retention.with_space(self._run, layout.space)
                 return
             await self._erase(step.ids)
             self._run = replace(self._run, displaced=(*self._run.displaced, *step.unprotected))

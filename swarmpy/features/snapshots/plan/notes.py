@@ -14,6 +14,6 @@ def snapshot_notes(_now: int, state: ClusterState, service: Service) -> Iterator
     if COMMAND_LABEL not in service.view.labels:
         return
     if state.cluster is None or state.cluster.snapshots is None:
-        yield "its snapshot command never runs, because snapshots are not configured"
+        yield "its snapshot command never runs, because snapshots are turned off"
     else:
         yield "a snapshot runs its command in each task that writes to a volume, and does not freeze it"

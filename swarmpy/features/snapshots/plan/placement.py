@@ -27,6 +27,8 @@ LIFETIME = 7 * 24 * 3600 * SECOND
 """How long the snapshots remain once the repository is no longer used."""
 LAST_RESORT_BYTES = 1 << 30
 """A directory's only copy is erased when the disk has less free than this, and less than 5%."""
+SMALL_MAIN_BYTES = 16 << 20
+"""Up to this size, the main repository finds room on any disk. Pushed images can make it much larger."""
 NO_ROOM = (
     "no node can store the snapshots: free some disk space, add a node, or give "
     "'swarmpy snapshot configure' a repository"
@@ -42,6 +44,8 @@ class Layout:
 
     holders: dict[str, tuple[str, ...]]
     shares: list[Share]
+    space: Counter[str]
+    """The bytes of each directory, on all nodes together."""
 
 
 def threshold(state: ClusterState) -> int:
@@ -161,7 +165,8 @@ def plan(state: ClusterState, holdings: Holdings) -> Layout:
                 load.setdefault(directory, sizes[directory])
             else:
                 load.pop(directory, None)
-    return Layout(holders, list(_shares(state, holders, loads, holdings)))
+    space = sum(map(Counter, loads.values()), Counter[str]())
+    return Layout(holders, list(_shares(state, holders, loads, holdings)), space)
 
 
 def _shares(
@@ -208,8 +213,9 @@ def _choose(
         holding = holdings[key]
         fits = used[key] <= holding.limit and _may_hold(state, directory, key)
         is_last = not chosen and holding.free >= min(LAST_RESORT_BYTES, holding.capacity // 20)
-        if key not in chosen and (fits or is_last or not directory):
+        is_needed = not directory and (size <= SMALL_MAIN_BYTES or not chosen)
+        if key not in chosen and (fits or is_last or is_needed):
             chosen.append(key)
-    if not directory:  # the manifests are on two machines, however full those are
+    if not directory and size <= SMALL_MAIN_BYTES:
         chosen += [key for key in first_holders(state, "", holdings) if key not in chosen]
     return (*chosen[:wanted], *absent)

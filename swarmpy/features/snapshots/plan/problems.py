@@ -8,7 +8,7 @@ from functools import partial
 
 from swarmpy.model.lifecycle import Role
 from swarmpy.model.specs import SECOND
-from swarmpy.plan.problem_types import Facts, Problem
+from swarmpy.plan.problem_types import EVENT_LIFETIME, Facts, Problem
 
 MAX_DETAIL_LENGTH = 500
 
@@ -26,7 +26,8 @@ def snapshot_problems(facts: Facts) -> Iterator[Problem]:
     overdue = status.is_overdue(facts.wall, state)
     errors = last.errors if last is not None and not settings.suspended else ()
     if last is not None and last.restic_id and settings.repository.is_built_in:
-        errors = ()  # risks.py has the volumes that it lacks
+        of_volumes = {(one.node_id, one.error) for one in last.volumes if one.error}
+        errors = errors[: max(len(errors) - len(of_volumes), 0)]  # those come last, and are risks
     if errors or overdue or settings.suspended:
         failure = (
             last is not None and errors and ("Snapshot partial" if last.restic_id else "Snapshot failed")
@@ -76,3 +77,22 @@ def snapshot_problems(facts: Facts) -> Iterator[Problem]:
 
 def _time(instant: int) -> str:
     return f"{datetime.fromtimestamp(instant // SECOND, UTC):%Y-%m-%d %H:%M} UTC"
+
+
+def lost_copies(facts: Facts) -> Iterator[Problem]:
+    """Yield the snapshots that a release has reported, and that were then not stored."""
+    for run in facts.state.snapshots:
+        is_recent = facts.now < run.updated_at + EVENT_LIFETIME
+        if run.scope and run.copied_at and run.state == "failed" and is_recent:
+            yield Problem(
+                kind="snapshot",
+                subject=run.id,
+                name="Snapshots",
+                severity="warning",
+                label="Snapshot before a release failed",
+                detail="; ".join(run.errors)[:MAX_DETAIL_LENGTH],
+                fix="the data can go back only to an earlier one: see 'swarmpy snapshot ls'",
+                link="volumes",
+                delay=0,
+                occurred_at=run.updated_at,
+            )

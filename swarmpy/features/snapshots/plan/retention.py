@@ -179,8 +179,8 @@ def giving_way(
 ) -> Step:
     """Return the next snapshots to erase from a crowded share: a removed volume's, or else the oldest.
 
-    A volume's last one goes only from a share that is over its limit, the largest first. No upload takes a
-    share there, so that one volume never displaces another's last. Only other files on the disk do.
+    Only from a share that is over its limit do the pushed images go, and then a volume's last one, the
+    largest first. No upload takes a share there, so one volume never displaces another's last.
     """
     needed_until = {key: item.time for item in _manifests(stored) for key in item.values("uses")}
     lasts = {key for item in _newest(stored) for key in item.values("uses")}
@@ -195,8 +195,11 @@ def giving_way(
         if old := {item.id: needed_until[_short(item)] for item in here if _short(item) not in lasts}:
             oldest = min(old.values())
             return Step([key for key, time in old.items() if time == oldest])
-        volumes = [item for item in here if item.directory]
-        if volumes and sum(share.sizes.values()) > share.limit:
+        if sum(share.sizes.values()) <= share.limit:
+            continue
+        if images := [item.id for item in here if item.values("images")]:
+            return Step(images)
+        if volumes := [item for item in here if item.directory]:
             largest = max(volumes, key=lambda item: share.sizes[item.directory])
             return Step([largest.id], [names.get(largest.directory, largest.directory)])
     return Step()
@@ -209,11 +212,10 @@ def without_entries(run: Snapshot, erased: Collection[str]) -> Snapshot:
     return replace(run, volumes=tuple(cleared))
 
 
-def with_space(run: Snapshot, shares: Sequence[Share]) -> Snapshot:
-    """Return `run` with the bytes that each volume's snapshots take."""
-    measured = (one for one in run.volumes if one.directory)
-    space = {one: sum(share.sizes.get(one.directory, 0) for share in shares) for one in measured}
-    return replace(run, volumes=tuple(replace(one, space=space.get(one, 0)) for one in run.volumes))
+def with_space(run: Snapshot, space: Mapping[str, int]) -> Snapshot:
+    """Return `run` with the bytes that each volume's snapshots take, which are given by directory."""
+    volumes = (replace(one, space=space.get(one.directory, 0) if one.directory else 0) for one in run.volumes)
+    return replace(run, volumes=tuple(volumes))
 
 
 def missing_parts(stored: Sequence[ResticSnapshot]) -> list[str]:

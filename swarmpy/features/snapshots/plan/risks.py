@@ -19,7 +19,6 @@ if TYPE_CHECKING:
 MAX_MANUAL_AGE = 7 * DAY
 """How long a snapshot is recent if there is no schedule to judge it by."""
 MAX_FIXES = 3
-UNCONFIGURED = "snapshots are not configured"
 _CREATE = "run 'swarmpy snapshot create'"
 
 
@@ -32,8 +31,8 @@ def unsaved_volumes(facts: Facts) -> Iterator[Problem]:
     found: list[tuple[str, str, str, int]] = []
     if (settings := settings_of(state)) is None:
         used = {item.name for item in recorded_data(state)}
-        fix = "run 'swarmpy snapshot configure'"
-        found += [(UNCONFIGURED, fix, name, 0) for name in used - excluded_names(state, used)]
+        fix = "run 'swarmpy snapshot configure --repo built-in'"
+        found += [("snapshots are turned off", fix, name, 0) for name in used - excluded_names(state, used)]
     else:
         for (name, _), protection in protections(facts.wall, state).items():
             if cause := _cause(facts.wall, settings, protection):

@@ -11,7 +11,7 @@ from swarmpy.model.objects import Snapshot, SnapshotSettings, VolumeSnapshot
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.levels import gate_is_open
 from swarmpy.plan.problem_types import HOUR, MINUTE
-from swarmpy.plan.volumes.saved import Key, history, volume_entries
+from swarmpy.plan.volumes.saved import Key, history, latest_stored, volume_entries
 from swarmpy.state.cluster_state import ClusterState
 
 DEFAULT_SCHEDULE = "@daily"
@@ -29,7 +29,7 @@ CPU_BUDGET = HOUR // 100
 
 
 def settings_of(state: ClusterState) -> SnapshotSettings | None:
-    """Return the settings, or None if snapshots are not configured."""
+    """Return the settings, or None if snapshots are turned off."""
     return state.cluster.snapshots if state.cluster else None
 
 
@@ -76,6 +76,8 @@ def due_at(now: int, state: ClusterState) -> int:
     if not gate_is_open(state):
         return due
     stored = {key for key, entry in volume_entries(state).items() if entry.taken_at}
+    if latest_stored(state) is None:  # one before a release lacks the cluster state
+        stored.clear()
     times = data_times(state, settings)
     if settings.repository.is_built_in and not stored:
         due = max(due, min(times.values())) if times else 0

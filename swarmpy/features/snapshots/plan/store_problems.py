@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
-from swarmpy.features.snapshots.plan.placement import homes
+from swarmpy.features.snapshots.plan.placement import holders_of, homes
 from swarmpy.features.snapshots.plan.schedule import settings_of
 from swarmpy.model.lifecycle import Role
 from swarmpy.model.snapshots import stored_name
@@ -51,7 +51,7 @@ def is_password_at_risk(state: ClusterState) -> bool:
 
 
 def store_risks(facts: Facts) -> Iterator[Problem]:
-    """Yield what the loss of one machine would take: volumes with their snapshots, or the password."""
+    """Yield what the loss of one machine would take: data with its snapshots, or what opens those."""
     state = facts.state
     if (settings := settings_of(state)) is None or not settings.repository.is_built_in:
         return
@@ -68,6 +68,17 @@ def store_risks(facts: Facts) -> Iterator[Problem]:
             label="Snapshots on the same machine",
             detail="no other node stores them, so they would be lost with the data",
             fix=f"add a node with free disk space, or {_ELSEWHERE}",
+            link="volumes",
+        )
+    if len(holders_of(state, "")) == 1 and len(state.nodes) > 1:
+        yield Problem(
+            kind="volume-snapshot",
+            subject="manifests",
+            name="Snapshots",
+            severity="warning",
+            label="Manifests on one machine",
+            detail="no other node stores the list of snapshots and the cluster state, which a restore needs",
+            fix=f"start or add a node with free disk space, or {_ELSEWHERE}",
             link="volumes",
         )
     if stored and is_password_at_risk(state):

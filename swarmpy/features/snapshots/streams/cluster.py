@@ -14,7 +14,7 @@ from contextlib import aclosing
 
 from swarmpy.features.images.port import BlobStore
 from swarmpy.features.images.streams import read_blob, verified
-from swarmpy.features.snapshots.port.restic import Restic
+from swarmpy.features.snapshots.port.restic import Restic, ResticError
 from swarmpy.features.snapshots.streams.repository import manifests, tolerant_listing, write_file
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.objects import Blob, Image, Repository
@@ -49,24 +49,27 @@ async def save_cluster(
     now: int,
     salt: bytes,
 ) -> tuple[tuple[str, ...], tuple[str, ...]]:
-    """Store the state and then the images. Returns the restic IDs, and an error for each image that `blobs`
-    lacks, which must not keep the rest from being stored.
+    """Store the state and then the images. Returns the restic IDs, and the errors of images that are
+    missing or do not fit, which must not keep the rest from being stored.
     """
     data = await asyncio.to_thread(backup_file.write, state, now, _passphrase(repository), salt)
     saved = [await write_file(restic, repository, STATE_FILE, bytes(data), host, tags)]
     needed = images_in_use(state)
     stored = blobs.digests() if blobs else set()
     complete = [image for image in needed if stored.issuperset(blob.digest for blob in image.blobs)]
-    if blobs and (wanted := sorted(images.blob_sizes(complete).items())):
-        with blobs.hold():
-            saved.append(
-                await _save_images(restic, repository, blobs, [Blob(*one) for one in wanted], host, tags)
-            )
-    return tuple(saved), tuple(
+    errors = [
         f"image {image.name} ({image.id[:12]}): the leader has no copy; see 'swarmpy image ls'"
         for image in needed
         if image not in complete
-    )
+    ]
+    wanted = [Blob(*one) for one in sorted(images.blob_sizes(complete).items())]
+    if blobs and wanted:
+        try:
+            with blobs.hold():
+                saved.append(await _save_images(restic, repository, blobs, wanted, host, tags))
+        except ResticError as error:
+            errors.append(f"the pushed images: {error}")
+    return tuple(saved), tuple(errors)
 
 
 async def _save_images(

@@ -16,7 +16,6 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from msgspec.structs import replace
 
 from swarmpy.features.snapshots.plan import placement
-from swarmpy.features.snapshots.plan.retention import Share
 from swarmpy.features.snapshots.port.gateway import Contents
 from swarmpy.features.snapshots.port.restic import ResticError
 from swarmpy.features.snapshots.port.store import Control
@@ -241,8 +240,8 @@ def _is_intact(name: str, content: bytes) -> bool:
     return not RESTIC_ID.fullmatch(key) or hashlib.sha256(content).hexdigest() == key
 
 
-async def shares(control: Control) -> list[Share]:
-    """Return the disks on which snapshots must give way, because no other node can take them."""
+async def measure(control: Control) -> placement.Layout:
+    """Return the layout for the nodes' disks as they are now."""
     state = await control.read_state()
     async with NodeStore(lambda: control).session() as session:
-        return placement.plan(state, await session.survey(list(state.nodes))).shares
+        return placement.plan(state, await session.survey(list(state.nodes)))
