@@ -114,7 +114,7 @@ def snapshot_notice(get: Get, measure: Measure = lambda _node_id, _path: None) -
         is_large = name.startswith("/") and (size or 0) > MAX_BIND_BYTES
         note = ", so it is left out until you include it" if is_large else ""
         lines.append(f"  {name} on {nodes.get(node_id, {}).get('Hostname', node_id)}: {amount}{note}")
-    return [*lines, "", "To leave some out: swarmpy snapshot configure --exclude NAME"]
+    return [*lines, "", "To leave some out afterwards: swarmpy snapshot configure --exclude NAME"]
 
 
 def _disk_settings(get: Get) -> dict[str, Any]:
