@@ -31,7 +31,7 @@ def test_nodes_report_their_tasks_volumes_and_a_failed_node_reports_nothing(faul
     async def scenario() -> None:
         await cluster.deploy()
         for container in cluster.box("w1").dockerd.all_containers:
-            container.config["Volumes"] = {"/data": {}}
+            container.volumes = {"/data": "a" * 64}
         machine, tasks = cluster.box("w2"), cluster.tasks
         getattr(machine if fault == "kill" else machine.dockerd, fault)()
         found = await cluster.on(

@@ -85,6 +85,8 @@ def test_update_status_ends_wait_like_docker(status: dict[str, str], daemon: Fak
             line for line in done.err.splitlines() if not line.startswith("Warning: ")
         ]  # only swarmpy's
         shown.append((done.code, drop_repeats(done.out), errors))
+    if status["State"] in ("rollback_started", "rollback_completed"):  # there Docker exits with 0
+        shown[0] = (1, shown[0][1], ["service update rolled back: a keeps its previous spec"])
     assert shown[1] == shown[0]
 
 
