@@ -20,6 +20,7 @@ class Timeline(Outages):
         self.lines = []
         super().__init__()
         self.connect("w1", boot_id="first", started_at=1)
+        self.lines.clear()
 
     def put(self, *changes):
         before = self.state
