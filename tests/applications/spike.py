@@ -208,6 +208,7 @@ def _advance(cluster: Cluster, sites: Sequence[Site], began: float) -> bool:
     for site in sites:
         if site.command and "limited" not in site.figures:
             cluster.swarmpy(*shlex.split(site.command), "--detach")
+            cluster.swarmpy("service", "restart", "--detach", site.name)
             site.figures["limited"] = time.monotonic() - began
         if site.command and site.served(time.monotonic() - CLIENT_TIMEOUT) >= 0.8 * CAPACITY:
             site.figures.setdefault("cured", time.monotonic() - began)

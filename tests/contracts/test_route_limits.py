@@ -64,12 +64,36 @@ async def test_the_limit_can_be_set_changed_and_lifted(site):
     await site.apply({ONE: "t1"})
     slow = [await occupy(site)]
     assert (await site.get("a.test")).status == 503
-    for route in (f"{A},max-requests=2", A):
+    for route in (f"{A},max-requests=3", A):
         await site.apply({route: "t1"})
         slow.append(await occupy(site))
         assert (await site.get("a.test")).status == 200
     site.release.set()
     assert [(await one).status for one in slow] == [200] * 3
+
+
+@pytest.mark.parametrize("options", ["", ",hold-timeout=0", ",sticky=true"])
+async def test_the_limit_holds_through_reloads(site, options):
+    route = f"{A},max-requests=2{options}"
+    await site.apply({route: "t1"})
+    slow = []
+    for other in ("b", "c"):
+        slow.append(await occupy(site))
+        await site.apply({route: "t1", f"{other}.test,tls=off": "t2"})
+    assert (await site.get("a.test")).status == 503
+    waiting = asyncio.create_task(site.get("a.test"))
+    await until_open(site, 1)
+    site.release.set()
+    assert [(await one).status for one in (*slow, waiting)] == [200] * 3
+
+
+async def test_after_a_reload_requests_go_to_the_task_with_a_free_slot(site):
+    await site.apply({ONE: "t1"})
+    slow = await occupy(site)
+    await site.apply({ONE: "t1 t2", "b.test,tls=off": "t2"})
+    assert [(await site.get("a.test")).task for _ in range(4)] == ["t2"] * 4
+    site.release.set()
+    assert (await slow).status == 200
 
 
 async def test_an_open_stream_takes_a_slot(site):

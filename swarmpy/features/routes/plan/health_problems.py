@@ -90,15 +90,16 @@ def _advice(state: ClusterState, service: Service, failure: RouteFailure) -> str
         cure = f"the site has slowed down or stopped: look for the cause, such as a locked table, in {logs}"
     if not failure.max_requests:
         return cure
+    restart = f"'swarmpy service restart {service.name}' to drop the backlog of visitors who have left"
     if 0 < limit <= failure.max_requests:
-        return f"max-requests={limit} is set, and helps once the tasks have finished their backlog; {cure}"
+        return f"max-requests={limit} is set: run {restart}; {cure}"
     route = f"{failure.route},max-requests={failure.max_requests}"
     if "*" in route:  # the shell would expand it
         route = f'"{route}"'
     command = f"run 'swarmpy service update --route-add {route} {service.name}' to turn the excess away"
     if stack_of(service) and not is_followed(state, stack_of(service)):
         command += ", and add that option to the stack's file"
-    return f"{command}; {cure}"
+    return f"{command}; then run {restart}; {cure}"
 
 
 def _outlook(state: ClusterState, task: Task, ejection: Ejection) -> str:

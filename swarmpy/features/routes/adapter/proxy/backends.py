@@ -6,8 +6,9 @@ the same backend of the current worker, where they skip the options and wait aga
 
 A backend with tasks holds its requests until its time in HOLDS_FILE, for a service behind the route.
 
-With `max-requests`, requests wait in HAProxy's queue. Two kinds wait in requests.lua for a free slot instead:
-held ones, which may wait longer, and uploads, whose clients could leave the queue unnoticed.
+With `max-requests`, requests wait in HAProxy's queue. Three kinds wait in requests.lua for a free slot
+instead: held ones, which may wait longer; uploads, whose clients could leave the queue unnoticed; and those
+that share the slots with a worker from before a reload.
 """
 
 from __future__ import annotations
@@ -28,6 +29,8 @@ LATENCY_TABLE, GAVE_UP = "latency", "gave-up"
 """The table counts responses as BUCKET/BACKEND, and clients that gave up while held as GAVE_UP/BACKEND."""
 STICKY_FILE = "sticky.map"
 """By backend, the servers of a sticky route with `max-requests`. It changes at run time."""
+LENT_FILE = "lent.map"
+"""By backend, the slots that workers from before a reload still use; see lent_slots.py."""
 TURNS_TABLE, TURNS_KEY = "turns", "var(txn.route),concat(,txn.upload)"
 """Numbers a route's requests for its canary, and counts its uploads in progress. These share a table because
 a request can be tracked in only three.
@@ -111,7 +114,7 @@ def render(backend: Backend, settings: Settings, directory: str, uploads: int) -
     held = f"{{ be_name,map_str_int({directory}/{HOLDS_FILE}),sub(txn.start) -m int gt 0 }}"
     waits = [_VACANT, held] if route.hold_timeout else []
     if route.max_requests:
-        waits += _FULL
+        waits += (*_FULL, f"{{ be_name,map_str({directory}/{LENT_FILE}) -m found }}")
         if route.sticky:  # its own task may be full
             waits.append("{ var(txn.upload) -m found }")
     for pool, servers in backend.pools_with_standby.items():

@@ -12,11 +12,12 @@ from dataclasses import dataclass
 from importlib import resources
 from ipaddress import ip_address
 
-from swarmpy.features.routes.adapter.proxy import access_log, versions
+from swarmpy.features.routes.adapter.proxy import access_log, lent_slots, versions
 from swarmpy.features.routes.adapter.proxy import backends as route_backends
 from swarmpy.features.routes.adapter.proxy.backends import (
     HOLDS_FILE,
     LATENCY_TABLE,
+    LENT_FILE,
     RESUME,
     STICKY_FILE,
     TURNS_KEY,
@@ -109,6 +110,7 @@ def render(
         "latency.map": "".join(f"0:{bound} {bucket}\n" for bucket, bound in enumerate(LATENCY_BOUNDS_MS)),
         "acme.list": "".join(sorted({f"{word(one.host)}\n" for one in routes if one.tls == AUTO})),
         CERTIFICATES_FILE: f"{word(certificates[ANY_HOST])} default.invalid\n",  # the first is the default
+        LENT_FILE: "".join(f"{name} {one}\n" for name, one in lent_slots.unknown(config).items()),
         SCRIPT_FILE: _SCRIPT,
         versions.SCRIPT_FILE: versions.SCRIPT,
     }
@@ -221,6 +223,7 @@ def _globals(directory: str, settings: Settings, uploads: int) -> list[str]:
         f" setenv MAX_UPLOADS {uploads:d}",
         f" setenv STICKY_FILE {directory}/{STICKY_FILE}",
         f" setenv HOLDS_FILE {directory}/{HOLDS_FILE}",
+        f" setenv LENT_FILE {directory}/{LENT_FILE}",
         *with_lua([f" lua-load {directory}/{SCRIPT_FILE}"]),
         *versions.global_lines(directory),
         f"ring {access_log.RING}",

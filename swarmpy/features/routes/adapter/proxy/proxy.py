@@ -26,6 +26,7 @@ from swarmpy.features.routes.adapter.proxy import (
     access_log,
     backends,
     certificates,
+    lent_slots,
     reachability,
     runtime,
     versions,
@@ -96,6 +97,8 @@ class HAProxy:
         self._idle_pools: tuple[object, Mapping[str, PoolTraffic]] = None, {}
         self._certified: tuple[Mapping[str, str], int] | None = None
         """The certificates that the current worker has, and its PID."""
+        self._lending: tuple[int, asyncio.Task[None]] | None = None
+        """The current worker's PID, and the task that tells it which slots the old workers use."""
 
     async def apply(self, namespace: str, config: ProxyConfig) -> Mapping[str, str]:
         """See `Proxy.apply`."""
@@ -112,6 +115,7 @@ class HAProxy:
                 await self._start(namespace, generation)
                 worker = await self._identify()
             pid, loaded = worker
+            self._lend_slots(pid)
             try:
                 if loaded != generation or not await self._sync_certificates(pid, stored.paths):
                     await self._reload(generation)
@@ -252,7 +256,36 @@ class HAProxy:
         self._synced = None
         await _in_thread(self._process.reload)
         await self._wait_loaded(generation, reloads, old_worker)
+        self._lend_slots((await self._identify())[0])
         self._earlier_log += log
+
+    def _lend_slots(self, worker: int) -> None:
+        """Begin to tell a new worker about the slots of `max-requests` that the others use."""
+        if self._lending is not None and self._lending[0] == worker:
+            return
+        self._stop_lending()
+        if self._written and lent_slots.unknown(self._written[0]):
+            self._lending = worker, asyncio.create_task(self._report_lent_slots(worker), name="lent-slots")
+
+    def _stop_lending(self) -> None:
+        if self._lending is not None:
+            self._lending[1].cancel()
+            self._lending = None
+
+    async def _report_lent_slots(self, worker: int) -> None:
+        clock = asyncio.get_running_loop().time
+        began = clock()
+        while self._written and self.is_running():
+            with suppress(ProxyError):  # a worker may be exiting
+                sessions = []
+                for pid in set(await self._workers()) - {worker}:
+                    sessions += await runtime.ask_worker(self._process.socket, pid, ["show sess"])
+                entries = lent_slots.entries(self._written[0], sessions, time.time())
+                await self._set_map(worker, backends.LENT_FILE, entries)
+                if not entries:
+                    return
+            pause = max(lent_slots.MIN_INTERVAL, lent_slots.BACKOFF * (clock() - began))
+            await asyncio.sleep(min(pause, lent_slots.MAX_INTERVAL))
 
     async def _wait_loaded(self, generation: str, reloads: int = 0, old_worker: int = 0) -> None:
         """Wait until the new worker and the master answer. The master ignores signals until then.
@@ -287,6 +320,7 @@ class HAProxy:
     async def stop(self) -> None:
         """See `Proxy.stop`."""
         async with self._lock:
+            self._stop_lending()
             self._written = None
             self._synced = None
             self._retired = {}

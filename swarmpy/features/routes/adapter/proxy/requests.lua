@@ -8,6 +8,7 @@ local RETRY_AFTER, RESUME_SLOTS = os.getenv("RETRY_AFTER"), os.getenv("RESUME_SL
 local MAX_UPLOADS = tonumber(os.getenv("MAX_UPLOADS"))
 local HOLDS = Map.new(os.getenv("HOLDS_FILE"), Map._str)
 local STICKY = Map.new(os.getenv("STICKY_FILE"), Map._str)
+local LENT = Map.new(os.getenv("LENT_FILE"), Map._str)
 local MAX_SOCKET_LIST = 4000000 -- bytes, or about 25,000 sockets
 local WATCH_MS, WATCH_BYTES_PER_MS = 250, 1000
 local ENOENT = 2
@@ -134,6 +135,39 @@ local function is_full(txn, server)
   return (txn.f:be_conn_free() == 0 and txn.f:nbsrv() > 0) or txn.f:queue() > 0
 end
 
+-- Returns the slots that workers from before a reload use, as SERVER=COUNT,... or nil. Until the daemon has
+-- counted them the list is empty, and no slot is free. That ends before a request would be turned away.
+local unknown_until = math.huge
+
+core.register_task(function()
+  local now = core.now()
+  unknown_until = now.sec * 1000 + now.usec // 1000 + QUEUE_MS // 2
+end)
+
+local function lent_slots(txn, backend)
+  local ends, list = (LENT:lookup(backend) or ""):match("^(%d+)/(.*)")
+  return ends and now_ms(txn) < (list == "" and unknown_until or tonumber(ends)) and list or nil
+end
+
+-- Returns whether a server has a slot that is neither lent nor `claimed`, and directs the request to it.
+local function find_unlent(txn, list, server, claimed)
+  server = server or txn:get_var("txn.server")
+  local best, most, is_listed = nil, claimed, list == ""
+  for name, lent in list:gmatch("([^,=]+)=(%d+)") do
+    local free = tonumber((select(2, pcall(txn.f.srv_conn_free, txn.f, name))))
+    if free and (server or name) == name then
+      is_listed = true
+      if free - tonumber(lent) > most then
+        best, most = name, free - tonumber(lent)
+      end
+    end
+  end
+  if best then
+    txn:set_var("txn.server", best)
+  end
+  return best ~= nil or not is_listed
+end
+
 -- Returns whether the request may go on, and claims its slot. HAProxy counts the slot only after the action has
 -- returned, so the claim stands for other threads until this one is back, or for `lease_ms`.
 local claims = {}
@@ -148,6 +182,10 @@ local function claim_slot(txn, backend, server, lease_ms)
   end
   local free = txn.f:be_conn_free()
   if is_full(txn, server) or (free > 0 and free <= claimed) then
+    return false
+  end
+  local lent = lent_slots(txn, backend)
+  if lent and not find_unlent(txn, lent, server, claimed) then
     return false
   end
   claims[thread] = { backend = backend, ends = now + lease_ms }
@@ -195,14 +233,14 @@ core.register_action("hold", { "http-req" }, function(txn, seconds)
   if seconds ~= "0" and is_full(txn) then
     queued_at[backend] = core.now().sec
   end
-  if not was_held and not txn:get_var("txn.upload") then
+  if not was_held and not txn:get_var("txn.upload") and not lent_slots(txn, backend) then
     return
   end
   advance()
   if held(ALL) >= MAX_HELD or held(backend) >= MAX_HELD_PER_ROUTE then
     if is_vacant(txn) then
       unavailable(txn, "hold-limit")
-    elseif is_full(txn) then
+    elseif is_full(txn) or lent_slots(txn, backend) then
       unavailable(txn, "max-requests")
     end
     return
@@ -212,16 +250,16 @@ core.register_action("hold", { "http-req" }, function(txn, seconds)
   local server = sticky_server(txn, backend)
   local counted_in, slept_at
   while true do
+    if seconds ~= "0" and txn.f:stopping() ~= 0 then
+      txn:set_var("txn.server", "resume")
+      break
+    end
     local in_gap = is_in_gap()
     if not in_gap and claim_slot(txn, backend, server, was_held and 10 * POLL_MS or POLL_MS) then
       break
     end
     if in_gap then
       was_held, gap_at[backend] = true, now_ms(txn)
-    end
-    if was_held and txn.f:stopping() ~= 0 then
-      txn:set_var("txn.server", "resume")
-      break
     end
     if in_gap and has_left_meanwhile(txn) then
       return
