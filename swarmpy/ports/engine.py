@@ -156,6 +156,12 @@ class Engine(Protocol):
     async def usage(self, container_id: str) -> Counters | None:
         """Read a container's resource counters, or return None if it is missing or not running."""
 
+    async def check_health(self, container_id: str, duration: float) -> bool:
+        """Run a container's health check, and return whether it passed. The Engine does not count the result.
+
+        It is not run while another runs, nor if the Engine's own is due within about `duration` seconds.
+        """
+
     async def has_image(self, image: str) -> bool:
         """Return whether the image is available locally."""
 

@@ -364,6 +364,34 @@ def test_becomes_healthy(house: EngineHarness) -> None:
     house.run(scenario)
 
 
+@pytest.mark.parametrize(
+    ("persona", "test"),
+    [("probed", ["CMD", "true"]), ("probed", ["CMD-SHELL", "sleep 0.2; true"]), ("sick", ["CMD", "false"])],
+)
+def test_a_check_can_be_run_early(house: EngineHarness, persona: str, test: list[str]) -> None:
+    async def scenario(engine: Engine) -> None:
+        key = await engine.create("c1", house.body(persona) | {"Healthcheck": {"Test": test}})
+        await engine.start(key)
+        assert await engine.check_health(key, 0) == (persona == "probed")
+
+    house.run(scenario)
+
+
+@pytest.mark.parametrize("house", [pytest.param("real", marks=pytest.mark.lab)], indirect=True)
+def test_an_early_check_overlaps_no_other(house: EngineHarness) -> None:
+    async def scenario(engine: Engine) -> None:
+        check = {"Test": ["CMD-SHELL", "mkdir /ran || exit 0; sleep 600"], "Timeout": 2 * 10**9}
+        key = await engine.create("c1", house.body("probed") | {"Healthcheck": check})
+        await engine.start(key)
+        assert not await engine.check_health(key, 0), "it timed out"
+        assert not await engine.check_health(key, 0), "a second run would pass"
+        key = await engine.create("c2", house.body("probed") | {"Healthcheck": {"Test": ["CMD", "true"]}})
+        await engine.start(key)
+        assert not await engine.check_health(key, 60), "the Engine's own is due before it would end"
+
+    house.run(scenario)
+
+
 def test_becomes_unhealthy(house: EngineHarness) -> None:
     async def scenario(engine: Engine) -> None:
         async with watching(engine, house) as seen:

@@ -147,6 +147,10 @@ class DockerEngine:
                 return None
             raise
 
+    async def check_health(self, container_id: str, duration: float) -> bool:
+        """See `Engine.check_health`."""
+        return await self._checked(healthchecks.run_early(self.client, container_id, duration))
+
     async def has_image(self, image: str) -> bool:
         """Return whether the image is present locally."""
         try:

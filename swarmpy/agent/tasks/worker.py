@@ -24,9 +24,11 @@ from swarmpy.agent.observed import created_container, running_sandboxes, to_cont
 from swarmpy.agent.poll_interval import Throttle
 from swarmpy.agent.tasks.answers import AnswerMonitor
 from swarmpy.agent.tasks.completion import CompletionMonitor
+from swarmpy.agent.tasks.early_checks import EarlyChecks
 from swarmpy.agent.tasks.executor import AlreadyCreatedError, MissingVolumesError, TaskExecutor
 from swarmpy.agent.tasks.exit_tracker import ExitTracker
 from swarmpy.agent.tasks.hooks import TaskHooks
+from swarmpy.agent.tasks.image_supply import ImageSupply
 from swarmpy.agent.tasks.image_volumes import ImageVolumeMonitor
 from swarmpy.agent.tasks.listeners import ListenerMonitor
 from swarmpy.agent.tasks.readiness import ReadinessMonitor
@@ -56,7 +58,7 @@ from swarmpy.plan.agent.tasks.model import (
     Stop,
     WorkerState,
 )
-from swarmpy.plan.agent.tasks.readiness import AwaitPorts
+from swarmpy.plan.agent.tasks.readiness import AwaitCheck, AwaitPorts
 from swarmpy.plan.template import NodeContext
 from swarmpy.ports import (
     Disk,
@@ -194,12 +196,17 @@ class Worker:
         self._hooks = hooks
         self._completion = CompletionMonitor(sockets, self.container_of, trigger.wake)
         self._executor = self._make_executor(sockets, volumes)
-        self.images = self._executor.images
         self.readiness = ReadinessMonitor(sockets, trigger.wake, trigger.refresh)
         """Polls the sockets of starting tasks. Its `run` must be running alongside the worker's."""
         self._answers = AnswerMonitor(sockets, trigger.wake)
         self._listeners = ListenerMonitor(sockets, trigger.wake)
+        self._checks = EarlyChecks(engine, sockets, trigger.wake)
         self._image_volumes = ImageVolumeMonitor(volumes, self.tasks, trigger.wake)
+
+    @property
+    def images(self) -> ImageSupply:
+        """The images of this node's tasks."""
+        return self._executor.images
 
     def _make_executor(self, sockets: Sockets, volumes: Volumes | None) -> TaskExecutor:
         return TaskExecutor(
@@ -334,6 +341,7 @@ class Worker:
             self._completion.retain(())
             self._answers.set_awaited(())
             self._listeners.set_awaited(())
+            self._checks.set_awaited(())
             self._image_volumes.stop()
             tasks = [event_watcher, *(task for task, _ in self._in_flight.values())]
             for task in tasks:
@@ -372,6 +380,7 @@ class Worker:
         }
         self.readiness.update(self._containers)
         self._answers.update(self._containers)
+        self._checks.update(self._containers)
         self._state.task_containers, self._state.task_sandboxes = containers, running_sandboxes(containers)
         self._network.containers_polled(started)
         self.polled.set()
@@ -425,6 +434,7 @@ class Worker:
     def _annotate(self, one: Container) -> Container:
         """Return the container with its current network and socket state."""
         one = self._listeners.annotate(self._answers.annotate(self.readiness.annotate(one)))
+        one = self._checks.annotate(one)
         if not self._has_networks(one.task_id):
             return one
         return replace(
@@ -488,6 +498,7 @@ class Worker:
                 self.readiness.set_awaited(action for action in actions if isinstance(action, AwaitPorts))
                 self._answers.set_awaited(action for action in actions if isinstance(action, AwaitAnswer))
                 self._listeners.set_awaited(one for one in actions if isinstance(one, AwaitListeners))
+                self._checks.set_awaited(one for one in actions if isinstance(one, AwaitCheck))
                 return
 
     def _dispatch(self, action: Action) -> None:
@@ -511,7 +522,7 @@ class Worker:
                 self._unsaved = True
             case Cancel():
                 self._in_flight[action.key][0].cancel()
-            case AwaitPorts() | AwaitAnswer() | AwaitListeners():
+            case AwaitPorts() | AwaitCheck() | AwaitAnswer() | AwaitListeners():
                 pass  # handled together at the end of the pass
             case Stop() | Remove() if self._backoff.is_backing_off(action.container_id):
                 pass  # a poll is scheduled for the end of the backoff

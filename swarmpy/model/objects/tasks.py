@@ -76,9 +76,7 @@ class TaskStatus(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, 
     missing_volumes: tuple[str, ...] = ()
     """The volumes for lack of which no container was created."""
     listeners: int | None = None
-    """How many listeners it had when it was to be replaced. Counted only for a task behind a route. A
-    starting one has a count if it waits only for an infrequent health check.
-    """
+    """How many listeners it had when it was to be replaced. Counted only for a task behind a route."""
     unhealthy: bool = False
     """Whether its container fails its health check and was left running. `err` then has the output."""
 

@@ -15,7 +15,6 @@ from swarmpy.model.objects.tasks import WITHDRAWN_LABEL
 from swarmpy.plan.lookup.needs import routed_in_front
 from swarmpy.plan.orchestrator.probe_history import last_to_run
 from swarmpy.plan.orchestrator.slots import is_stopped, service_slots
-from swarmpy.plan.volumes import checkpoints
 from swarmpy.state.cluster_state import ClusterState
 
 
@@ -97,41 +96,26 @@ def _while_vacant(state: ClusterState, service_id: str) -> list[Succession]:
     return pairs
 
 
-def _serves_early(state: ClusterState, task: Task) -> bool:
-    """Return whether a new task ends its gap before its first health check.
-
-    A checkpoint relies on no load balancer listing a task that is not running.
-    """
-    if task.status.state is not TaskState.STARTING or not task.status.listeners:
-        return False
-    checkpoint = checkpoints.of_service(state, task.service_name)
-    return checkpoint is None or checkpoint.phase != "trial"
-
-
 def gap_tasks(state: ClusterState, service_id: str) -> list[Task]:
     """Return the tasks for whose replacement the routes in front of the service hold their requests."""
-    pairs = _while_vacant(state, service_id)
-    if any(_serves_early(state, new) for _, new in pairs):
-        return []
     return [
         task
-        for task, _ in pairs
+        for task, _ in _while_vacant(state, service_id)
         if task.status.listeners and task.status.state not in (TaskState.COMPLETE, TaskState.FAILED)
     ]
 
 
 def interim_backends(state: ClusterState, tasks: Iterable[Task]) -> frozenset[str]:
-    """Return the IDs of those of `tasks` that are in their stack's load balancers only at the ends of a gap.
+    """Return the IDs of those of `tasks` that are in their stack's load balancers only as a gap begins.
 
     The old task stays until it is withdrawn, because a request that began before the hold may still have to
-    connect to it. The new one may join before its first health check.
+    connect to it.
     """
     candidates = {
         task.id: task.service_id
         for task in tasks
-        if (task.desired is TaskState.SHUTDOWN and task.status.state is TaskState.RUNNING)
-        or _serves_early(state, task)
+        if task.desired is TaskState.SHUTDOWN and task.status.state is TaskState.RUNNING
     }
     pairs = [pair for service_id in set(candidates.values()) for pair in _while_vacant(state, service_id)]
     found = {old.id for old, _ in pairs if _can_count(state, old) and _may_be_needed(old)}
-    return frozenset(candidates.keys() & found.union(new.id for _, new in pairs))
+    return frozenset(candidates.keys() & found)

@@ -162,7 +162,7 @@ class NetworkChecker(Checker):
         container = self.container_of(task.id, machine)
         if machine is None or container is None or container.state != "running":
             return
-        if container.health not in ("", "healthy"):
+        if container.health == "unhealthy" or (container.health == "starting" and not container.passed_early):
             yield "healthy-first", f"task {task.name} receives traffic while {container.health}"
         flushed = (
             machine.kernel.flushed_at > 0 and self.sim.loop.now - machine.kernel.flushed_at < REPAIR_PERIOD

@@ -37,7 +37,7 @@ class Behaviour:
     has_healthcheck: bool = False
     healthy: bool = True
     first_check: tuple[float, float] = (0.1, 0.5)
-    """Range of seconds from start until its health is known."""
+    """Range of seconds from start until the Engine first checks its health."""
     oom: bool = False
     """Whether it exits by being OOM-killed."""
     output: tuple[tuple[float, str, str], ...] = ((0.0, "stdout", "hello from {name}"),)
@@ -111,6 +111,8 @@ class Container:
     oom_killed: bool = False
     health: str = ""
     health_log: str = ""
+    passed_early: bool = False
+    """Whether its check has passed in a run that was not the Engine's."""
     started_at: int = 0
     finished_at: int = 0
     ports: tuple[tuple[str, int, int], ...] = ()
@@ -199,6 +201,7 @@ class Container:
         self.ports = ()
         self.health = ""
         self.health_log = ""
+        self.passed_early = False
         self.notify_watchers()
 
     def set_load(self, now: float, cores: float) -> None:

@@ -94,6 +94,21 @@ class SimEngine:
 
         return await self.daemon.request(read)
 
+    async def check_health(self, container_id: str, duration: float) -> bool:
+        """Run a container's health check, which takes no time."""
+
+        def run() -> bool:
+            container = self.daemon.find(container_id)
+            if container.state != "running":
+                return False
+            application = container.application
+            is_healthy = self.daemon.behaviour(container.image).healthy
+            passes = application.passes_check(container) if application else is_healthy
+            container.passed_early |= passes
+            return passes
+
+        return await self.daemon.request(run)
+
     async def has_image(self, image: str) -> bool:
         """Whether the image is present locally."""
         return await self.daemon.request(lambda: image in self.daemon.images)

@@ -15,6 +15,7 @@ from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.messages import AssignedTask
 from swarmpy.plan.agent.tasks.readiness import DEFAULT_WAIT, LABEL
 from swarmpy.sim.fakes.containers import Behaviour
+from swarmpy.sim.fakes.engine import SimEngine
 from tests.agent.rig import AgentRig, make_task
 from tests.agent.stubs import UnreadableSockets
 
@@ -136,7 +137,39 @@ def test_health_check_takes_precedence() -> None:
         await one.boot()
         assert await time_to_running(one) < 1
         assert one.containers_of("t1")[0].health == "healthy"
-        assert one.sockets.poll_count == 0
+
+    one.run(scenario)
+
+
+@pytest.mark.parametrize("delay", [0.0, 5.0])
+def test_an_infrequent_health_check_is_run_early_once_the_task_listens(delay: float) -> None:
+    one = rig()
+    behaviour = Behaviour(listen_delay=(delay, delay), has_healthcheck=True, first_check=(60.0, 60.0))
+    one.dockerd.behaviours["probed:1"] = behaviour
+
+    async def scenario() -> None:
+        await one.leader.assign(web(80, image="probed:1"))
+        await one.boot()
+        assert delay <= await time_to_running(one) < delay + 1
+        assert one.containers_of("t1")[0].health == "starting"
+
+    one.run(scenario)
+
+
+def test_early_checks_that_fail_back_off_and_stop_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
+    one = rig()
+    behaviour = Behaviour(has_healthcheck=True, healthy=False, first_check=(600.0, 600.0))
+    one.dockerd.behaviours["probed:1"] = behaviour
+    times = []
+    check = SimEngine.check_health
+    monkeypatch.setattr(SimEngine, "check_health", lambda *args: times.append(one.loop.now) or check(*args))
+
+    async def scenario() -> None:
+        await one.leader.assign(web(80, image="probed:1"))
+        await one.boot()
+        await asyncio.sleep(500)
+        assert one.containers_of("t1")[0].state == "running"
+        assert times[1] - times[0] < 1 < 9 < times[-1] - times[-2]
 
     one.run(scenario)
 

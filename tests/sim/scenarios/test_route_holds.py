@@ -167,16 +167,14 @@ def test_requests_wait_only_while_no_other_task_listens(app, is_held):
 
 
 @full
-def test_an_infrequent_health_check_delays_the_update_but_does_not_outlast_the_hold():
+def test_an_infrequent_health_check_delays_neither_the_update_nor_the_requests():
     shop = Shop()
 
     async def scenario():
         await shop.open_shop()
         failed, longest = await shop.during(shop.deploy("app", "probed:1"), 20)
-        assert (failed, 10 < longest < 15, await shop.tasks("app")) == (0, True, [])
-        failed, longest = await shop.during(asyncio.sleep(0), 20)
-        assert (failed, longest < 0.05) == (0, True)
-        assert [task.status.listeners for task in await shop.tasks("app")] == [None]
+        assert (failed, longest < 5) == (0, True)
+        assert [task.view.container.image for task in await shop.tasks("app")] == ["probed:1"]
 
     shop.run(scenario)
 

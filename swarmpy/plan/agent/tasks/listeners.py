@@ -9,14 +9,9 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from swarmpy.model.messages import AssignedTask
-from swarmpy.model.specs import SECOND, template_view
 from swarmpy.plan.agent.tasks import readiness
 
 POLL_INTERVAL = 0.1
-HEALTH_WAIT = 10.0
-"""Seconds for which a gap lasts after its new task listens, if the health check runs less often than that.
-By default the Engine runs the first one after 30 s, when no request is held any more.
-"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,8 +62,7 @@ def judge(assigned: AssignedTask, one: readiness.StartedContainer, found: Listen
     if found is None:
         return Verdict(polls, is_waiting=True)
     if found.count and found.count >= minimum:
-        wait = _health_wait(assigned, one, found) or 0.0
-        return Verdict((AwaitListeners(assigned.id, one.id, one.pid, found.count + 1, wait),))
+        return Verdict((AwaitListeners(assigned.id, one.id, one.pid),))
     if remaining > readiness.CLOCK_TOLERANCE:
         return Verdict(polls, is_waiting=True, note="it does not listen yet like the task that it replaces")
     if found.count != 0 or expected is None:
@@ -78,24 +72,6 @@ def judge(assigned: AssignedTask, one: readiness.StartedContainer, found: Listen
         return Verdict(polls, note=problem)
     advice = f"raise the label {readiness.LABEL} if it needs longer, or set it to 0s if it no longer listens"
     return Verdict(error=f"{problem}: {advice}")
-
-
-def _health_wait(assigned: AssignedTask, one: readiness.StartedContainer, found: Listeners) -> float | None:
-    """Return what is left of HEALTH_WAIT, or None if that does not apply."""
-    check = template_view(assigned.template).container.healthcheck
-    if one.health != "starting" or (check is not None and 0 < check.interval <= HEALTH_WAIT * SECOND):
-        return None
-    remaining = HEALTH_WAIT - found.unchanged_for
-    return remaining if remaining > readiness.CLOCK_TOLERANCE else 0.0
-
-
-def early_count(
-    assigned: AssignedTask, one: readiness.StartedContainer, found: Listeners | None
-) -> int | None:
-    """Return `TaskStatus.listeners` for a starting task: its count once HEALTH_WAIT has passed."""
-    if not assigned.expected_listeners or found is None or not found.count:
-        return None
-    return found.count if _health_wait(assigned, one, found) == 0 else None
 
 
 def to_report(assigned: AssignedTask, reported: int | None, found: Listeners | None) -> int | None:

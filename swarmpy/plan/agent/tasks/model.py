@@ -251,4 +251,5 @@ class Forget:
 
 
 EngineAction = Pull | Create | Start | Stop | Remove | InspectVolumes | FindDatabases
-Action = Report | EngineAction | readiness.AwaitPorts | AwaitAnswer | AwaitListeners | Cancel | Forget
+Wait = readiness.AwaitPorts | readiness.AwaitCheck | AwaitAnswer | AwaitListeners
+Action = Report | EngineAction | Wait | Cancel | Forget

@@ -69,6 +69,16 @@ class AwaitPorts:
     routed: bool = False
 
 
+@dataclass(frozen=True, slots=True)
+class AwaitCheck:
+    """Run a container's health check until it passes, once it listens on one of `ports` if there are any."""
+
+    key: str
+    container_id: str
+    pid: int
+    ports: frozenset[int]
+
+
 def parse_wait(text: str) -> float | None:
     """Parse a timeout into seconds. Return None if it is invalid or out of range."""
     try:
@@ -176,6 +186,20 @@ def _await_first_port(assigned: AssignedTask, one: StartedContainer) -> AwaitPor
         return None
     routed = bool(served_routes(assigned))
     return AwaitPorts(assigned.id, one.id, one.pid, ports, remaining, needs_all=False, routed=routed)
+
+
+def early_check(assigned: AssignedTask, one: StartedContainer, listeners: int) -> tuple[AwaitCheck, ...]:
+    """Return the check that spares a task the wait for the Engine's first one.
+
+    PostgreSQL and MySQL first run a temporary server on a Unix socket, which passes the usual check. So the
+    task must listen on one of its ports, or have as many `listeners` as the task that it replaces.
+    """
+    if one.health != "starting" or assigned.job or not one.pid:
+        return ()
+    ports = _task_ports(assigned, one.exposed_ports).union(one.exposed_ports)
+    if assigned.expected_listeners and listeners >= assigned.expected_listeners:
+        ports = frozenset()
+    return (AwaitCheck(assigned.id, one.id, one.pid, ports),)
 
 
 def describe_wait(assigned: AssignedTask, one: StartedContainer) -> str:

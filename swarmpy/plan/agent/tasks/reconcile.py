@@ -264,8 +264,6 @@ def _next_status(
     counted = old.listeners
     if state is TaskState.RUNNING:
         counted = listeners.to_report(local.assigned, counted, container.listeners)
-    elif state is TaskState.STARTING and container.network_ready:
-        counted = counted or listeners.early_count(local.assigned, container, container.listeners)
     ended = not container.alive and container.state != "created"
     unhealthy = state not in TERMINAL and container.health == "unhealthy" and local.assigned.keeps_unhealthy
     if unhealthy:  # only the first output, because every new status is a write to the Raft log
@@ -505,7 +503,9 @@ def _plan_readiness(now: int, local: LocalTask, container: Container, warning: s
     if not (checked and container.network_ready):
         note = f"its health check fails; {status_text.START_PERIOD_ADVICE}"
         reports = _report_starting(now, local, container, note if container.health == "unhealthy" else "")
-        return reports or _report_details(now, local, container, local.status.message)
+        count = container.listeners.count if container.listeners else 0
+        checks = readiness.early_check(local.assigned, container, count or 0)
+        return reports or _report_details(now, local, container, local.status.message) or checks
     verdict = answers.judge(local.assigned, container)
     if verdict.error:
         return _plan_failure(now, local, container, verdict.error)
