@@ -47,14 +47,14 @@ def json_response(value: Any, status: int = 200) -> web.Response:
     )
 
 
-@lru_cache(maxsize=4096)
+@lru_cache(maxsize=20_000)  # a list with more timestamps would evict each before its next use
 def timestamp(nanoseconds: int) -> str:
     """Format as Go's RFC3339Nano in UTC, without trailing zeros. 0 is Go's zero time."""
     if not nanoseconds:
         return _ZERO_TIME
     seconds, fraction = divmod(nanoseconds, SECOND)
     digits = f".{fraction:09d}".rstrip("0") if fraction else ""
-    return f"{datetime.fromtimestamp(seconds, UTC):%Y-%m-%dT%H:%M:%S}{digits}Z"
+    return f"{datetime.fromtimestamp(seconds, UTC).isoformat()[:19]}{digits}Z"
 
 
 def object_meta(item: Object) -> Json:
