@@ -27,7 +27,7 @@ OWN_STARTS = {
     "features/wireguard/adapter/firewall.py",
     # These modules run in a child, whose priority they pass on.
     "features/git/adapter/jail.py",
-    "features/git/adapter/sandbox.py",
+    "features/git/adapter/remote.py",
     "features/snapshots/adapter/restic/extras.py",
 }
 

@@ -318,16 +318,14 @@ async def test_stack_page_shows_releases_and_rolls_back(rig: Rig, page: Page) ->
 async def test_stack_page_shows_the_commit_that_it_follows(rig: Rig, page: Page) -> None:
     await deploy(rig, 1)
     repository = GitRepository(url="https://git.test/shop.git", token="hidden-token")
-    follow = Follow(
-        id="shop", branch="main", repository=repository, settings=FollowSettings(), polled_at=10**18
-    )
+    follow = Follow(id="shop", branch="main", repository=repository, settings=FollowSettings())
     build = Build(id="b", stack="shop", number=1, commit="abcdef012", author="Test Author", subject=HOSTILE)
     rig.control.evolve([Put(follow), Put(build)])
     async with serve(rig) as url:
         await page.goto(url)
         await go(page, "Stacks", "shop")
         await expect(page.get_by_text("commit abcdef0 by Test Author")).to_contain_text(
-            "Last poll: 2001-09-09"
+            "Follows main of https://git.test/shop.git"
         )
         assert "hidden-" not in await page.content()
 

@@ -14,6 +14,7 @@ import msgspec
 
 from swarmpy.features.git.plan import deployment, preview_hosts, status, variables
 from swarmpy.features.git.plan.builds import Section
+from swarmpy.features.git.plan.remotes import Listing
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.grants import Grant
 from swarmpy.model.objects import BuildLimits, EnvSettings, Follow, FollowSettings, GitRepository
@@ -26,17 +27,6 @@ Output = Callable[[str], Awaitable[None]]
 RecordBuild = Callable[[float, Sequence[str], Sequence[str] | None], Awaitable[None]]
 """Takes a build's seconds, tags and classic steps, so that the node may remove what it has left."""
 PRIVATE_IMAGE = "a private image needs 'swarmpy stack follow --registry-auth', and previews cannot use one"
-
-
-class Listing(msgspec.Struct, frozen=True, kw_only=True):
-    """A repository's branches, or why it cannot be read. `host_key` may be known even then."""
-
-    heads: dict[str, str] = {}
-    default_branch: str = ""
-    host_key: str = ""
-    error: str = ""
-    denied: bool = False
-    """Whether the error is the server's answer, so that a deploy key may be missing."""
 
 
 class LoadOptions(msgspec.Struct, frozen=True, kw_only=True):

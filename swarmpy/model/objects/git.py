@@ -103,7 +103,7 @@ class Follow(Object, frozen=True, kw_only=True, tag="follow"):
     requested_at: int = 0
     """When a webhook or a person last asked for a poll."""
     polled_at: int = 0
-    """When the last poll began."""
+    """When the last poll began that found a change. The others are not recorded."""
     error: str = ""
     """Why the last poll failed."""
     registry_error: str = ""

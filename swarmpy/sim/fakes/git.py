@@ -6,7 +6,8 @@ import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
-from swarmpy.features.git.port import Checkout, Listing, LoadOptions, Project, TagLookup
+from swarmpy.features.git.plan.remotes import Listing
+from swarmpy.features.git.port import Checkout, LoadOptions, Project, TagLookup
 from swarmpy.model.errors import Unavailable
 from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.objects import GitRepository

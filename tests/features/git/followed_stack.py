@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from swarmpy.features.git.port import Listing
+from swarmpy.features.git.plan.remotes import Listing
 from swarmpy.sim.fakes.git import SimGit
 
 FOLLOW = "/swarmpy/v1/stacks/shop/follow"

@@ -9,7 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from swarmpy.cli.main import main
-from swarmpy.features.git.port import Listing
+from swarmpy.features.git.plan.remotes import Listing
 from swarmpy.model.objects import Build, Follow, Release
 from swarmpy.sim.fakes.git import SimGit
 from swarmpy.state.changes import Put

@@ -21,10 +21,10 @@ from swarmpy.features.git.plan import (
     dockerfile,
     preview_specs,
     previews,
-    settings,
     status,
     webhooks,
 )
+from swarmpy.features.git.plan.remotes import parse_url
 from swarmpy.features.stacks.plan import deploy as stacks
 from swarmpy.model import commands as c
 from swarmpy.model.audit import Caller
@@ -135,15 +135,6 @@ def test_a_poll_from_before_a_change_of_settings_is_ignored():
     h = Harness()
     h.submit(c.RecordPoll(stack="shop", at=h.now - 1, heads={"main": "old"}))
     assert h.builds() == []
-
-
-def test_a_webhook_only_moves_the_next_poll_forward():
-    h = Harness()
-    h.poll("a")
-    before = status.next_poll(h.state.follows["shop"])
-    h.submit(c.RequestPoll(stack="shop"))
-    assert status.next_poll(h.state.follows["shop"]) == before - SETTINGS.interval + status.REQUEST_DELAY
-    assert len(h.builds()) == 1
 
 
 @pytest.mark.parametrize(
@@ -400,7 +391,7 @@ def test_a_refusal_has_advice(text, advice):
 )
 def test_refused_urls(url):
     with pytest.raises(InvalidArgument) as caught:
-        settings.parse_url(url)
+        parse_url(url)
     assert "secret" not in caught.value.message
 
 

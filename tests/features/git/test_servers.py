@@ -61,6 +61,8 @@ async def test_git_logs_in_with_the_token(tmp_path):
     tls.load_cert_chain(certificate, tmp_path / "key")
 
     async def handler(request):
+        if request.headers.get("Authorization") == basic("x-access-token:busy"):
+            return web.Response(status=429)
         if request.headers.get("Authorization") != basic("x-access-token:right:/@token"):
             return web.Response(status=401, headers={"WWW-Authenticate": 'Basic realm="git"'})
         refs = subprocess.check_output(
@@ -79,14 +81,16 @@ async def test_git_logs_in_with_the_token(tmp_path):
                 f"https://{address}/shop.git",
                 "right:/@token",
                 "wrong-token",
+                "busy",
             ),
             stdout=subprocess.PIPE,
         )
-        accepted, refused = (await process.communicate())[0].decode().splitlines()
+        accepted, refused, limited = (await process.communicate())[0].decode().splitlines()
     assert commit in accepted
     assert "Authentication failed" in refused
     assert "https://USER@HOST/PATH" in refused
     assert "wrong-token" not in refused
+    assert ("throttled=True" in refused, "throttled=True" in limited) == (False, True)
 
 
 class Engine:

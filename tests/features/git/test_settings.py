@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.features.git.plan import status
+from swarmpy.features.git.plan import polls, status
 from swarmpy.features.status.api.render import stack_names
 from swarmpy.model import commands as c
 from swarmpy.model.errors import FailedPrecondition
@@ -50,7 +50,7 @@ def test_an_unfollowed_stack_is_neither_polled_nor_listed(commits):
     commits.submit(c.UnfollowStack(stack="s"))
     commits.submit(c.RecordPoll(stack="s", at=commits.now, heads={"main": "a", "": "a"}))
     assert (list(commits.state.builds), stack_names(commits.state)) == ([], set())
-    assert status.next_poll(commits.state.follows["s"]) is None
+    assert not polls.schedule(commits.state, {}, 0)
 
 
 def test_unfollowing_loses_nothing_during_an_upgrade(commits):

@@ -1,28 +1,24 @@
-"""What the daemon and its sandbox exchange, as frames that begin with their length.
+"""What the daemon and its sandbox exchange for a commit.
 
-The daemon sends a `Request` and gets a `Reply`. For a commit it may then send the index of a section, and
+The daemon sends a `Request` and gets a `Reply`. It may then send the index of a section, and
 gets its context in frames, the last of which is empty.
 """
 
 from __future__ import annotations
 
-import struct
-
 import msgspec
 
-from swarmpy.features.git.port import Listing, LoadOptions, Project
+from swarmpy.features.git.plan.remotes import Listing
+from swarmpy.features.git.port import LoadOptions, Project
 from swarmpy.model.objects import GitRepository
-
-LENGTH = struct.Struct(">I")
-MAX_FRAME_BYTES = 32 << 20
 
 
 class Request(msgspec.Struct, frozen=True):
-    """Asks for the branches or, with `options`, for a commit."""
+    """Asks for a commit."""
 
     repository: GitRepository
-    commit: str = ""
-    options: LoadOptions | None = None
+    commit: str
+    options: LoadOptions
 
 
 class Reply(msgspec.Struct, frozen=True):
@@ -30,8 +26,3 @@ class Reply(msgspec.Struct, frozen=True):
 
     listing: Listing = Listing()
     project: Project | None = None
-
-
-def frame(data: bytes) -> bytes:
-    """Return the data with its length."""
-    return LENGTH.pack(len(data)) + data

@@ -1,4 +1,4 @@
-"""`GitRepositories`: starts a sandbox (sandbox.py) for each poll and each checkout."""
+"""`GitRepositories`: starts a sandbox for each poll (remote.py) and each checkout (sandbox.py)."""
 
 from __future__ import annotations
 
@@ -8,14 +8,17 @@ import sys
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
+from typing import TypeVar
 
 import msgspec
 
 import swarmpy
 from swarmpy.adapters.linux import children
+from swarmpy.features.git.adapter.frames import LENGTH, MAX_FRAME_BYTES, frame
 from swarmpy.features.git.adapter.jail import CPU_SECONDS, MAX_DATA_BYTES
-from swarmpy.features.git.adapter.protocol import LENGTH, MAX_FRAME_BYTES, Reply, Request, frame
-from swarmpy.features.git.port import Checkout, Listing, LoadOptions
+from swarmpy.features.git.adapter.protocol import Reply, Request
+from swarmpy.features.git.plan.remotes import Listing
+from swarmpy.features.git.port import Checkout, LoadOptions
 from swarmpy.model import decoding
 from swarmpy.model.errors import ClusterError, InvalidArgument, Unavailable
 from swarmpy.model.objects import GitRepository
@@ -23,7 +26,7 @@ from swarmpy.model.objects import GitRepository
 LIST_TIMEOUT = 45.0
 CHECKOUT_TIMEOUT = 600.0
 _EXHAUSTED = f"it ran out of its {MAX_DATA_BYTES >> 20} MiB of memory or {CPU_SECONDS} s of CPU time"
-_MODULE = "swarmpy.features.git.adapter.sandbox"
+T = TypeVar("T")
 
 
 class _Sandbox:
@@ -50,11 +53,11 @@ class _Sandbox:
             cause = lines[-1][:300] if lines else _EXHAUSTED
             raise InvalidArgument(f"the process that reads the repository failed: {cause}") from None
 
-    async def ask(self, request: Request, timeout: float) -> Reply:
+    async def ask(self, request: Request | GitRepository, reply: type[T], timeout: float) -> T:
         self.send(msgspec.json.encode(request))
         try:
             async with asyncio.timeout(timeout):
-                return decoding.from_json(await self.receive(), Reply)
+                return decoding.from_json(await self.receive(), reply)
         except TimeoutError:
             raise Unavailable(f"the server did not finish its answer within {timeout:g} s") from None
         except msgspec.MsgspecError as error:
@@ -74,7 +77,9 @@ class _Sandbox:
 
 
 @asynccontextmanager
-async def _sandbox(repository: GitRepository, priority: children.Priority) -> AsyncIterator[_Sandbox]:
+async def _sandbox(
+    module: str, repository: GitRepository, priority: children.Priority
+) -> AsyncIterator[_Sandbox]:
     programs = ("git",) if repository.url.startswith("https:") else ("git", "ssh")
     for program in programs:
         if shutil.which(program, path="/usr/local/bin:/usr/bin:/bin") is None:
@@ -87,7 +92,7 @@ async def _sandbox(repository: GitRepository, priority: children.Priority) -> As
             sys.executable,
             "-P",
             "-m",
-            _MODULE,
+            f"{__package__}.{module}",
             stdin=pipe,
             stdout=pipe,
             stderr=pipe,
@@ -112,8 +117,8 @@ class GitRepositories:
     async def list_branches(self, repository: GitRepository) -> Listing:
         """Ask for the branches."""
         try:
-            async with _sandbox(repository, children.BRIEF) as sandbox:
-                return (await sandbox.ask(Request(repository), LIST_TIMEOUT)).listing
+            async with _sandbox("remote", repository, children.BRIEF) as sandbox:
+                return await sandbox.ask(repository, Listing, LIST_TIMEOUT)
         except ClusterError as error:
             return Listing(error=error.message)
 
@@ -122,8 +127,8 @@ class GitRepositories:
         self, repository: GitRepository, commit: str, options: LoadOptions
     ) -> AsyncIterator[Checkout]:
         """Fetch and load a commit."""
-        async with _sandbox(repository, children.BULK) as sandbox:
-            reply = await sandbox.ask(Request(repository, commit, options), CHECKOUT_TIMEOUT)
+        async with _sandbox("sandbox", repository, children.BULK) as sandbox:
+            reply = await sandbox.ask(Request(repository, commit, options), Reply, CHECKOUT_TIMEOUT)
             if reply.project is None:
                 raise Unavailable(f"cannot fetch the commit: {reply.listing.error}")
             yield Checkout(reply.project, sandbox.context)

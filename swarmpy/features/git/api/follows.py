@@ -23,6 +23,7 @@ from swarmpy.features.git.api.trial import Trial
 from swarmpy.features.git.plan import settings as rules
 from swarmpy.features.git.plan import status, stored_routes, variables, webhooks
 from swarmpy.features.git.plan.previews import matching
+from swarmpy.features.git.plan.remotes import parse_url
 from swarmpy.features.git.port import GitPorts
 from swarmpy.features.stacks.plan.releases import overrides
 from swarmpy.model.commands import FollowStack, RequestPoll, UnfollowStack
@@ -203,9 +204,9 @@ class FollowsApi:
         """
         if not (url := changes.url or (old.url if old else "")):
             raise HttpError(400, "the stack follows no repository yet: give its URL")
-        address = rules.parse_url(url)
+        address = parse_url(url)
         new = replace(old or GitRepository(url=url), url=url)
-        if old and rules.parse_url(old.url)[:2] != address[:2]:
+        if old and parse_url(old.url)[:2] != address[:2]:
             new = replace(new, token="", host_key="")
         new = replace(new, token=new.token if changes.token is None else changes.token)
         new = replace(new, host_key=changes.host_key or new.host_key)
@@ -325,7 +326,7 @@ def _find(state: ClusterState, request: web.Request) -> Follow:
 
 
 def _keys(repository: GitRepository) -> render.Json:
-    if rules.parse_url(repository.url).scheme != "ssh":
+    if parse_url(repository.url).scheme != "ssh":
         return {}
     kind, _, key = repository.host_key.partition(" ")
     digest = base64.b64encode(hashlib.sha256(base64.b64decode(key)).digest()).decode().rstrip("=")

@@ -20,7 +20,9 @@ _FOLLOW_FLAGS = (
     Flag("env-file", LIST, "Replace all stored variables with this file's; they serve as .env"),
     Flag("host-key", STRING, "Pin this key of the SSH server (default: the first that it presents)"),
     Flag("images", BOOL, "Also deploy when a tag in the file has a new digest"),
-    Flag("interval", DURATION, "Time between polls (default 1m)"),
+    Flag(
+        "interval", DURATION, "Time between polls (default: 10s, or up to 1m with many stacks on one server)"
+    ),
     Flag("preview-domain", STRING, "Serve each preview at BRANCH.DOMAIN"),
     Flag("preview-env-file", LIST, "Store the variables of this local file for the previews"),
     Flag("preview-grant", LIST, 'Give every preview this grant, in place of the earlier ones; "" for none'),

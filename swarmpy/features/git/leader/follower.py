@@ -13,7 +13,7 @@ from functools import partial
 
 from swarmpy.features.git.leader.deployment import Deployment, Site
 from swarmpy.features.git.leader.removal import remove_preview
-from swarmpy.features.git.plan import admission, deployment, previews, status
+from swarmpy.features.git.plan import admission, deployment, polls, previews, status
 from swarmpy.features.git.port import TagLookup
 from swarmpy.model.commands import RecordPoll, SettleBuilds, UpdateBuild
 from swarmpy.model.errors import ClusterError
@@ -43,6 +43,8 @@ class Follower:
         self._site = site
         self._leader = site.leader
         self._polls = asyncio.Semaphore(MAX_POLLS)
+        self._began = site.leader.now()
+        self._last_polls: dict[str, polls.Poll] = {}
         self._builds = asyncio.Semaphore(MAX_BUILDS)
         self._previews = asyncio.Semaphore(MAX_BUILDS - 1)
 
@@ -65,10 +67,12 @@ class Follower:
         now = self._leader.now()
         jobs: dict[str, Job] = {}
         later = []
+        schedule = polls.schedule(state, self._last_polls, self._began)
+        self._last_polls = {stack: poll for stack, poll in self._last_polls.items() if stack in schedule}
         for follow in state.follows:
             if follow.removing:
                 jobs[f"removal of {follow.id}"] = partial(remove_preview, self._leader, follow.id)
-            elif (due := status.next_poll(follow)) is not None and due <= now:
+            elif (due := schedule.get(follow.id)) is not None and due <= now:
                 jobs[f"poll of {follow.id} since {follow.changed_at}"] = partial(self._poll, follow.id)
             elif due is not None:
                 later.append(due)
@@ -86,19 +90,22 @@ class Follower:
                 return
             listing = await self._site.ports.repositories.list_branches(follow.repository)
             heads = previews.relevant(self._leader.state, follow, listing.heads)
-            answers = {} if listing.error else await self._look_up_tags(follow)
+            last = self._last_polls.get(stack, polls.Poll(follow.polled_at))
+            has_tags = not listing.error and polls.needs_tags(at, follow, last)
+            answers = await self._look_up_tags(follow) if has_tags else {}
         digests = {name: answer.digest for name, answer in answers.items() if answer.digest}
         errors = [f"{name}: {answer.error}" for name, answer in answers.items() if answer.error]
-        await self._leader.submit(
-            RecordPoll(
-                stack=stack,
-                at=at,
-                heads=heads,
-                digests=digests,
-                error=listing.error,
-                registry_error="; ".join(errors),
-            )
+        command = RecordPoll(
+            stack=stack,
+            at=at,
+            heads=heads,
+            digests=digests,
+            error=listing.error,
+            registry_error="; ".join(errors) if has_tags else follow.registry_error,
         )
+        if admission.is_news(self._leader.now(), self._leader.state, command):
+            await self._leader.submit(command)
+        self._last_polls[stack] = last.followed_by(at, listing, has_tags=has_tags)
 
     async def _look_up_tags(self, follow: Follow) -> dict[str, TagLookup]:
         """Ask once about each tag whose new digest would be deployed."""

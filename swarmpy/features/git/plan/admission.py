@@ -194,6 +194,22 @@ def _record_poll(now: int, state: ClusterState, command: c.RecordPoll) -> Admitt
     return ledger.changes, c.Result()
 
 
+def is_news(now: int, state: ClusterState, command: c.RecordPoll) -> bool:
+    """Return whether recording a poll would change more than the time of the last one."""
+    old = state.follows.get(command.stack)
+    if old is None:
+        return False
+    same = {"polled_at": old.polled_at, "version": old.version, "updated_at": old.updated_at}
+    return old.requested_at >= old.polled_at or any(
+        not (
+            isinstance(change, Put)
+            and isinstance(change.item, Follow)
+            and replace(change.item, **same) == old
+        )
+        for change in _record_poll(now, state, command)[0]
+    )
+
+
 def _build_if_new(ledger: Ledger, follow: Follow, commit: str, digests: dict[str, str]) -> None:
     last = status.last_build(ledger.state, follow.id)
     if last is not None and last.head == commit and last.state == "building" and not last.reason:

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import re
-from typing import NamedTuple
 
 from swarmpy.features.git.plan import preview_grants, stored_routes
+from swarmpy.features.git.plan.remotes import parse_url
 from swarmpy.model import codec
 from swarmpy.model.errors import InvalidArgument
 from swarmpy.model.labels.routes import parse_host
@@ -15,38 +15,12 @@ from swarmpy.model.specs import SECOND
 MIN_INTERVAL = 5 * SECOND
 MAX_PREVIEWS = 50
 MAX_BYTES = 128 * 1024
-"""Limit for a stack's settings, which each poll writes to the Raft log."""
+"""Limit for a stack's settings, which each new commit writes to the Raft log."""
 MAX_DOMAIN_LENGTH = 189
 """Leaves room for one more label of 63 characters."""
-_USER = r"(?:(?P<user>\w[\w.+-]*)@)?"
-_HOST = r"[A-Za-z0-9][A-Za-z0-9.-]*|\[[0-9A-Fa-f:]+\]"
-_PATH = r"[\w./~@%+-]+"
-_URL = re.compile(
-    rf"(?P<scheme>ssh|https)://{_USER}(?P<host>(?:{_HOST})(?::[0-9]{{1,5}})?)/{_PATH}", re.ASCII
-)
-_SCP = re.compile(rf"{_USER}(?P<host>{_HOST}):(?!//|-){_PATH}", re.ASCII)
 _HOST_KEY = re.compile(
     r"(?:ssh-ed25519|ssh-rsa|ecdsa-sha2-nistp\d{3}) (?:[A-Za-z0-9+/]{4})+[A-Za-z0-9+/=]{4}"
 )
-
-
-class Address(NamedTuple):
-    """Where a URL leads. `host` includes the port, if the URL has one."""
-
-    scheme: str
-    host: str
-    user: str
-
-
-def parse_url(url: str) -> Address:
-    """Parse an SSH or HTTPS URL. Raises InvalidArgument, without the URL: it may contain a password."""
-    match = _URL.fullmatch(url) or _SCP.fullmatch(url)
-    if match is None or len(url) > 1000:
-        raise InvalidArgument(
-            "invalid repository URL: use git@HOST:PATH, ssh://[USER@]HOST[:PORT]/PATH or "
-            "https://[USER@]HOST[:PORT]/PATH, and give a password or token with --token-file"
-        )
-    return Address(match.groupdict().get("scheme", "ssh"), match["host"].lower(), match["user"] or "")
 
 
 def check_repository(repository: GitRepository) -> None:

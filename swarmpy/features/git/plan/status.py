@@ -4,21 +4,17 @@ from __future__ import annotations
 
 import zlib
 from collections.abc import Iterator
-from datetime import UTC, datetime
 from urllib.parse import quote
 
 from swarmpy.features.git.plan import returns, waits
 from swarmpy.features.stacks.plan.deploy import renamed
 from swarmpy.model.kinds import SERVICE
 from swarmpy.model.objects import Build, Follow, Service
-from swarmpy.model.specs import SECOND
 from swarmpy.plan.lookup.stacks import owned
 from swarmpy.plan.problem_types import MINUTE, Facts, Problem
 from swarmpy.plan.releases import history
 from swarmpy.state.cluster_state import ClusterState
 
-REQUEST_DELAY = 2 * SECOND
-"""The least time between two polls, however many webhooks arrive."""
 MAX_DETAIL = 400
 """Characters of a problem's detail that fit in a notification's line."""
 
@@ -41,14 +37,6 @@ def previews_of(state: ClusterState, stack: str) -> list[Follow]:
 def origin_of(state: ClusterState, follow: Follow) -> Follow:
     """Return the object that has the repository and the settings."""
     return state.follows.get(follow.parent) or follow
-
-
-def next_poll(follow: Follow) -> int | None:
-    """Return when the repository is polled next, or None if this object has no polls."""
-    if follow.settings is None or not follow.branch:
-        return None
-    is_requested = follow.requested_at >= follow.polled_at
-    return follow.polled_at + (REQUEST_DELAY if is_requested else follow.settings.interval)
 
 
 def is_held(state: ClusterState, build: Build) -> bool:
@@ -181,7 +169,7 @@ def describe(build: Build) -> str:
 
 
 def summary(state: ClusterState, follow: Follow) -> str:
-    """Return what a stack follows, what became of the newest commit, and when it was last polled."""
+    """Return what a stack follows, what became of the newest commit, and why polls fail."""
     origin = origin_of(state, follow)
     if origin.repository is None or not origin.branch:
         return "This preview is being removed."
@@ -192,9 +180,8 @@ def summary(state: ClusterState, follow: Follow) -> str:
             held = f", and the newer commit {last.head[:7]} is not deployed"
         result = ": ".join(filter(None, (last.state, reason_of(state, last).partition("\n")[0])))
         parts.append(f"Build {last.number} of {describe(last)}: {result}{held}.")
-    if origin.polled_at:
-        when = datetime.fromtimestamp(origin.polled_at // SECOND, UTC)
-        parts.append(f"Last poll: {when:%Y-%m-%d %H:%M:%S} UTC{origin.error and ', failed: '}{origin.error}.")
+    if origin.error:
+        parts.append(f"The last poll failed: {origin.error}.")
     if follow.registry_error:
         parts.append(f"Cannot check for a new image of {follow.registry_error}.")
     parts += (f"No preview of {branch}: {why}." for branch, why in follow.skipped.items())

@@ -43,7 +43,6 @@ from swarmpy.features.stacks.cli.handlers import check_may_change, list_stack_ob
 from swarmpy.features.stacks.cli.report import Step
 from swarmpy.features.stacks.cli.request import describe_stack
 from swarmpy.features.stacks.cli.warning_log import WarningLog
-from swarmpy.model.images import LABEL as PUSHED_LABEL
 from swarmpy.model.labels import ROUTES_LABEL
 
 IMAGE_LABEL = "com.docker.stack.image"
@@ -398,7 +397,6 @@ def _pin_images(
     deployed services by name, whose stored credentials serve where `auth` has none.
     """
     lookups: dict[tuple[str, str], list[Spec]] = {}
-    from_registry: set[str] = set()
     for spec in services:
         image = _container_spec(spec)["Image"]
         old = deployed.get(spec["Name"], {})
@@ -408,9 +406,6 @@ def _pin_images(
         # `service update --image` changes the image but not the label.
         unchanged = same_in_file and image_registry.is_pinned_from(_container_spec(old)["Image"], image)
         if unchanged:
-            is_pushed = PUSHED_LABEL in (_container_spec(old).get("Labels") or ())
-            if "@" in _container_spec(old)["Image"] and "@" not in image and not is_pushed:
-                from_registry.add(spec["Name"])
             platforms = ensure_section(old, "TaskTemplate.Placement").get("Platforms")
             _pin_image(spec, _container_spec(old)["Image"], platforms)
         elif image_registry.is_reference(image):
@@ -434,11 +429,17 @@ def _pin_images(
         if resolved is not None:
             for spec in specs:
                 _pin_image(spec, *resolved)
-        elif any(spec["Name"] in from_registry for spec in specs):
+        elif any(_was_resolved(deployed.get(spec["Name"], {}), spec, image) for spec in specs):
             unchecked.add(image)
         else:
             warn(f"Warning: cannot look up {image} in its registry: tasks may fail on nodes that lack it")
     return sorted(unchecked)
+
+
+def _was_resolved(old: Spec, new: Spec, image: str) -> bool:
+    """Return whether a service keeps a digest that the registry gave for the tag `image`."""
+    is_pushed = built_images.PUSHED_LABEL in (_container_spec(old).get("Labels") or ())
+    return "@" not in image and "@" in _container_spec(new)["Image"] and not is_pushed
 
 
 def _pin_image(spec: Spec, image: str, platforms: Any) -> None:

@@ -14,7 +14,7 @@ HEADERS = {
     "Author": "AUTHOR",
     "Subject": "SUBJECT",
     "State": "STATE",
-    "LastPoll": "LAST POLL",
+    "LastPoll": "LAST CHANGE",
     "Preview": "PREVIEW",
     "Overrides": "OVERRIDES",
 }
