@@ -1,6 +1,6 @@
-"""`swarmpy snapshot create` of PostgreSQL under writes: the freeze, and its time beside plain restic's.
+"""Built-in snapshots of PostgreSQL under writes, beside plain restic, and the time that they add to a release.
 
-python -m tests.bench.snapshots [--megabytes 1000] [--rounds 3] [--write]        (as root)
+python -m tests.bench.snapshots [--megabytes 300 3000] [--rounds 2] [--write]        (as root)
 """
 
 from __future__ import annotations
@@ -10,14 +10,18 @@ import os
 import subprocess
 import tempfile
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from itertools import cycle, islice
 from pathlib import Path
 
-from swarmpy.cli.format.human import parse_timestamp
 from swarmpy.client.api import Client
+from swarmpy.lab import nodes
+from swarmpy.model.labels import NAMESPACE_LABEL
 from tests import postgres
 from tests.bench.results import OURS, Samples, table
 from tests.bench_lab import temporary_lab
-from tests.e2e.cluster import Cluster, wait_until
+from tests.e2e.cluster import WEB_1, WEB_2, Cluster, wait_until
 from tests.report import Report, add_write_option
 
 PLAIN, ROWS_PER_MEGABYTE = "plain restic", 850
@@ -40,7 +44,14 @@ SETTINGS = ("-c", "wal_level=minimal", "-c", "max_wal_senders=0", "-c", "max_wal
 def start_database(cluster: Cluster, rows: int) -> str:
     """Fill a database, start a client that keeps writing to it, and return its container's ID."""
     flags = ("--mount", f"src=db,dst={postgres.DATA}", "-e", "POSTGRES_PASSWORD=bench")
-    cluster.create("db", *flags, image=postgres.push(cluster), command=SETTINGS)
+    cluster.create(
+        "db",
+        *flags,
+        "--constraint=node.hostname==m1",
+        f"--label={NAMESPACE_LABEL}=shop",
+        image=postgres.push(cluster),
+        command=SETTINGS,
+    )
     cluster.wait_running("db", 1)
     (container,) = cluster.container_ids("db", "m1")
     ready = ("exec", container, "pg_isready", "-h", "127.0.0.1")
@@ -54,61 +65,85 @@ def sql(cluster: Cluster, container: str, text: str) -> None:
     cluster.engine("exec", container, "psql", "-U", "postgres", "-c", text, node="m1", seconds=600)
 
 
-def snapshot(cluster: Cluster) -> tuple[float, float]:
-    """Return the seconds until the snapshot was complete, and those for which the database was frozen."""
-    key = cluster.swarmpy("snapshot", "create", "--quiet", seconds=600).stdout.strip()
-    result = Client(cluster.socket("m1", "SWARMPY_HOST")).get(f"/swarmpy/v1/snapshots/{key}")
-    seconds = parse_timestamp(result["ended_at"]) - parse_timestamp(result["started_at"])
-    return seconds, result["volumes"][0]["frozen_for"] / 1e9
+def cpu_seconds(cluster: Cluster) -> float:
+    """Return the CPU time of the lab's daemons, and of their and this process's ended children."""
+    daemons = (nodes.find_program(cluster.lab, node, "daemon") for node in cluster.lab.members)
+    lines = (Path(f"/proc/{process.pid}/stat").read_text() for process in daemons)
+    ticks = sum(int(ticks) for line in lines for ticks in line.rpartition(")")[2].split()[11:15])
+    return ticks / os.sysconf("SC_CLK_TCK") + os.times().children_user + os.times().children_system
 
 
-def restic(directory: Path, *args: str | Path) -> float:
+def restic(directory: Path, *args: str | Path) -> None:
     options = (
         f"--repo={directory}/plain",
         f"--password-file={directory}/password",
         f"--cache-dir={directory}/cache",
     )
-    started = time.monotonic()
     done = subprocess.run(["restic", "--quiet", *options, *args], check=False)
     assert done.returncode in (0, 3), "3 means that a file vanished"
-    return time.monotonic() - started
 
 
-def measure(cluster: Cluster, directory: Path, rows: int, rounds: int) -> Samples:
-    samples, container = Samples(), start_database(cluster, rows)
+def release(cluster: Cluster, api: Client, service: str, image: str) -> float:
+    """Return the seconds until a new image is accepted, and wait for its snapshot."""
+    started = time.monotonic()
+    done = cluster.swarmpy("service", "update", "--detach", "--image", image, service, seconds=90)
+    seconds = time.monotonic() - started
+    assert "no snapshot" not in done.stderr, done.stderr
+    runs = lambda: api.get("/swarmpy/v1/snapshots")["snapshots"]  # noqa: E731
+    while any(run["state"] != "complete" or run["retention"] == "pending" for run in runs()):
+        assert not any(run["errors"] for run in runs()), runs()
+        time.sleep(3)
+    return seconds
+
+
+def measure(cluster: Cluster, directory: Path, samples: Samples, megabytes: int, rounds: int) -> None:
+    @contextmanager
+    def timed(case: str, who: str) -> Iterator[None]:
+        started, used = time.monotonic(), cpu_seconds(cluster)
+        yield
+        samples.add(f"{case}: time (s)", who, time.monotonic() - started)
+        samples.add(f"{case}: CPU (s)", who, cpu_seconds(cluster) - used)
+
+    rows, size = megabytes * ROWS_PER_MEGABYTE, f"{megabytes:,} MB"
+    api = Client(cluster.socket("m1", "SWARMPY_HOST"))
+    cluster.swarmpy("snapshot", "configure", "--schedule=none")
+    container = start_database(cluster, rows)
     data = cluster.lab.node_dir(cluster.lab.node("m1")) / "docker/volumes/db/_data"
     (directory / "password").write_text("bench")
     restic(directory, "init")
-    flags = (f"--repo={directory}/ours", f"--password-file={directory}/password", "--schedule=none")
-    cluster.swarmpy("snapshot", "configure", "--force", *flags, seconds=300)
     for number in range(rounds + 1):
-        case = "1% of the pages changed" if number else "first snapshot"
+        case = f"{size}, {'1% of the pages changed' if number else 'first snapshot'}"
         if number:
             sql(cluster, container, CHANGE.format(first=number * 7, rows=rows))
-        samples.add(f"{case}: time (s)", PLAIN, restic(directory, "backup", data))
-        seconds, frozen = snapshot(cluster)
-        samples.add(f"{case}: time (s)", OURS, seconds)
-        samples.add(f"{case}: frozen (s)", OURS, frozen)
-    samples.add("size of the volume (MB)", OURS, sum(path.stat().st_size for path in data.rglob("*")) / 1e6)
-    return samples
+        with timed(case, PLAIN):
+            restic(directory, "backup", data)
+        with timed(case, OURS):
+            key = cluster.swarmpy("snapshot", "create", "--quiet", seconds=600).stdout.strip()
+        (volume,) = api.get(f"/swarmpy/v1/snapshots/{key}")["volumes"]
+        samples.add(f"{case}: frozen (s)", OURS, volume["frozen_for"] / 1e9)
+    for stack in ("shop", "blog"):
+        cluster.create(f"{stack}_web", f"--label={NAMESPACE_LABEL}={stack}")
+    for image in islice(cycle((WEB_2, WEB_1)), rounds):
+        added = release(cluster, api, "shop_web", image) - release(cluster, api, "blog_web", image)
+        samples.add(f"{size}: added to a release (s)", OURS, added)
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(
         prog="python -m tests.bench.snapshots", description=__doc__.splitlines()[0]
     )
-    parser.add_argument("--megabytes", type=int, default=1000)
-    parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--megabytes", type=int, nargs="+", default=[300, 3000])
+    parser.add_argument("--rounds", type=int, default=2)
     add_write_option(parser)
     options = parser.parse_args()
-    with (
-        Report("tests.bench.snapshots", write=options.write) as report,
-        temporary_lab(f"snapshots-{os.getpid()}", managers=1, workers=0) as lab,
-        tempfile.TemporaryDirectory() as directory,
-    ):
-        samples = measure(
-            Cluster(lab), Path(directory), options.megabytes * ROWS_PER_MEGABYTE, options.rounds
-        )
+    samples = Samples()
+    with Report("tests.bench.snapshots", write=options.write) as report:
+        for megabytes in options.megabytes:
+            with (
+                temporary_lab(f"snapshots-{os.getpid()}", managers=1, workers=2) as lab,
+                tempfile.TemporaryDirectory() as directory,
+            ):
+                measure(Cluster(lab), Path(directory), samples, megabytes, options.rounds)
         report.add(*table(samples.figures, PLAIN))
 
 

@@ -105,6 +105,30 @@ async def test_the_services_that_will_wait_are_listed_until_the_managers_are_upg
 
 
 @pytest.mark.parametrize(
+    ("configured", "listed"),
+    [
+        (None, ["data on w1: 1MiB", f"{'a' * 64} on w1: 1MiB", "/srv/files on w1: 11GiB, so it is left out"]),
+        ({"exclude": ["/srv/*"]}, [f"{'a' * 64} on w1: 1MiB"]),
+    ],
+)
+def test_what_snapshots_will_newly_store_is_listed_with_its_size(configured, listed):
+    common = {"node": {"id": "n"}, "size": 1 << 20, "driver": "local", "moved_to": "", "labels": {}}
+    users = {"data": ["db"], "a" * 64: ["app"], "b" * 64: []}
+    mounts = [BIND, BIND | {"Source": "/srv/conf", "ReadOnly": True}, BIND | {"Source": "/var/log"}]
+    task = {"Slot": 1, "NodeID": "n", "Status": {"State": "running"}}
+    replies = {
+        "/nodes": [{"ID": "n", "Description": {"Hostname": "w1", "SwarmpyVersion": PREVIOUS_RELEASE}}],
+        "/swarmpy/v1/snapshot-settings": {"settings": configured},
+        "/swarmpy/v1/volumes?size=1": {
+            "volumes": [common | {"name": name, "services": services} for name, services in users.items()]
+        },
+        "/tasks": [task | {"Spec": {"ContainerSpec": {"Mounts": mounts}}}],
+    }
+    lines = upgrade_check.snapshot_notice(replies.__getitem__, lambda _node, _path: 11 << 30)
+    assert [line.strip().removesuffix(" until you include it") for line in lines[3:-2]] == listed
+
+
+@pytest.mark.parametrize(
     ("text", "under_auto", "under_preferred"),
     [
         (stateful(), False, True),

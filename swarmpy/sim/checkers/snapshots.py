@@ -57,12 +57,13 @@ class SnapshotChecker(Checker):
                 yield "snapshot-kept-twice", f"{key[:8]} of /{directory} was erased from {sorted(erased)}"
 
     def _is_superseded(self, key: str) -> bool:
-        """Return whether a later one was stored. The leader may have been lost before it recorded that."""
+        """Return whether a later one was stored, perhaps from another node. The leader may have been lost
+        before it recorded that, or the state be a restored one.
+        """
         stored = self._sim.restic.on_nodes
         later = list(stored.values())[list(stored).index(key) + 1 :]
-        return any(
-            one.directory == stored[key].directory and one.tags[1] == stored[key].tags[1] for one in later
-        )
+        kind = stored[key].tags[1], stored[key].values("volume")
+        return any((one.tags[1], one.values("volume")) == kind for one in later)
 
     def check_converged(self, state: ClusterState, _exempt: frozenset[str]) -> Iterator[CheckFailure]:
         """Check that the cluster has made up for the faults."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from swarmpy.api.volumes import operations
+from swarmpy.features.snapshots.plan import placement as holders
 from swarmpy.plan.scheduler import volumes as placement
 from swarmpy.plan.volumes import binds, data, sharing, survey, writers
 from swarmpy.sim.mutants.base import Patch, bug
@@ -41,3 +42,8 @@ def _renamed_writer() -> list[Patch]:
 @bug("last-copy-removed", "volume rm deletes the data of a removed service", scenario="volumes")
 def _last_copy_removed() -> list[Patch]:
     return [(operations, "_check_no_data", lambda *_: None)]
+
+
+@bug("snapshots-stored-once", "one machine has the only copy of a built-in snapshot", scenario="volumes")
+def _snapshots_stored_once() -> list[Patch]:
+    return [(holders, "COPIES", 1)]

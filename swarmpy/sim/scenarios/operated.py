@@ -88,14 +88,17 @@ class OperatedScenario(ABC):
                         self.sim.report_violation(*failure)
             self._check()
 
-    async def _attempt(self, operation: Operation, timeout: float = 20.0) -> None:
+    async def _attempt(
+        self, operation: Operation, timeout: float = 20.0, rng: random.Random | None = None
+    ) -> None:
         """Run an operation on a manager, which may refuse it or die."""
         managers = [
             item for item in self.sim.running if getattr(item.program_state.get("node"), "control", None)
         ]
         if not managers:
             return
-        machine = self._rng.choice(managers)
+        rng = rng or self._rng
+        machine = rng.choice(managers)
 
         async def work(control: ControlPlane) -> None:
             with suppress(ClusterError):

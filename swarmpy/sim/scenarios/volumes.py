@@ -6,8 +6,13 @@ import asyncio
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 
-from swarmpy.model.commands import RemoveNode
+from msgspec.structs import replace
+
+from swarmpy.features.snapshots.plan.schedule import settings_of
+from swarmpy.model.commands import ConfigureSnapshots, RemoveNode, StartSnapshot
+from swarmpy.model.ids import derive_id
 from swarmpy.model.lifecycle import NodeState, TaskState
+from swarmpy.model.objects import Snapshot
 from swarmpy.ports import ControlPlane
 from swarmpy.sim.checkers.volumes import VolumeChecker
 from swarmpy.sim.fakes.disk import SimStorage
@@ -29,6 +34,8 @@ FAULTS = (
 )
 FAULT_INTERVAL, FAULT_DURATION = (2.0, 20.0), (1.0, 15.0)
 """Ranges in virtual seconds. Most outages last long enough for a node to count as down."""
+SNAPSHOT_INTERVAL = 15.0
+"""Virtual seconds between snapshots, at most. The hourly ones would be too rare."""
 ROUNDS = 3
 RESTORE_RATE = 0.5
 """Fraction of rounds that end with the loss of all managers and a restore."""
@@ -66,6 +73,12 @@ class VolumeScenario(OperatedScenario):
             await asyncio.sleep(self._rng.choice((0.0, 0.2, 2.0, 6.0)))
             if self._rng.random() < 0.1:
                 self._backup = self._state
+
+    async def _take_snapshots(self, until: float) -> None:
+        rng = self.sim.make_rng(f"snapshots {until}")
+        while self.sim.loop.now + SNAPSHOT_INTERVAL < until:
+            await asyncio.sleep(rng.uniform(0, SNAPSHOT_INTERVAL))
+            await self._attempt(_take_snapshot, timeout=3.0, rng=rng)
 
     async def _lose_managers(self) -> None:
         """Wipe the managers' state. Their Engines keep their volumes, and perhaps their containers."""
@@ -121,11 +134,18 @@ class VolumeScenario(OperatedScenario):
         await self._settle()
         for _ in range(ROUNDS):
             length = self._duration / ROUNDS
-            await asyncio.gather(self._operate(sim.loop.now + length), self._nemesis.run(length))
+            end = sim.loop.now + length
+            await asyncio.gather(self._operate(end), self._take_snapshots(end), self._nemesis.run(length))
             sim.heal()
             if self._rng.random() < RESTORE_RATE:
                 await self._lose_managers()
             await self._settle()
+
+
+async def _take_snapshot(control: ControlPlane, state: ClusterState) -> None:
+    if (settings := settings_of(state)) and settings.suspended:
+        await control.submit(ConfigureSnapshots(settings=replace(settings, suspended=False)))
+    await control.submit(StartSnapshot(snapshot=Snapshot(id=derive_id("snapshot", state.version))))
 
 
 async def _remove_lost_nodes(control: ControlPlane, state: ClusterState) -> None:
