@@ -246,7 +246,8 @@ class Node:
             if worker is None:
                 self._require_not_in_swarm()
             engine_info = await self._check_engine()
-            restored = await restore.prepare(self._deps, request, _hostname(engine_info))
+            own_id = worker.record.node_id if worker else ""
+            restored = await restore.prepare(self._deps, request, _hostname(engine_info), own_id)
             membership, unlock_key = restored.record, require_cluster(restored.state).active_unlock_key
             await preflight.check_features(self._deps, require_cluster(restored.state))
             if worker is not None:
@@ -439,10 +440,14 @@ class Node:
             return True
 
     def _stranded_worker(self, cluster_id: str) -> ClusterMember | None:
-        """Return this node's membership if it is a worker of the cluster, and reaches no manager."""
+        """Return this node's membership if it is a worker of the cluster. Raises if it has a manager."""
         member = self._member
-        if member is None or member.is_manager or member.connected or member.record.cluster_id != cluster_id:
+        if member is None or member.is_manager or member.record.cluster_id != cluster_id:
             return None
+        if member.connected:
+            raise FailedPrecondition(
+                "this worker still has a session with a manager: if all are lost, try again in half a minute"
+            )
         return member
 
     def _require_not_in_swarm(self) -> None:

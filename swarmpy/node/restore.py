@@ -51,12 +51,14 @@ class RestoredCluster:
     state: ClusterState
 
 
-async def prepare(deps: NodeDependencies, request: RestoreRequest, hostname: str) -> RestoredCluster:
-    """Make this machine the manager in the backup's state. Raises ClusterError."""
+async def prepare(
+    deps: NodeDependencies, request: RestoreRequest, hostname: str, own_id: str
+) -> RestoredCluster:
+    """Make this machine the manager in the backup's state. A worker keeps `own_id`. Raises ClusterError."""
     listening = addresses.resolve_listen(request.listen_address, deps.interfaces)
     advertised = addresses.resolve_advertise(request.advertise_address, listening, deps.interfaces)
     cluster = require_cluster(request.state)
-    node_id = await _former_node_id(deps, request.state, cluster) or random_id(deps.entropy.token)
+    node_id = own_id or await _former_node_id(deps, request.state, cluster) or random_id(deps.entropy.token)
     identity = issue_identity(cluster, node_id, deps.clock.now())
     address = addresses.join(*advertised)
     manager = JoinNode(

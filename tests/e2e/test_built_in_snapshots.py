@@ -6,7 +6,7 @@ import shlex
 import pytest
 
 from tests import restic_servers as servers
-from tests.e2e.cluster import wait_until
+from tests.e2e.cluster import WEB_2, wait_until
 from tests.e2e.images import state_dir
 from tests.e2e.private_labs import new_lab
 
@@ -102,30 +102,51 @@ def test_another_repository_and_none(tmp_path):
 
 
 def test_the_only_manager_is_lost(tmp_path):
+    def restore():
+        flags = "--from-snapshot=built-in", f"--password-file={tmp_path}/password"
+        done = cluster.swarmpy("restore", *flags, node="w1", seconds=120, check=False)
+        print(done.stdout, done.stderr)
+        assert not done.returncode or "try again" in done.stderr, done.stderr
+        return not done.returncode
+
     with new_lab("built-in", workers=1) as cluster:
         digest = start_database(cluster, "m1")
-        cluster.create(
-            "own", "--constraint=node.hostname==w1", "--mount=src=own,dst=/data", "--stop-signal=KILL"
-        )
+        (tmp_path / "Dockerfile").write_text("FROM sleeper\nLABEL name=pushed\n")
+        cluster.engine("build", "-q", "-t", "pushed:1", str(tmp_path), node="m1")
+        cluster.swarmpy("image", "push", "-q", "pushed:1")
+        cluster.create("pushed", "--replicas=0", image="pushed:1")
+        (tmp_path / "files").mkdir()
+        mounts = "--mount=src=own,dst=/data", f"--mount=type=bind,src={tmp_path}/files,dst=/files"
+        cluster.create("own", "--constraint=node.hostname==w1", *mounts, "--stop-signal=KILL")
         cluster.wait_running("own", 1, seconds=90)
-        shell(cluster, "echo old >/data/file", "own")
+        shell(cluster, "echo old | tee /data/file /files/file", "own")
         cluster.swarmpy("snapshot", "create", seconds=120)
-        shell(cluster, "echo new >/data/file", "own")
+        shell(cluster, "echo new | tee /data/file /files/file", "own")
         assert "swarmpy snapshot password" in cluster.swarmpy("status", check=False).stdout
         (tmp_path / "password").write_text(cluster.swarmpy("snapshot", "password").stdout)
         assert "swarmpy snapshot password" not in cluster.swarmpy("status", check=False).stdout
 
         cluster.kill("m1", "node")
         containers = cluster.container_ids("own", "w1")
-        flags = "--from-snapshot=built-in", f"--password-file={tmp_path}/password"
-        done = cluster.swarmpy("restore", *flags, node="w1", seconds=180, check=False)
-        print(done.stdout, done.stderr)
+        wait_until(restore, 60, "the worker has noticed the loss")
         wait_for_data(cluster, digest, node="w1")
-        print(cluster.swarmpy("explain", "own", node="w1", check=False).stdout)
-        assert done.returncode == 0
         assert cluster.container_ids("own", "w1") == containers
-        assert shell(cluster, "cat /data/file", "own", node="w1") == "new\n"
+        assert shell(cluster, "cat /data/file /files/file", "own", node="w1") == "new\nnew\n"
+        cluster.swarmpy("service", "scale", "pushed=1", node="w1")
         cluster.swarmpy("node", "rm", "m1", node="w1")
         cluster.swarmpy("snapshot", "configure", "--resume", node="w1")
-        print(cluster.swarmpy("snapshot", "create", node="w1", seconds=120, check=False))
-        assert len(cluster.swarmpy("snapshot", "ls", "--format={{.ID}}", node="w1").stdout.split()) >= 2
+        cluster.swarmpy("snapshot", "create", node="w1", seconds=120)
+        assert len(cluster.swarmpy("snapshot", "ls", "-q", node="w1").stdout.split()) >= 2
+
+
+def test_nodes_without_restic_or_rclone():
+    with new_lab("built-in", workers=1) as cluster, cluster.without_program("m1", "rclone"):
+        with cluster.without_program("w1", "restic"):
+            digest = start_database(cluster, "w1")
+            failed = cluster.swarmpy("snapshot", "create", check=False, seconds=120)
+            assert (failed.returncode, "restic is not installed" in failed.stderr) == (1, True)
+            assert "restic is not installed" in cluster.swarmpy("doctor", "--cluster", check=False).stdout
+            release = cluster.swarmpy("service", "update", "--image", WEB_2, "db", seconds=120)
+            assert "no snapshot was taken of data" in release.stdout + release.stderr
+            wait_for_data(cluster, digest)
+        cluster.swarmpy("snapshot", "create", seconds=120)

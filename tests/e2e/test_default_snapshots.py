@@ -121,7 +121,7 @@ def test_snapshots_fail_no_write_on_a_disk_that_fills():
 
     def create():
         done = cluster.swarmpy("snapshot", "create", "-q", check=False, seconds=120)
-        print(shell("df -m /data | tail -n 1; du -sm /data"), done.stderr)
+        print(shell("df -m /data | tail -n 1"), done.stderr[-200:].strip().rpartition("\n")[2])
         return done.returncode == 0
 
     with new_lab("filling", workers=0) as cluster:
@@ -145,8 +145,7 @@ def test_snapshots_fail_no_write_on_a_disk_that_fills():
             assert outcomes[0]
             assert not outcomes[-1]
             status = cluster.swarmpy("status", check=False).stdout
-            print(status)
-            assert "No recent snapshot" in status
+            assert "no recent snapshot" in status
             shell("rm /data/*[0-8]")
             wait_until(create, 60, "snapshots recover")
             print(cluster.swarmpy("status", check=False).stdout, cluster.swarmpy("volume", "ls").stdout)

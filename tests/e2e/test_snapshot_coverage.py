@@ -16,7 +16,7 @@ pytestmark = [pytest.mark.lab, pytest.mark.restic, pytest.mark.full, pytest.mark
 
 ON_W1 = ("--constraint", "node.hostname==w1", "--stop-grace-period", "1s")
 VOLUMES = "/var/lib/docker/volumes"
-IDLE = 30
+IDLE = 8
 
 
 def cpu_seconds(cluster):

@@ -16,7 +16,7 @@ from swarmpy.api.context import ApiContext
 from swarmpy.api.resources.services import ServicesApi
 from swarmpy.api.volumes.moves import VolumeMoves
 from swarmpy.api.volumes.operations import VolumeOperations
-from swarmpy.features.snapshots.api.volume_restores import find_manifest, run_request
+from swarmpy.features.snapshots.api.volume_restores import find_manifest, run_request, wait_until_stored
 from swarmpy.features.snapshots.plan.problems import lost_copies
 from swarmpy.features.snapshots.port.restic import ResticError
 from swarmpy.model import commands as c
@@ -196,6 +196,18 @@ def test_a_release_waits_only_for_a_local_copy_of_its_own_stack(shop):
         assert [one.name for one in snapshot.volumes] == ["data"]
         releases = [one.number for one in (await shop.state()).releases if one.stack == "shop"]
         assert (snapshot.state, snapshot.scope.release) == ("complete", max(releases))
+
+    run(shop, scenario)
+
+
+def test_a_restore_waits_for_the_upload_of_the_snapshot_that_a_release_has_printed(shop):
+    async def scenario():
+        shop.slow_down("backup", 5)
+        await shop.release("shop_db", image="web:2", volume="data")
+        (snapshot,) = await shop.scoped()
+        assert not snapshot.ended
+        await shop.spawn(wait_until_stored(shop.control("m1"), snapshot.id[:12], shop.emit))
+        assert b"2" not in await shop.stored(snapshot.id)
 
     run(shop, scenario)
 

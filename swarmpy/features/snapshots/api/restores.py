@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterator
+from functools import partial
 from typing import Any
 
 from aiohttp import web
@@ -28,6 +29,7 @@ from swarmpy.features.snapshots.api.volume_restores import (
     restic_errors,
     run_request,
     short_time,
+    wait_until_stored,
 )
 from swarmpy.features.snapshots.plan.cluster_restore import Recovery, prepare
 from swarmpy.features.snapshots.port.restic import Restic
@@ -100,7 +102,7 @@ class RestoresApi:
             check_name(new_name)
         async with output.reporting():
             control = self._context.control()
-            state = await control.read_state()
+            state = await wait_until_stored(control, query.get("snapshot", ""), output.emit)
             cluster = require_cluster(state)
             target = lookup.node(state, query["node"]).id if query.get("node") else ""
             with restic_errors():
@@ -182,9 +184,13 @@ class RestoresApi:
                 await audit(request, backup.VERIFIED, cluster=manifest.cluster_id, snapshot=manifest.id)
             else:
                 store = self._store()
+                load = partial(self._load_images, repository, manifest.cluster, recovery.state, store)
                 with store.hold():  # until the state that refers to the blobs is in use
-                    await self._load_images(repository, manifest.cluster, recovery.state, store, output.emit)
+                    if local.state == "inactive":
+                        await load(output.emit)
                     manager = await backup.become_manager(self._context, request, recovery.state, grace)
+                    if local.state != "inactive":  # a worker's state directory has just been emptied
+                        await load(output.emit)
                 await output.emit({"manager": manager})
         return output.response
 

@@ -54,7 +54,7 @@ async def find_manifest(
         listing = await tolerant_listing(restic, repository, "")
         named = [item for item in manifests(listing) if "".join(item.values("snapshot")).startswith(at)]
         if len(named) != 1:
-            raise NotFound(f"snapshot {at} not found: see 'swarmpy snapshot ls', and wait if it still runs")
+            raise NotFound(f"snapshot {at} not found: see 'swarmpy snapshot ls'")
         return (await read_manifest(restic, repository, named[0].id)).without(erased_ids(listing))
     try:
         listing = await restic.snapshots(repository)
@@ -76,6 +76,20 @@ async def find_manifest(
     if not earlier:
         raise NotFound(f"no snapshot is that old: the first ended at {short_time(own[0].time)}")
     return (await read_manifest(restic, repository, earlier[-1].id)).without(erased_ids(listing))
+
+
+async def wait_until_stored(control: ControlPlane, key: str, emit: Emit) -> ClusterState:
+    """Return the state once the snapshot whose ID begins with `key` has ended. A release prints it sooner."""
+
+    def is_running() -> bool:
+        return bool(key) and any(run.id.startswith(key) and not run.ended for run in state.snapshots)
+
+    state = await control.read_state()
+    if is_running():
+        await emit({"message": f"Waiting until snapshot {key} is stored"})
+    while is_running():
+        state = await control.wait_changed(state.version, timeout=POLL_INTERVAL)
+    return state
 
 
 async def find_own_manifest(

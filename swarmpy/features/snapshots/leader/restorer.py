@@ -17,6 +17,7 @@ from swarmpy.features.snapshots.leader.restore_source import readable
 from swarmpy.features.snapshots.plan import restore_planner
 from swarmpy.features.snapshots.port.restic import Restic
 from swarmpy.features.snapshots.streams.gateway import isolate
+from swarmpy.features.snapshots.streams.nodes import has_data
 from swarmpy.manager.leader_loop import LeaderContext
 from swarmpy.model.commands import AdvanceRestores, ReportRestore
 from swarmpy.model.errors import AlreadyExists, ClusterError, FailedPrecondition, Unavailable
@@ -81,6 +82,10 @@ class _Attempt:
             size=status.total,
         )
         try:
+            if not (status.requested or target.overwrite) and await has_data(
+                self._leader.open_stream, node, status.name
+            ):
+                raise AlreadyExists(status.name)  # its snapshots may have been lost with the managers
             async with AsyncExitStack() as streams, AsyncExitStack() as access:
                 repository, snapshot = await access.enter_async_context(await self._source(state, node))
                 params = vs.RestoreParams(repository=repository, snapshot=snapshot, target=target)

@@ -15,10 +15,11 @@ from swarmpy.features.snapshots.streams.gateway import granted, with_cause
 from swarmpy.features.snapshots.streams.repository import tolerant_listing
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.objects import Node, Repository
-from swarmpy.model.snapshots import SHORT_ID_LENGTH
+from swarmpy.model.snapshots import SHORT_ID_LENGTH, is_path
 from swarmpy.model.streams import snapshots as ss
 from swarmpy.streams.calls import OpenStream, call_node
 from swarmpy.streams.fan_out import ask_each
+from swarmpy.streams.volume_copy import find_volumes
 
 FORGET_TIMEOUT = 10.0
 MAX_GATEWAY_PROBES = 8
@@ -86,3 +87,12 @@ async def remove_copies(open_stream: OpenStream, node: Node, keep: Iterable[str]
     """Remove the node's local copies of all volumes but `keep`. It suits `ask_each`."""
     await call_node(open_stream, node, ss.CLEAN, ss.CleanParams(keep=tuple(keep)))
     return ""
+
+
+async def has_data(open_stream: OpenStream, node: Node, name: str) -> bool:
+    """Return whether the node has files in this volume or bind source. Raises ClusterError."""
+    if is_path(name):
+        found = (await call_node(open_stream, node, ss.BINDS, ss.BindsParams({name: False}))).end
+    else:
+        found = await find_volumes(open_stream, node, survey=(name,))
+    return any(one.name == name and one.on_disk and not one.empty for one in found)

@@ -52,7 +52,9 @@ class HostBinds:
             return None
         labels = {REAL_PATH_LABEL: real} | ({FILE_LABEL: ""} if is_file else {})
         size = await self._size(real) if measure and is_allowed else None
-        return LocalVolume(name=path, on_disk=is_allowed, labels=labels, size=size)
+        with volume_errors(f"read {real}"):
+            empty = is_allowed and not await asyncio.to_thread(_has_data, Path(real), is_file)
+        return LocalVolume(name=path, on_disk=is_allowed, labels=labels, size=size, empty=empty)
 
     async def _resolve(self, path: str) -> tuple[str, bool]:
         """Return where the path leads, and whether snapshots may read and write there."""
