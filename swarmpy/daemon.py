@@ -67,6 +67,7 @@ from swarmpy.features.addresses.adapter.vrrp.host import KeepalivedHost
 from swarmpy.features.addresses.feature import Addresses
 from swarmpy.features.checkpoints.adapter import make_checkpoint_ports
 from swarmpy.features.checkpoints.feature import Checkpoints
+from swarmpy.features.data_rollback.feature import DataRollback
 from swarmpy.features.disks.adapter.resources import ProcResources
 from swarmpy.features.disks.adapter.storage import DockerStorage
 from swarmpy.features.disks.adapter.tester import FileTester
@@ -235,6 +236,7 @@ class SystemDependencies:
             Charts(records, CgroupUsage()),
             Overview(records),
             Snapshots(self.snapshots.restic, self.snapshots.live_volumes, blobs, self.snapshots.files),
+            DataRollback(self.snapshots.restic),
             Replication(drbd),
             Checkpoints(lambda: make_checkpoint_ports(self.engine.client, self.volumes.replacers)),
             Memory(KernelMemory()),

@@ -33,6 +33,7 @@ from swarmpy.model.objects import (
     RebalanceStatus,
     Receiver,
     Release,
+    ReleaseData,
     RootRotation,
     RouteBaseline,
     RouteCheckState,
@@ -840,6 +841,13 @@ class AdvanceRelease(Command, frozen=True, kw_only=True, tag="advance-release"):
     id: str
 
 
+class AdvanceData(Command, frozen=True, kw_only=True, tag="advance-data"):
+    """The leader's report on the volumes that a release restores."""
+
+    id: str
+    data: ReleaseData
+
+
 class JudgeRelease(Command, frozen=True, kw_only=True, tag="judge-release"):
     """The leader's verdict on a release's routes. After a failure, `service` names the routed service."""
 
@@ -1048,6 +1056,7 @@ AnyCommand = (
     | AddressCommand
     | StartRelease
     | AdvanceRelease
+    | AdvanceData
     | JudgeRelease
     | FollowStack
     | ChangeVariables

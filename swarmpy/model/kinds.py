@@ -145,6 +145,7 @@ SERVICE: Kind[Service] = Kind(
         NAME_INDEX: _by_name,
         "network": lambda item: tuple(vip.network_id for vip in item.vips),
         "held": lambda item: ("",) if item.held else (),
+        "halted": lambda item: ("",) if item.halted_by else (),
         "requires": _by_requirement,
         "canary": _by_canary_state,
         "judged": lambda item: ("",) if (item.update or item.traffic_check) and item.view.routes else (),

@@ -154,6 +154,10 @@ class ClusterState:
         """Return the services with a VIP on a network, as a shared map (see `task_map_of`)."""
         return self.indexes["service", "network"].get(network_id)
 
+    def halted_services(self) -> list[Service]:
+        """Return the services whose tasks stay stopped for a rollback, sorted by ID."""
+        return sorted(self.indexes["service", "halted"].get("", {}).values(), key=lambda service: service.id)
+
     def held_services(self) -> list[Service]:
         """Return the services that have a hold, sorted by ID."""
         rows = self.indexes["service", "held"].get("")

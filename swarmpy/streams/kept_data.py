@@ -15,7 +15,7 @@ from swarmpy.model.commands import AnyCommand, Result, StartSnapshot
 from swarmpy.model.errors import ClusterError, FailedPrecondition
 from swarmpy.model.ids import SHORT_ID_LENGTH, derive_id
 from swarmpy.model.labels.snapshots import RELEASE_LABEL
-from swarmpy.model.objects import Node, Snapshot, SnapshotScope
+from swarmpy.model.objects import Node, Snapshot, SnapshotScope, VolumeSnapshot
 from swarmpy.model.snapshots import is_path
 from swarmpy.model.streams import snapshots as ss
 from swarmpy.plan.levels import gate_is_open
@@ -59,14 +59,17 @@ class Kept:
     """The volumes that it should have, each with the reason why it does not."""
     warnings: list[str] = field(default_factory=list)
     """A line for each volume with an error, and for each that was left out."""
+    volumes: list[VolumeSnapshot] = field(default_factory=list)
+    """The volumes that it has."""
 
 
 def _takes_snapshots(state: ClusterState) -> bool:
     return gate_is_open(state) and state.cluster is not None and state.cluster.snapshots is not None
 
 
-async def _keep(control: Control, state: ClusterState, scope: SnapshotScope, timeout: float | None) -> Kept:
+async def keep(control: Control, scope: SnapshotScope, timeout: float | None = None) -> Kept:
     """Take a snapshot. One before a release has only its local copies on return."""
+    state = await control.read_state()
     key = derive_id("snapshot", state.version, *scope.tags, *(node_id for _, node_id in scope.volumes))
     run = Snapshot(id=key, scope=scope, requested_at=state.at)
     warnings: tuple[str, ...] = ()
@@ -83,8 +86,9 @@ async def _keep(control: Control, state: ClusterState, scope: SnapshotScope, tim
     except (ClusterError, TimeoutError) as error:
         errors = dict.fromkeys(run.keys, str(error) or f"it was not copied within {timeout:g}s")
     lines = [saved.without_snapshot(state, one, error) for one, error in errors.items()]
-    volumes = [(one.name, one.node_id) for one in run.volumes if one.taken_at and not one.error]
-    return Kept(way_back(state, key, volumes), errors, [*warnings, *lines])
+    volumes = [one for one in run.volumes if one.taken_at and not one.error]
+    notes = way_back(state, key, ((one.name, one.node_id) for one in volumes))
+    return Kept(notes, errors, [*warnings, *lines], volumes)
 
 
 async def keep_volumes(
@@ -95,22 +99,20 @@ async def keep_volumes(
     reason: Literal["replaced", "removed"],
 ) -> Kept:
     """Take a snapshot of those of the node's volumes that have data. Raises ClusterError."""
-    state = await control.read_state()
-    if not _takes_snapshots(state):
+    if not _takes_snapshots(await control.read_state()):
         return Kept()
     volumes = tuple(name for name in names if not is_path(name))
     found = await find_volumes(open_stream, node, survey=volumes) if volumes else []
     filled = [one.name for one in found if one.on_disk and not one.empty]
     keys = tuple((name, node.id) for name in names if is_path(name) or name in filled)
-    return await _keep(control, state, SnapshotScope(reason=reason, volumes=keys), None) if keys else Kept()
+    return await keep(control, SnapshotScope(reason=reason, volumes=keys)) if keys else Kept()
 
 
 async def before_release(control: Control, need: Need) -> Kept:
     """Wait until the release may begin. Raises FailedPrecondition if it may not."""
-    state = await control.read_state()
-    if not _takes_snapshots(state):
+    if not _takes_snapshots(await control.read_state()):
         return Kept()
-    kept = await _keep(control, state, need.scope, RELEASE_WAIT)
+    kept = await keep(control, need.scope, RELEASE_WAIT)
     state = await control.read_state()
     failed = [one for one in kept.errors if one in need.required and is_reachable(state.nodes.get(one[1]))]
     if failed:

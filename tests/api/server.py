@@ -5,6 +5,7 @@ from swarmpy.api.server import ApiServer
 from swarmpy.features.addresses.adapter.dns import DnsClient
 from swarmpy.features.addresses.feature import Addresses
 from swarmpy.features.checkpoints.feature import Checkpoints
+from swarmpy.features.data_rollback.feature import DataRollback
 from swarmpy.features.disks.feature import Disks
 from swarmpy.features.git.feature import Git
 from swarmpy.features.git.port import GitPorts
@@ -50,6 +51,7 @@ def api_server(local, engine_url, clock=None, listener=LOOPBACK, images=None):
         Charts(records),
         Overview(records),
         Snapshots(lambda: restic(), None, None, None),  # noqa: PLW0108  tests replace it
+        DataRollback(lambda: restic()),  # noqa: PLW0108
         Replication(None),
         Checkpoints(ports=None),
         Memory(host=None),

@@ -4,6 +4,7 @@ from functools import partial
 
 from swarmpy.features.addresses.feature import Addresses
 from swarmpy.features.checkpoints.feature import Checkpoints
+from swarmpy.features.data_rollback.feature import DataRollback
 from swarmpy.features.disks.feature import DiskFailures, Disks
 from swarmpy.features.git.feature import Git
 from swarmpy.features.history.feature import Charts, History
@@ -36,6 +37,7 @@ FEATURES = [
     Overview,
     Snapshots,
     Replication,
+    DataRollback,
     Checkpoints,
     Memory,
     Notifications,

@@ -225,6 +225,8 @@ async def with_snapshot(
         return steps
     kept = await kept_data.before_release(control, need)
     last = [step for step in steps if step.kind == "service" and step.command][-1]
-    notes = (*last.notes, *kept.notes)
+    command = f"swarmpy stack rollback --data --to {need.scope.release - 1} {need.scope.stack}"
+    is_undoable = kept.volumes and need.scope.release > 1 and not rollback
+    notes = (*last.notes, f"to undo this release with its data: {command}") if is_undoable else last.notes
     reported = replace(last, notes=notes, warnings=(*last.warnings, *kept.warnings))
     return [reported if step is last else step for step in steps]

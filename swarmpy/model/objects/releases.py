@@ -6,6 +6,7 @@ from typing import Literal
 
 from swarmpy.model.codec import StrictStruct
 from swarmpy.model.objects.base import Object
+from swarmpy.model.objects.volumes import VolumeRestore
 
 
 class ReleaseSpec(Object, frozen=True, kw_only=True, tag="release-spec"):
@@ -79,6 +80,17 @@ class RouteCheck(StrictStruct, frozen=True, kw_only=True):
     """Once it has passed, the longest time (ns) for which a route's probes failed while its new tasks ran."""
 
 
+class ReleaseData(StrictStruct, frozen=True, kw_only=True):
+    """The volumes that a rollback restores before its steps; see features/data_rollback/plan/phases.py."""
+
+    volumes: tuple[VolumeRestore, ...]
+    phase: Literal["reading", "stopping", "replacing", "undoing", "done", "failed"] = "reading"
+    kept: tuple[VolumeRestore, ...] = ()
+    """From `replacing` on, the restores that put the replaced data back."""
+    skips_snapshot: bool = False
+    error: str = ""
+
+
 class Release(Object, frozen=True, kw_only=True, tag="release"):
     """A numbered change to a stack. `source` is deploy, rollback, api (any other request), or existing (the
     stack as it was before its first recorded change).
@@ -128,6 +140,12 @@ class Release(Object, frozen=True, kw_only=True, tag="release"):
     route_check: RouteCheck | None = None
     started_nothing: bool = False
     """Whether it is known to have failed before any of its tasks could start."""
+    data: ReleaseData | None = None
+
+    @property
+    def awaits_data(self) -> bool:
+        """Whether its steps wait until its volumes are restored."""
+        return self.state == "running" and self.data is not None and self.data.phase != "done"
 
     @property
     def awaits_verdict(self) -> bool:

@@ -256,6 +256,8 @@ class Service(Object, frozen=True, kw_only=True, tag="service"):
     shared_volumes: tuple[SharedVolume, ...] = ()
     """Sorted by name; see plan/volume_lifecycle/inference.py."""
     traffic_check: TrafficCheck | None = None
+    halted_by: str = ""
+    """The ID of the release for which its tasks stay stopped; see plan/releases/halts.py."""
 
     @property
     def view(self) -> ServiceSpec:

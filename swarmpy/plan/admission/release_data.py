@@ -10,13 +10,14 @@ from msgspec.structs import replace
 
 from swarmpy.model.commands import AnyCommand, CreateService, UpdateService
 from swarmpy.model.errors import ClusterError
-from swarmpy.model.labels import NAMESPACE_LABEL, cron
+from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.labels.snapshots import RELEASE_LABEL
 from swarmpy.model.objects import Release, SnapshotScope
 from swarmpy.model.specs import SECOND, ServiceSpec, compact_json, parse_spec, service_view
 from swarmpy.plan.admission import image_references
 from swarmpy.plan.admission.service import normalise
 from swarmpy.plan.releases import history
+from swarmpy.plan.releases.data import is_unscheduled_job
 from swarmpy.plan.volumes.checkpoints import image_of
 from swarmpy.plan.volumes.saved import Key, data_of
 from swarmpy.state.cluster_state import ClusterState
@@ -47,7 +48,7 @@ def need(state: ClusterState, commands: Iterable[AnyCommand], *, rollback: bool 
         if rollback or spec.labels.get(RELEASE_LABEL) == "optional":
             continue
         for key, users in data.items():
-            if _runs_now(spec) or _writers(state, key[0], users) == {spec.name}:
+            if is_unscheduled_job(spec) or writers(state, key[0], users) == {spec.name}:
                 required.setdefault(key, set()).add(spec.name)
     last = history.latest(state, stack)
     number = (
@@ -86,16 +87,12 @@ def _risky_spec(state: ClusterState, command: AnyCommand) -> ServiceSpec | None:
             raw = normalise(parse_spec(command.spec))
             image_references.pin(state, raw, image)
             spec = service_view(compact_json(raw))
-        if _runs_now(spec) or spec.task_template.container.image != image:
+        if is_unscheduled_job(spec) or spec.task_template.container.image != image:
             return spec
     return None
 
 
-def _runs_now(spec: ServiceSpec) -> bool:
-    return spec.is_job and cron.LABEL not in spec.labels
-
-
-def _writers(state: ClusterState, source: str, users: Collection[str]) -> set[str]:
+def writers(state: ClusterState, source: str, users: Collection[str]) -> set[str]:
     """Return the users without those that mount the source read-only."""
     writers = set(users)
     for service in filter(None, map(state.service_named, users)):

@@ -20,7 +20,7 @@ def may_finish_transfers(state: ClusterState, task: Task) -> bool:
     """Return whether an update has replaced the task with one that serves, and nothing waits for its end."""
     service = state.services.get(task.service_id)
     node = state.nodes.get(task.node_id)
-    if service is None or not is_usable(node) or is_emptying(node):
+    if service is None or service.halted_by or not is_usable(node) or is_emptying(node):
         return False
     if DRAIN_LABEL in service.view.labels or _is_rolled_back(state, service):
         return False

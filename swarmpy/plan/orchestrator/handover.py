@@ -69,6 +69,8 @@ def _must_stop(state: ClusterState, old: Task, new: Task | None) -> str:
     """Return why the kept task cannot wait for its turn, or ""."""
     if is_shutting_down(state.nodes.get(old.node_id)):
         return "its host is shutting down"
+    if (service := state.services.get(old.service_id)) is not None and service.halted_by:
+        return "its stack's data is being rolled back"
     for volume in state.held_volumes():
         if volume.node_id == old.node_id and mounts_volume(state, old, volume):
             return f"volume {volume.name} is held"

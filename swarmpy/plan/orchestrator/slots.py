@@ -185,6 +185,7 @@ def new_task(
         created_at=max(now, newest_at + 1),
         run_state="" if service.runs is None else RUN_ACTIVE,
         health=_inherited_health(service, state.tasks.get(replaces)),
+        after_hold=bool(service.halted_by),
     )
 
 

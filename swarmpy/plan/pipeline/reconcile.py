@@ -41,6 +41,7 @@ from swarmpy.plan.orchestrator.slots import Slot, SlotKey
 from swarmpy.plan.paths import evictions, verdicts
 from swarmpy.plan.pipeline.cache import PlannerCache, ServiceCache
 from swarmpy.plan.rebalance import mover, progress
+from swarmpy.plan.releases import halts
 from swarmpy.plan.scheduler import placement
 from swarmpy.plan.scheduler.node_set import NodeSet
 from swarmpy.plan.types import EMPTY_PLAN, Plan, earliest, run_to_completion
@@ -325,6 +326,7 @@ STEPS = (
         service=_scale, applies_to=_scalable(rolling=False)
     ),  # restarts determine which slots of a job have finished
     Step(cluster=holds.plan),
+    Step(cluster=halts.plan),
     Step(service=_finish_moves, applies_to=_is_changing),
     Step(service=_start_moves, applies_to=_scalable(rolling=True)),  # a drain has priority over an update
     Step(service=_withdraw_pulls, applies_to=_is_pulling, volatile=_is_pulling),

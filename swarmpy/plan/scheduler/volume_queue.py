@@ -21,7 +21,8 @@ def may_have_data(task: Task) -> bool:
     """Return whether the task's mounts are looked at before it is scheduled. A single replica's predecessor
     may have data in a volume that is not in the template.
     """
-    return bool(volume_mounts(task.template) or recorded_paths(task) or (task.slot == 1 and task.replaces))
+    is_successor = task.after_hold or (task.slot == 1 and task.replaces)
+    return bool(is_successor or volume_mounts(task.template) or recorded_paths(task))
 
 
 class VolumeQueue:

@@ -108,6 +108,8 @@ class VolumePlacement:
         its mounts leave it free.
         """
         state = self._state
+        if (service := state.services.get(task.service_id)) is not None and service.halted_by:
+            return Wait("the rollback of its stack's data")
         decision = self._decide(task, required)
         if replicas.mounted_by(state, task):  # no affinity lets it start without them
             return decision

@@ -11,6 +11,7 @@ from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task, Volume
 from swarmpy.plan.orchestrator.moves import with_working_spec
 from swarmpy.plan.orchestrator.slots import Slot, build_slot, new_task, retire
+from swarmpy.plan.releases import halts
 from swarmpy.plan.types import Plan, earliest
 from swarmpy.plan.volumes.mounts import tasks_using
 from swarmpy.state.changes import Change, Delete, Put
@@ -26,10 +27,10 @@ def end_hold(volume: Volume, how: str) -> Change:
 
 
 def plan(now: int, state: ClusterState) -> Plan:
-    """End expired holds, and replace the live tasks that mount a held volume."""
+    """End expired holds, and replace the live tasks that mount a held volume or whose service is halted."""
     changes: list[Change] = []
     expiries: list[int] = []
-    stopping: dict[str, Task] = {}
+    stopping = {task.id: task for task in halts.unstopped_tasks(state) if task.desired <= TaskState.RUNNING}
     for volume in state.held_volumes():
         if volume.hold is None or volume.hold.until <= now:
             changes.append(end_hold(volume, "expired"))

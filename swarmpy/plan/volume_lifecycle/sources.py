@@ -86,12 +86,12 @@ def choose_entry(
             "never been stored; see 'swarmpy snapshot ls', or choose another time with --at"
         )
     named = [entry for entry in entries if source in ("", entry.node_id, entry.node_name)]
-    moved = (entry for entry in entries if source == node_name(state, _holder_id(state, entry)))
+    moved = (entry for entry in entries if source == node_name(state, holder_id(state, entry)))
     by_age = sorted(current(named or list(moved)), key=lambda entry: entry.taken_at)
     latest = {entry.node_name: entry for entry in by_age}.values()  # a new machine may have an old name
     chosen = [entry for entry in latest if not _was_left(state, entry)] or list(latest)
-    own = [entry for entry in chosen if _holder_id(state, entry) == target]
-    lost = [entry for entry in chosen if not is_reachable(state.nodes.get(_holder_id(state, entry)))]
+    own = [entry for entry in chosen if holder_id(state, entry) == target]
+    lost = [entry for entry in chosen if not is_reachable(state.nodes.get(holder_id(state, entry)))]
     for candidates in (chosen, [*lost, *own]):
         if len(candidates) == 1:
             return candidates[0]
@@ -103,11 +103,11 @@ def choose_entry(
 
 
 def _was_left(state: ClusterState, entry: SavedVolume) -> bool:
-    holder = state.volume_on(entry.name, _holder_id(state, entry))
+    holder = state.volume_on(entry.name, holder_id(state, entry))
     return holder is not None and bool(holder.left_by) and not holder.users
 
 
-def _holder_id(state: ClusterState, entry: SavedVolume) -> str:
+def holder_id(state: ClusterState, entry: SavedVolume) -> str:
     """Return the ID of the node that has the entry's data now, or that lost it."""
     copies: list[Volume | BindSource] = [*state.volumes_named(entry.name), *state.bind_sources_at(entry.name)]
     if followed := [item for item in copies if _slots(item) & _slots(entry)]:
@@ -133,7 +133,7 @@ def request(
     whose Engines have a volume `new_name`, which need not be on record. Raises ClusterError.
     """
     restore = replace(restore_from(entry, restore_id), overwrite=overwrite)
-    node_id = _holder_id(state, entry)
+    node_id = holder_id(state, entry)
     name = new_name or entry.name
     holder = record_of(state, entry.name, node_id)
     is_up = is_reachable(state.nodes.get(node_id))

@@ -14,6 +14,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from swarmpy.adapters.raft import RaftLog, RaftSettings
 from swarmpy.features.addresses.feature import Addresses
 from swarmpy.features.checkpoints.feature import Checkpoints
+from swarmpy.features.data_rollback.feature import DataRollback
 from swarmpy.features.disks.feature import DiskFailures, Disks
 from swarmpy.features.git.feature import Git
 from swarmpy.features.git.port import GitPorts
@@ -209,6 +210,7 @@ class SimDependencies:
             Charts(records),
             Overview(records),
             Snapshots(lambda: self.restic, lambda: self.live_volumes, None, lambda: machine.snapshot_files),
+            DataRollback(lambda: self.restic),
             Replication(machine.replicas),
             Checkpoints(lambda: checkpoint_ports(machine.volumes, machine.dockerd)),
             Memory(host=None),

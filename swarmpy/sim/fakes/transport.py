@@ -211,7 +211,7 @@ class SimTransport:
         self, client_end: SimChannel, address: str, method: str, data: bytes, future: asyncio.Future[Any]
     ) -> None:
         server = self._find_server(address, future)
-        if server is None or future.done():
+        if server is None or future.done() or not self.process.alive:  # its kernel resets the connection
             return
         self.net.trace.mark(f"open {self.host} {address} {method}".encode())
         server_end = SimChannel(self.net, server, self._as_peer(), None)

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import inspect
 import heapq
 import logging
 import warnings
@@ -347,6 +348,8 @@ def _logging_disabled() -> Generator[None, None, None]:
 
 def _close_coroutine(coro: Any) -> None:
     """Close a coroutine even if its `finally` blocks await. Each attempt gets past one of them."""
+    if inspect.iscoroutine(inner := getattr(coro, "cr_await", None)):
+        _close_coroutine(inner)  # its caller would abandon it after one attempt
     for _ in range(20):
         # Ignore errors from dead processes. A task group wraps GeneratorExit in an exception group.
         with suppress(Exception, Killed, BaseExceptionGroup):

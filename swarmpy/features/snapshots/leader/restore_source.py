@@ -2,23 +2,27 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 
 from swarmpy.features.snapshots.plan.admission import NOT_CONFIGURED
 from swarmpy.features.snapshots.plan.schedule import settings_of
 from swarmpy.features.snapshots.port.gateway import Gateway, Grant
-from swarmpy.features.snapshots.port.restic import ResticError
-from swarmpy.features.snapshots.streams.gateway import granted, with_cause
-from swarmpy.model.errors import FailedPrecondition
+from swarmpy.features.snapshots.port.restic import Restic, ResticError
+from swarmpy.features.snapshots.streams.gateway import granted, isolate, with_cause
+from swarmpy.manager.leader_loop import LeaderContext
+from swarmpy.model.errors import FailedPrecondition, Unavailable
 from swarmpy.model.ids import derive_id
 from swarmpy.model.lifecycle import Role
 from swarmpy.model.objects import Node, Repository, VolumeRestore
 from swarmpy.model.snapshots import within
+from swarmpy.model.streams.volumes import RESTORE, ImportParams, RestoreParams
 from swarmpy.plan.admission.cluster import require_cluster
 from swarmpy.plan.volumes.saved import repositories
+from swarmpy.ports import Body, Stream
 from swarmpy.state.cluster_state import ClusterState
-from swarmpy.streams.calls import OpenStream
+from swarmpy.streams.calls import OpenStream, open_call
+from swarmpy.streams.volume_copy import expect
 
 
 async def _storage(gateway: Gateway, state: ClusterState, restore: VolumeRestore) -> Repository:
@@ -67,3 +71,33 @@ async def readable(
             yield access.repository, grant.restore
         except FailedPrecondition as error:
             raise FailedPrecondition(with_cause(error.message, access)) from None
+
+
+@asynccontextmanager
+async def staged(
+    leader: LeaderContext,
+    restic: Restic,
+    node: Node,
+    restore: VolumeRestore,
+    target: ImportParams,
+    report: Callable[[int], Awaitable[None]] | None = None,
+) -> AsyncIterator[Stream]:
+    """Have the node read the snapshot into staging space, and yield the stream that awaits `commit`.
+
+    `report` gets the bytes that were read. Raises ClusterError.
+    """
+    await isolate(leader.state, restic.gateway, leader.submit)
+    async with AsyncExitStack() as streams:
+        async with readable(leader.open_stream, restic.gateway, leader.state, node, restore) as source:
+            params = RestoreParams(repository=source[0], snapshot=source[1], target=target)
+            stream = await streams.enter_async_context(open_call(leader.open_stream, node, RESTORE, params))
+            await expect(stream, "ready")
+            message: Body = {"bytes": 0}
+            while "staged" not in message:
+                size = message.get("bytes")
+                if not isinstance(size, int) or not 0 <= size < 1 << 63:
+                    raise Unavailable("the node sent an unexpected message: check its version")
+                if report is not None:
+                    await report(size)
+                message = await stream.recv()
+        yield stream

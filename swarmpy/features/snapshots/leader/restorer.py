@@ -9,19 +9,18 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable
-from contextlib import AbstractAsyncContextManager, AsyncExitStack, suppress
+from contextlib import suppress
 
 from msgspec.structs import replace
 
-from swarmpy.features.snapshots.leader.restore_source import readable
+from swarmpy.features.snapshots.leader.restore_source import staged
 from swarmpy.features.snapshots.plan import restore_planner
 from swarmpy.features.snapshots.port.restic import Restic
-from swarmpy.features.snapshots.streams.gateway import isolate
 from swarmpy.features.snapshots.streams.nodes import has_data
 from swarmpy.manager.leader_loop import LeaderContext
 from swarmpy.model.commands import AdvanceRestores, ReportRestore
 from swarmpy.model.errors import AlreadyExists, ClusterError, FailedPrecondition, Unavailable
-from swarmpy.model.objects import Node, Repository, RestorePhase, Volume
+from swarmpy.model.objects import Node, RestorePhase, Volume
 from swarmpy.model.snapshots import is_path
 from swarmpy.model.specs import SECOND
 from swarmpy.model.streams import volumes as vs
@@ -30,7 +29,6 @@ from swarmpy.plan.volumes.mounts import node_name
 from swarmpy.plan.volumes.restores import restore_of
 from swarmpy.ports import Stream
 from swarmpy.state.cluster_state import ClusterState
-from swarmpy.streams.calls import open_call
 from swarmpy.streams.task_group import TaskGroup
 from swarmpy.streams.volume_copy import expect
 from swarmpy.streams.volume_lease import Lease
@@ -86,13 +84,7 @@ class _Attempt:
                 self._leader.open_stream, node, status.name
             ):
                 raise AlreadyExists(status.name)  # its snapshots may have been lost with the managers
-            async with AsyncExitStack() as streams, AsyncExitStack() as access:
-                repository, snapshot = await access.enter_async_context(await self._source(state, node))
-                params = vs.RestoreParams(repository=repository, snapshot=snapshot, target=target)
-                opening = open_call(self._leader.open_stream, node, vs.RESTORE, params)
-                stream = await streams.enter_async_context(opening)
-                await self._stage(stream)
-                await access.aclose()
+            async with staged(self._leader, self._restic, node, status, target, self._report) as stream:
                 await self._commit(stream, node)
         except AlreadyExists:
             advice = "use --overwrite to replace it, or --as NAME" if status.requested else "remove it"
@@ -100,21 +92,9 @@ class _Attempt:
                 f"node {node.hostname} has a volume {status.name} that is not empty: {advice}"
             ) from None
 
-    async def _source(
-        self, state: ClusterState, node: Node
-    ) -> AbstractAsyncContextManager[tuple[Repository, str]]:
-        await isolate(state, self._restic.gateway, self._leader.submit)
-        return readable(self._leader.open_stream, self._restic.gateway, self._leader.state, node, self.status)
-
-    async def _stage(self, stream: Stream) -> None:
-        await expect(stream, "ready")
-        await self._enter("copying")
-        while "staged" not in (message := await stream.recv()):
-            size = message.get("bytes")
-            if not isinstance(size, int) or not 0 <= size < 1 << 63:
-                raise Unavailable("the node sent an unexpected message: check its version")
-            if size != self.status.copied:
-                await self._enter("copying", copied=size)
+    async def _report(self, size: int) -> None:
+        if (self.status.phase, self.status.copied) != ("copying", size):
+            await self._enter("copying", copied=size)
 
     async def _commit(self, stream: Stream, node: Node) -> None:
         """Hold the volume, have the node put the staged data in place, and record the restore.

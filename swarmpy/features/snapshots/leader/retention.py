@@ -19,6 +19,7 @@ from swarmpy.model.commands import RecordSnapshot
 from swarmpy.model.objects import Snapshot, SnapshotSettings
 from swarmpy.model.snapshots import ERASED, SHORT_ID_LENGTH, ResticSnapshot, host_of, tags_of
 from swarmpy.plan.admission.cluster import require_cluster
+from swarmpy.plan.releases import history
 from swarmpy.plan.volumes.saved import latest_stored
 
 logger = logging.getLogger(__name__)
@@ -75,7 +76,11 @@ class Retention:
         self._stored = sorted([*stored, *self._volumes.snapshots()], key=lambda item: item.time)
 
     def _in_use(self) -> list[str]:
-        return [one.restore.snapshot for one in self._leader.state.restoring_volumes() if one.restore]
+        state = self._leader.state
+        restores = [one.restore for one in state.restoring_volumes() if one.restore]
+        for data in (item.data for item in history.running(state) if item.data):
+            restores += (*data.volumes, *data.kept)
+        return [restore.snapshot for restore in restores]
 
     async def _expire(self) -> None:
         state = self._leader.state

@@ -29,11 +29,13 @@ from swarmpy.plan.access.admission import admit_step
 from swarmpy.plan.access.roles import DEPLOY, LOGS, READ
 from swarmpy.plan.dependencies.conditions import awaits_promotion
 from swarmpy.plan.diagnostics import earlier_failures, release_outcome
-from swarmpy.plan.releases import history, specs
+from swarmpy.plan.releases import data, history, specs
 from swarmpy.state.cluster_state import ClusterState
 
 
-class _RollbackBody(msgspec.Struct, frozen=True, rename="pascal"):
+class RollbackBody(msgspec.Struct, frozen=True, rename="pascal"):
+    """A request for a rollback."""
+
     to: int | None = None
     current: int | None = None
     """The number that the latest release must still have."""
@@ -71,12 +73,14 @@ class ReleasesApi:
         stack = request.match_info["name"]
         releases = history.releases_of(state, stack)
         now = max(state.at, self._context.clock.now())
-        listed = [_summary(state, item) for item in releases]
+        listed = [summary(state, item) for item in releases]
         if releases and releases[-1].state == "running":
             verdicts = release_outcome.judge_services(now, state, releases[-1])
             listed[-1]["progress"] = {
                 name: progress.describe(state, name, verdict) for name, verdict in verdicts.items()
             }
+            if releases[-1].data and releases[-1].awaits_data:
+                listed[-1]["progress"] = {"data": progress.describe_data(releases[-1].data)}
             running = [
                 state.service_named(name) for name, one in verdicts.items() if one.state != "succeeded"
             ]
@@ -103,7 +107,7 @@ class ReleasesApi:
         user = restricted_user()
         if user is not None and user.role == "viewer":
             state = await self._context.unfiltered_control().read_state()
-        return rollback.default_target(state, _latest(state, stack))
+        return rollback.default_target(state, latest(state, stack))
 
     async def inspect(self, request: web.Request) -> web.Response:
         """Return one release with its specs, images and the revisions of its secrets and configs."""
@@ -113,7 +117,7 @@ class ReleasesApi:
                 state, request.match_info["name"], _number(request.match_info["number"])
             )
         services = [_service(state, spec) for _, spec in sorted(history.specs_of(state, release).items())]
-        return render.json_response(_summary(state, release) | {"services": services})
+        return render.json_response(summary(state, release) | {"services": services})
 
     async def logs(self, request: web.Request) -> web.Response:
         """Return the last log lines of the tasks that made a release fail."""
@@ -128,8 +132,8 @@ class ReleasesApi:
         """Compare the releases ?from= and ?to=. `to` defaults to the latest, `from` to the one before it."""
         state = await self._context.control().read_state()
         stack = request.match_info["name"]
-        old = _latest(state, stack)
-        new = _latest(state, stack)
+        old = latest(state, stack)
+        new = latest(state, stack)
         with plain_errors():
             if "to" in request.query:
                 new = history.numbered(state, stack, _number(request.query["to"]))
@@ -147,10 +151,10 @@ class ReleasesApi:
     async def roll_back(self, request: web.Request) -> web.Response:
         """Return the stack to an earlier release, as a new one, unless ?plan=true."""
         dry_run = body.strict_flag(request, "plan")
-        params = body.convert(_RollbackBody, await body.read_object(request))
+        params = body.convert(RollbackBody, await body.read_object(request))
         state = await self._context.unfiltered_control().read_state()
         stack = request.match_info["name"]
-        current = _latest(state, stack)
+        current = latest(state, stack)
         key = self._context.new_id()
         with plain_errors():
             target = rollback.choose_target(state, current, params.to, run_jobs=params.run_jobs)
@@ -170,26 +174,20 @@ class ReleasesApi:
                 skip_default_line()
             else:
                 await audit(request, stack=stack, release=target.number)
-                release = Release(
-                    id=key,
-                    stack=stack,
-                    source="rollback",
-                    message=params.message,
-                    restores=target.number,
-                    overrides=rollback.kept_overrides(state, target),
-                    commit=target.commit,
-                    dirty=target.dirty,
-                )
+                release = rollback.release_for(state, target, key, params.message)
                 follows = current.number if params.current is None else params.current
                 number = await shielded(
                     apply_as_release(self._context, state, release, steps, applied, follows)
                 )
         except StackError as error:
             return error_response(error, applied)
-        return steps_response(steps, release=number, target=_summary(state, target))
+        undone = (item for item in history.releases_of(state, stack) if item.number > target.number)
+        advice = next(filter(None, (data.way_back(state, item) for item in undone)), "")
+        return steps_response(steps, release=number, target=summary(state, target), advice=advice)
 
 
-def _latest(state: ClusterState, stack: str) -> Release:
+def latest(state: ClusterState, stack: str) -> Release:
+    """Return the stack's current release. Raises HttpError."""
     if (release := history.latest(state, stack)) is not None:
         return release
     raise HttpError(404, f"stack {stack} has no releases: see 'swarmpy stack ls'")
@@ -201,7 +199,8 @@ def _number(text: str) -> int:
     return int(text)
 
 
-def _summary(state: ClusterState, release: Release) -> render.Json:
+def summary(state: ClusterState, release: Release) -> render.Json:
+    """Render a release without its specs."""
     fields = (
         "number",
         "state",
@@ -217,6 +216,7 @@ def _summary(state: ClusterState, release: Release) -> render.Json:
     return {name: getattr(release, name) for name in fields} | {
         "already_failing": list(earlier_failures.unrelated_services(release)),
         "restores": release.restores or None,
+        "volumes": sorted({one.name for one in release.data.volumes}) if release.data else [],
         "created_at": render.timestamp(release.created_at),
         "ended_at": render.timestamp(release.ended_at) if release.ended_at else None,
         "images": {name: spec.image for name, spec in sorted(history.specs_of(state, release).items())},

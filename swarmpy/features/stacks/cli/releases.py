@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import sys
 import time
+from collections.abc import Iterator
 from typing import Any
 
 from swarmpy.cli.commands.propagation import wait_for_nodes
 from swarmpy.cli.commands.service.waiting.outcome import OutcomeReporter, outages_first
 from swarmpy.cli.commands.service.waiting.rollout import MAX_REDRAWN_LINES
 from swarmpy.cli.format.human import escape_control, time_ago, truncate
-from swarmpy.cli.format.output import echo, print_list, warn
+from swarmpy.cli.format.output import echo, echo_lines, print_list, warn
 from swarmpy.cli.format.progress import POLL_INTERVAL, ProgressWriter, QuietProgressWriter
 from swarmpy.cli.format.task_logs import format_lines
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
@@ -79,7 +80,7 @@ def _failed_requests(client: Client, name: str) -> dict[str, str]:
 def _row(release: Release, *, full: bool) -> dict[str, str]:
     changed = ", ".join(release["changed"])
     action = {
-        "rollback": f"rollback to {release['restores']}",
+        "rollback": f"rollback to {release['restores']}" + (" with data" if release.get("volumes") else ""),
         "existing": "the stack before its history began",
     }.get(release["source"], "" if release["message"] else changed and f"changed {changed}")
     description = "; ".join(filter(None, (action, release["message"], release["reason"])))
@@ -124,9 +125,16 @@ def rollback(parsed: ParsedArgs) -> int:
         "RunJobs": parsed.get_bool("run-jobs"),
         "Message": parsed.get_str("message"),
     }
-    query = {"plan": "true"} if plan else None
+    path = f"/swarmpy/v1/stacks/{name}/rollback"
+    if parsed.get_bool("data"):
+        path = f"/swarmpy/v1/stacks/{name}/data-rollback"
+        request |= {"Volumes": parsed.args[1:], "NoSnapshot": parsed.get_bool("no-snapshot")}
+    elif parsed.args[1:] or parsed.get_bool("no-snapshot"):
+        raise CommandError(
+            "volumes and --no-snapshot concern the stack's data: add --data, or leave them out"
+        )
     try:
-        reply = client.call("POST", f"/swarmpy/v1/stacks/{name}/rollback", request, query=query)
+        reply = client.call("POST", path, request, query={"plan": "true"} if plan else None)
     except ApiError as error:
         if error.status != 503:
             raise
@@ -143,6 +151,10 @@ def rollback(parsed: ParsedArgs) -> int:
                 f"{'Rollback of' if plan else 'Rolling back'} {name} to release {target['number']}{message}"
             )
         )
+    if reply.get("advice"):
+        warn(escape_control(f"Warning: {reply['advice']}"))
+    if "data" in reply:
+        echo_lines(map(escape_control, _describe_data(reply["data"], plan=plan)))
     if plan:
         report.print_plan(steps, reveal=parsed.get_bool("reveal"))
         return 0
@@ -155,6 +167,18 @@ def rollback(parsed: ParsedArgs) -> int:
             _check(name, wait(client, name, reply["release"], quiet=parsed.get_bool("quiet"))[0])
         echo(f"Release {reply['release']} succeeded: stack {name} is back at release {target['number']}")
     return 0
+
+
+def _describe_data(data: dict[str, Any], *, plan: bool) -> Iterator[str]:
+    for volume in data["volumes"]:
+        yield (
+            f"~ volume {volume['name']} on {volume['node']}: its writes since {volume['taken_at'][:19]}Z "
+            f"({time_ago(volume['taken_at'])}) are {'set aside' if data['undo'] else 'lost'}"
+        )
+    yield from (f"Note: volume {name} stays as it is: {reason}" for name, reason in data["left"].items())
+    yield from (f"Note: {note}" for note in data["notes"])
+    if data["undo"] and not plan:
+        yield f"To return to the present: {data['undo']}"
 
 
 def _warn_of_target(target: Release, releases: list[Release]) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from swarmpy.cli.commands.common_flags import FILTERS, FORMAT, PS_FLAGS, QUIET_IDS
 from swarmpy.cli.commands.service.flags import DETACH, QUIET
 from swarmpy.cli.commands.service.table import LOGS_FLAGS
+from swarmpy.cli.commands.volumes.table import NO_SNAPSHOT
 from swarmpy.cli.parser.definitions import Command, CommandGroup, Flag
 from swarmpy.cli.parser.values import BOOL, LIST, STRING, STRINGS, UINT, choice
 
@@ -21,8 +22,10 @@ _FILE_FLAGS = (
 _MESSAGE = Flag("message", STRING, "Describe the release in the stack's history", short="m")
 _REVEAL = Flag("reveal", BOOL, "Show the old and new values, which may be passwords")
 _ROLLBACK_FLAGS = (
+    Flag("data", BOOL, "Also return the volumes, or those named, to their data of that release"),
     Flag("detach", BOOL, "Exit immediately instead of waiting for the services to converge", short="d"),
     _MESSAGE,
+    NO_SNAPSHOT,
     Flag("plan", BOOL, "Show what would change and restart, without applying it"),
     Flag("quiet", BOOL, "Suppress progress output", short="q"),
     _REVEAL,
@@ -148,8 +151,8 @@ GROUP = CommandGroup(
             "rollback",
             "Return a stack to an earlier release",
             "swarmpy.features.stacks.cli.releases:rollback",
-            args="STACK",
-            count=(1, 1),
+            args="STACK [VOLUME...]",
+            count=(1, -1),
             flags=_ROLLBACK_FLAGS,
             completes="stack",
             examples={
@@ -157,6 +160,7 @@ GROUP = CommandGroup(
                     "swarmpy stack rollback shop"
                 ),
                 "Show what a return to release 3 would change": "swarmpy stack rollback --plan --to 3 shop",
+                "Undo the last migration, and keep the uploads": "swarmpy stack rollback --data shop shop_db",
             },
         ),
         Command(

@@ -51,7 +51,7 @@ def start(ledger: Ledger, release: Release, admit: AdmitStep, follows: int | Non
             f"stack {release.stack} has changed meanwhile: see 'swarmpy stack history {release.stack}'"
         )
     release = ledger.with_earlier_failures(release)
-    _apply_steps(ledger, replace(release, number=number + 1, applied_at=ledger.now), admit, at_least=0)
+    apply_steps(ledger, replace(release, number=number + 1, applied_at=ledger.now), admit, at_least=0)
 
 
 def advance(ledger: Ledger, release: Release, admit: AdmitStep) -> None:
@@ -59,7 +59,7 @@ def advance(ledger: Ledger, release: Release, admit: AdmitStep) -> None:
     if release.steps:
         attempt = Ledger(ledger.now, ledger.state)
         try:
-            _apply_steps(attempt, release, admit, at_least=1)
+            apply_steps(attempt, release, admit, at_least=1)
         except ClusterError as error:
             _fail(ledger, release, admit, release_outcome.Verdict("failed", error.message))
         else:
@@ -70,8 +70,12 @@ def advance(ledger: Ledger, release: Release, admit: AdmitStep) -> None:
         ledger.end(release, verdict)
 
 
-def _apply_steps(ledger: Ledger, release: Release, admit: AdmitStep, *, at_least: int) -> None:
+def apply_steps(ledger: Ledger, release: Release, admit: AdmitStep, *, at_least: int) -> None:
     """Apply as many steps as can be applied now. Raises ClusterError."""
+    if release.awaits_data:
+        if release.id not in ledger.state.releases:
+            ledger.put(release)
+        return
     remaining = steps.decode(release.steps)
     changed = set(release.changed)
     done = 0
@@ -93,12 +97,12 @@ def _apply_steps(ledger: Ledger, release: Release, admit: AdmitStep, *, at_least
         done += 1
         if step.service_name:
             changed.add(step.service_name)
-    if done:
+    if done or not remaining:
         release = replace(release, steps=steps.encode(remaining[done:]), changed=tuple(sorted(changed)))
         release = replace(release, applied=release.applied + done, applied_at=ledger.now)
     if not release.steps:
         ledger.store_specs(release, ledger.stack_specs(release.stack))
-    elif done or release.id not in ledger.state.releases:
+    elif done or ledger.state.releases.get(release.id) != release:
         ledger.put(release)
 
 
@@ -160,17 +164,10 @@ def _fail(ledger: Ledger, release: Release, admit: AdmitStep, verdict: release_o
         planned = steps.from_plan(
             rollback.plan(ledger.now, ledger.state, target, key, admit=admit, user=user, leave=kept)
         )
-        undo = Release(
-            id=key,
-            stack=release.stack,
-            source="rollback",
+        undo = replace(
+            rollback.release_for(ledger.state, target, key, f"release {release.number} failed"),
             author=release.author,
             user_id=release.user_id,
-            message=f"release {release.number} failed",
-            commit=target.commit,
-            dirty=target.dirty,
-            restores=target.number,
-            overrides=rollback.kept_overrides(ledger.state, target),
             steps=steps.encode(planned),
         )
         start(attempt, undo, admit)

@@ -15,7 +15,7 @@ from swarmpy.model.objects import Release, ReleaseSpec
 from swarmpy.plan.diagnostics import earlier_failures, release_outcome
 from swarmpy.plan.levels import gate_is_open
 from swarmpy.plan.lookup.stacks import owned
-from swarmpy.plan.releases import history, specs
+from swarmpy.plan.releases import data, history, specs
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.cluster_state import ClusterState
 
@@ -86,6 +86,8 @@ class Ledger:
     def end(self, release: Release, verdict: release_outcome.Verdict) -> Release:
         """Record how a release ended."""
         reason = verdict.text[:MAX_REASON_LENGTH]
+        if verdict.state == "failed" and (advice := data.way_back(self.state, release)):
+            reason += f"; {advice}"
         ended = replace(release, state=verdict.state, reason=reason, failed=verdict.failed)
         if verdict.state == "failed" and gate_is_open(self.state):
             ended = replace(ended, started_nothing=not self._may_have_started(release))

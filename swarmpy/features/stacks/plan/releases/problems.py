@@ -8,7 +8,7 @@ from urllib.parse import quote
 from swarmpy.plan.lookup.stacks import is_followed
 from swarmpy.plan.problem_types import EVENT_LIFETIME, Facts, Problem
 from swarmpy.plan.problems.services import with_outage
-from swarmpy.plan.releases import history
+from swarmpy.plan.releases import data, history
 
 
 def release_problems(facts: Facts) -> Iterator[Problem]:
@@ -24,18 +24,26 @@ def release_problems(facts: Facts) -> Iterator[Problem]:
         remedy = "push a fix" if is_pushed else "deploy again or roll back"
         if release.restores:
             remedy = "deploy a version that works"
+        way_back = data.way_back(facts.state, release)
+        fix = f"see 'swarmpy stack history {release.stack}', then {remedy}"
+        is_superseded = any(
+            item.data or item.source != "rollback" or item.number > release.number + 1 for item in later
+        )
+        # The code is back, but may fail on what the job has left.
+        is_open = way_back and not is_superseded and data.jobs_run(facts.state, release)
         problem = Problem(
             kind="release",
             subject=release.id,
             name=release.stack,
             severity="warning",
             label=f"Release {release.number}{origin} failed",
-            detail=release.reason,
-            fix=f"see 'swarmpy stack history {release.stack}', then {remedy}",
+            detail=release.reason.removesuffix(f"; {way_back}"),
+            fix=f"{way_back}; or {remedy}" if way_back else fix,
             link=f"stacks/{quote(release.stack, safe='')}",
             stack=release.stack,
-            occurred_at=release.ended_at,
-            superseded=any(item.source != "rollback" or item.number > release.number + 1 for item in later),
+            occurred_at=0 if is_open else release.ended_at,
+            delay=0,
+            superseded=is_superseded,
         )
         yield with_outage(
             facts.state, problem, map(facts.state.service_named, () if later else release.failed)

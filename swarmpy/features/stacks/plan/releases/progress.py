@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from swarmpy.model.lifecycle import TaskState
-from swarmpy.model.objects import Release, Service, Task
+from swarmpy.model.objects import Release, ReleaseData, Service, Task
 from swarmpy.plan.diagnostics.explain import task_report
 from swarmpy.plan.diagnostics.release_outcome import Verdict, judge_services
 from swarmpy.plan.lookup import needs
@@ -13,6 +13,13 @@ from swarmpy.plan.orchestrator import failures
 from swarmpy.plan.orchestrator.slots import service_slots
 from swarmpy.plan.volumes import checkpoints
 from swarmpy.state.cluster_state import ClusterState
+
+_DATA_PHASES = {
+    "reading": "reading the snapshot, while the stack runs",
+    "stopping": "stopping the stack, and keeping its present data",
+    "replacing": "replacing the volumes",
+    "undoing": "putting the present data back",
+}
 
 
 def describe(state: ClusterState, name: str, verdict: Verdict) -> str:
@@ -22,6 +29,11 @@ def describe(state: ClusterState, name: str, verdict: Verdict) -> str:
         return verdict.text
     cause = checkpoints.progress_note(state, service) or next(_task_waits(state, service), "")
     return f"{verdict.text}; {cause}" if cause else verdict.text
+
+
+def describe_data(data: ReleaseData) -> str:
+    """Return what a rollback is doing about its volumes."""
+    return _DATA_PHASES[data.phase] + (f": {data.error}" if data.error else "")
 
 
 def _task_waits(state: ClusterState, service: Service) -> Iterator[str]:

@@ -23,6 +23,7 @@ from swarmpy.plan.canary.status import wants_canary
 from swarmpy.plan.declaration import AdmitStep
 from swarmpy.plan.lookup.stacks import is_followed, owned
 from swarmpy.plan.releases import history, specs
+from swarmpy.plan.releases.data import is_unscheduled_job
 from swarmpy.plan.volume_lifecycle.image_volumes import unkept_paths
 from swarmpy.plan.volumes.mounts import is_disposable
 from swarmpy.state.cluster_state import ClusterState
@@ -94,7 +95,7 @@ def _differs(state: ClusterState, target: Release, current: Release, *, with_job
     old = _declared(state, target, leave_out=current.specs)
     new = _declared(state, current, leave_out=target.specs)
     added = (service_view(text) for name, text in new.items() if name not in old)
-    if any(with_jobs or not run_once.is_unscheduled_job(spec) for spec in added):
+    if any(with_jobs or not is_unscheduled_job(spec) for spec in added):
         return True
     # A route that is added again for its maintenance page often loses its other options.
     manual = (item for release in (target, current) for item in overrides.of_release(state, release))
@@ -122,6 +123,20 @@ def kept_overrides(state: ClusterState, target: Release) -> tuple[Override, ...]
     if last is not None and last.state == "failed" and last.atomic:
         before = last.number
     return overrides.carried(overrides.active(state, target.stack, before), _declared(state, target).values())
+
+
+def release_for(state: ClusterState, target: Release, key: str, message: str) -> Release:
+    """Return the release, without its steps, that rolls the stack back to `target`."""
+    return Release(
+        id=key,
+        stack=target.stack,
+        source="rollback",
+        message=message,
+        restores=target.number,
+        overrides=kept_overrides(state, target),
+        commit=target.commit,
+        dirty=target.dirty,
+    )
 
 
 def plan(
@@ -185,7 +200,7 @@ def _remove(draft: Draft, service: Service, *, run_jobs: bool) -> None:
     """Remove a service that was added later, unless that would delete data or interrupt a migration."""
     mounts = [mount for mount in service.view.task_template.container.mounts if not is_disposable(mount)]
     anonymous = any(mount.type in ("", "volume") and not mount.source for mount in mounts)
-    if run_once.is_unscheduled_job(service.view) and not run_jobs:
+    if is_unscheduled_job(service.view) and not run_jobs:
         note = "the job was added later, and is left as it is"
         draft.add(Step("service", service.name, "keep", service.id, notes=(note,)))
     elif anonymous or any(map(unkept_paths, draft.state.tasks_of(service.id))):

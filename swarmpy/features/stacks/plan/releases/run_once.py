@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from swarmpy.model.labels import cron
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Release
 from swarmpy.model.specs import ServiceSpec, service_view
@@ -16,12 +15,8 @@ from swarmpy.plan.diagnostics import earlier_failures
 from swarmpy.plan.orchestrator import completion, failures
 from swarmpy.plan.orchestrator.progress import count_finished_slots
 from swarmpy.plan.releases import history, specs
+from swarmpy.plan.releases.data import is_unscheduled_job
 from swarmpy.state.cluster_state import ClusterState
-
-
-def is_unscheduled_job(spec: ServiceSpec) -> bool:
-    """Return whether the spec is that of a job that runs when it is deployed."""
-    return spec.is_job and cron.LABEL not in spec.labels
 
 
 def _may_finish(spec: ServiceSpec) -> bool:

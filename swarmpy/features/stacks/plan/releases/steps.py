@@ -52,7 +52,12 @@ def from_plan(steps: Iterable[Step]) -> list[StoredStep]:
 
 def encode(steps: Sequence[StoredStep]) -> bytes:
     """Return the value of `Release.steps`."""
-    return zlib.compress(codec.encode(steps)) if steps else b""
+    return pack(steps) if steps else b""
+
+
+def pack(steps: Sequence[StoredStep]) -> bytes:
+    """Like `encode`, for a release that is being applied even if it has no step."""
+    return zlib.compress(codec.encode(steps))
 
 
 def decode(data: bytes) -> list[StoredStep]:

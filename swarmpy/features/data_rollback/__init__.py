@@ -1,0 +1,1 @@
+"""`stack rollback --data`: returns a stack's code and its data together; see docs/design/snapshots.md."""

@@ -1,0 +1,160 @@
+"""`/swarmpy/v1/stacks/{name}/data-rollback`: returns a stack to an earlier release, with its data."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Callable
+from functools import partial
+from typing import TYPE_CHECKING
+
+from aiohttp import web
+from msgspec.structs import replace
+
+from swarmpy.api import render
+from swarmpy.api import request as body
+from swarmpy.api.audit import audit, skip_default_line
+from swarmpy.api.context import ApiContext, restricted_user
+from swarmpy.api.errors import plain_errors
+from swarmpy.api.router import Route, Target
+from swarmpy.features.snapshots.plan.admission import NOT_CONFIGURED
+from swarmpy.features.stacks.api import releases
+from swarmpy.features.stacks.api.handlers import error_response, steps_response
+from swarmpy.features.stacks.plan.deploy import StackError, Step
+from swarmpy.features.stacks.plan.releases import rollback
+from swarmpy.features.stacks.plan.releases import steps as stored
+from swarmpy.model.commands import StartRelease
+from swarmpy.model.errors import FailedPrecondition
+from swarmpy.model.objects import Release, ReleaseData
+from swarmpy.model.snapshots import Manifest, erased_ids, host_of
+from swarmpy.plan.access.admission import admit_step
+from swarmpy.plan.access.roles import DEPLOY
+from swarmpy.plan.admission.cluster import require_cluster
+from swarmpy.plan.levels import require_gate
+from swarmpy.plan.releases import data, history
+from swarmpy.plan.volumes.mounts import node_name, record_of
+from swarmpy.plan.volumes.saved import repositories
+from swarmpy.state.cluster_state import ClusterState
+
+if TYPE_CHECKING:
+    from swarmpy.features.data_rollback.plan.choice import Choice
+    from swarmpy.features.snapshots.port.restic import Restic
+
+POLL_INTERVAL = 2.0
+
+
+class Body(releases.RollbackBody, frozen=True, rename="pascal"):
+    """A request. If it names volumes, only those go back."""
+
+    volumes: tuple[str, ...] = ()
+    no_snapshot: bool = False
+
+
+class DataRollbackApi:
+    """The request ends once the leader has the release, whose progress is in the stack's history."""
+
+    def __init__(self, context: ApiContext, restic: Callable[[], Restic]) -> None:
+        self._context = context
+        self._restic = restic
+
+    def routes(self) -> list[Route]:
+        """Declare the route."""
+        path = "/swarmpy/v1/stacks/{name}/data-rollback"
+        return [Route("POST", path, self.roll_back, DEPLOY, Target.STACK, audit="data rollback started")]
+
+    async def roll_back(self, request: web.Request) -> web.Response:
+        """Start the release, unless ?plan=true, and return what it changes."""
+        dry_run = body.strict_flag(request, "plan")
+        params = body.convert(Body, await body.read_object(request))
+        stack = request.match_info["name"]
+        try:
+            with plain_errors():
+                steps, fields = await self.start(stack, params, dry_run=dry_run)
+        except StackError as error:
+            return error_response(error, [])
+        if dry_run:
+            skip_default_line()
+        else:
+            volumes = ",".join(one["name"] for one in fields["data"]["volumes"])
+            await audit(request, stack=stack, release=fields["target"]["number"], volumes=volumes)
+        return steps_response(steps, **fields)
+
+    async def start(self, stack: str, params: Body, *, dry_run: bool) -> tuple[list[Step], render.Json]:
+        """Return the steps and the other fields of the reply. Raises ClusterError or StackError."""
+        from swarmpy.features.data_rollback.plan import choice
+
+        state = await self._after_uploads(stack)
+        require_gate(state, "rollbacks with data")
+        if require_cluster(state).snapshots is None and not params.no_snapshot:
+            raise FailedPrecondition(f"the present data cannot be kept, because {NOT_CONFIGURED}")
+        current = releases.latest(state, stack)
+        target, following = choice.choose_releases(state, current, params.to)
+        manifests = await self._manifests(state, following)
+        chosen = choice.choose_volumes(state, following, manifests, params.volumes)
+        if (user := restricted_user()) is not None:
+            choice.check_rights(state, user, chosen)
+        key = self._context.new_id()
+        admit = partial(admit_step, self._context.rules())
+        steps = rollback.plan(state.at, state, target, key, admit=admit, run_jobs=params.run_jobs, user=user)
+        steps = list(choice.with_stopped_jobs(state, target, steps))
+        if not dry_run:
+            restores = tuple(replace(one, id=key) for one in chosen.restores)
+            release = replace(
+                rollback.release_for(state, target, key, params.message),
+                steps=stored.pack(stored.from_plan(steps)),
+                data=ReleaseData(volumes=restores, skips_snapshot=params.no_snapshot),
+            )
+            follows = current.number if params.current is None else params.current
+            await self._context.submit(StartRelease(release=release, follows=follows))
+        present = max(item.number for item in history.releases_of(state, stack) if item.specs)
+        undo = f"swarmpy stack rollback --data --to {present} {shlex.join((stack, *params.volumes))}"
+        return steps, {
+            "release": None if dry_run else current.number + 1,
+            "target": releases.summary(state, target),
+            "data": _render(state, chosen) | {"undo": "" if params.no_snapshot else undo},
+        }
+
+    async def _after_uploads(self, stack: str) -> ClusterState:
+        """Return the state once the stack's snapshots are stored. A release does not wait for that."""
+        control = self._context.unfiltered_control()
+        state = await control.read_state()
+        while any(run.scope and run.scope.stack == stack and not run.ended for run in state.snapshots):
+            state = await control.wait_changed(state.version, timeout=POLL_INTERVAL)
+        return state
+
+    async def _manifests(self, state: ClusterState, following: Release) -> list[Manifest]:
+        from swarmpy.features.data_rollback.plan.choice import preceding
+        from swarmpy.features.snapshots.api.volume_restores import restic_errors
+        from swarmpy.features.snapshots.streams.repository import manifests, read_manifest, tolerant_listing
+
+        restic = self._restic()
+        found = []
+        with restic_errors():
+            for repository in repositories(state):
+                listing = await tolerant_listing(restic, repository, host_of(require_cluster(state).id))
+                for item in preceding(manifests(listing), following):
+                    manifest = await read_manifest(restic, repository, item.id)
+                    found.append(manifest.without(erased_ids(listing)))
+                if found:
+                    return found
+        raise FailedPrecondition(
+            f"there is no snapshot from just before release {following.number}: it has expired, or was not "
+            "taken. Choose another in 'swarmpy snapshot ls', and use 'swarmpy snapshot restore --at'"
+        )
+
+
+def _render(state: ClusterState, chosen: Choice) -> render.Json:
+    records = (record_of(state, one.name, one.target) for one in chosen.restores)
+    services = {user.service for record in records if record for user in record.users}
+    return {
+        "volumes": [
+            {
+                "name": one.name,
+                "node": node_name(state, one.target),
+                "taken_at": render.timestamp(one.taken_at),
+                "size": one.total,
+            }
+            for one in chosen.restores
+        ],
+        "left": chosen.left,
+        "notes": list(data.changes_since(state, services, min(one.taken_at for one in chosen.restores))),
+    }

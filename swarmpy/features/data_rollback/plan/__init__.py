@@ -1,0 +1,1 @@
+"""Which data a rollback returns to, and the admission of its phases."""

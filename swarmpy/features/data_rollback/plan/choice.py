@@ -1,0 +1,154 @@
+"""Which release a rollback with data returns to, from which snapshot, and which volumes it leaves."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Collection, Iterator, Sequence
+
+from msgspec.structs import replace
+
+from swarmpy.features.snapshots.plan.exclusion import excluded_names
+from swarmpy.features.snapshots.plan.schedule import settings_of
+from swarmpy.features.stacks.plan.deploy import Step
+from swarmpy.features.stacks.plan.releases import rollback
+from swarmpy.model.commands import RemoveService
+from swarmpy.model.errors import FailedPrecondition, InvalidArgument, PermissionDenied
+from swarmpy.model.objects import Release, User, VolumeRestore
+from swarmpy.model.snapshots import Manifest, ResticSnapshot, SavedVolume, is_path
+from swarmpy.plan.access.commands import check_volume
+from swarmpy.plan.admission.release_data import MAX_LEAD, writers
+from swarmpy.plan.nodes.status import is_active, is_reachable
+from swarmpy.plan.orchestrator.slots import service_slots
+from swarmpy.plan.releases import data, history, specs
+from swarmpy.plan.volume_lifecycle import sources
+from swarmpy.plan.volumes.data import is_database
+from swarmpy.plan.volumes.mounts import mounts_name, node_name, record_of
+from swarmpy.plan.volumes.saved import data_of, volume_entries
+from swarmpy.plan.volumes.waits import listed
+from swarmpy.state.cluster_state import ClusterState
+
+
+@dataclasses.dataclass(slots=True)
+class Choice:
+    """The volumes that go back, and the names of the others, each with the reason."""
+
+    restores: list[VolumeRestore] = dataclasses.field(default_factory=list)
+    left: dict[str, str] = dataclasses.field(default_factory=dict)
+
+
+def choose_releases(state: ClusterState, current: Release, number: int | None) -> tuple[Release, Release]:
+    """Return the release to return to, and the later one whose snapshot has its data. Raises ClusterError."""
+    stack = current.stack
+    changing = [item for item in history.releases_of(state, stack) if data.may_change_data(state, item)]
+    if number is None:
+        last = next((item for item in reversed(changing) if item.source != "rollback"), None)
+        if last is None or (before := data.predecessor(state, last)) is None:
+            raise FailedPrecondition(
+                f"no release of stack {stack} has changed an image or run a job: leave out --data, or return "
+                "a volume to a time with 'swarmpy snapshot restore'"
+            )
+        return before, last
+    target = rollback.choose_target(state, current, number)
+    if (following := next((item for item in changing if item.number > number), None)) is None:
+        raise FailedPrecondition(
+            f"no release after {number} has changed an image or run a job: leave out --data, or return a "
+            "volume to a time with 'swarmpy snapshot restore'"
+        )
+    return target, following
+
+
+def preceding(manifests: Sequence[ResticSnapshot], release: Release) -> list[ResticSnapshot]:
+    """Return the manifests of the snapshots before the release, oldest first."""
+    reason = "replaced" if release.data else "release"
+    tags = {f"reason={reason}", f"stack={release.stack}", f"release={release.number}"}
+    found = [one for one in manifests if tags <= set(one.tags) and one.time >= release.created_at - MAX_LEAD]
+    return sorted(found, key=lambda one: one.time)
+
+
+def choose_volumes(
+    state: ClusterState, following: Release, manifests: Sequence[Manifest], named: Collection[str]
+) -> Choice:
+    """Decide on each volume of the stack. `manifests` are those `preceding` it. Raises ClusterError."""
+    own = (entry for one in manifests for entry in one.volumes if entry.snapshot_id == one.id)
+    entries = {(entry.name, sources.holder_id(state, entry)): entry for entry in own}
+    stored = {name for name, _ in entries}
+    if unknown := set(named) - stored:
+        raise InvalidArgument(
+            f"the snapshot before release {following.number} has no volume {listed(unknown)}: it has "
+            f"{listed(stored) or 'none'}"
+        )
+    members = history.service_names(state, following.stack)
+    choice = Choice()
+    for key, entry in sorted(entries.items()):
+        if named and entry.name not in named:
+            choice.left[entry.name] = "it is not named"
+        elif not named and (reason := _needs_naming(state, members, entry, key[1])):
+            choice.left[entry.name] = f"{reason}, so it goes back only if it is named"
+        else:
+            _check_node(state, *key)
+            choice.restores.append(replace(sources.restore_from(entry, ""), name=key[0], target=key[1]))
+    for name, node_id in (key for key in data_of(state, members) if key not in entries):
+        if not named and not following.data and _is_lacking(state, following, name, node_id):
+            raise FailedPrecondition(
+                f"the snapshot before release {following.number} lacks volume {name} of node "
+                f"{node_name(state, node_id)}, so only a part of the data would go back. To accept that, "
+                f"name the volumes: {listed(stored)}"
+            )
+        choice.left.setdefault(name, "it is not in the snapshot")
+    if not choice.restores:
+        reasons = "".join(f"; {name}: {reason}" for name, reason in choice.left.items())
+        raise FailedPrecondition(f"no volume would go back{reasons}. Name one, or leave out --data")
+    return choice
+
+
+def _needs_naming(state: ClusterState, members: set[str], entry: SavedVolume, node_id: str) -> str:
+    record = record_of(state, entry.name, node_id)
+    users = {user.service for user in record.users} if record else set()
+    if others := [name for name in writers(state, entry.name, users) - members if state.service_named(name)]:
+        return f"service {listed(others)} writes to it too"
+    tasks = (task for task in state.tasks_on(node_id) if mounts_name(state, task, entry.name, node_id))
+    return "it is a bind mount" if is_path(entry.name) and not any(map(is_database, tasks)) else ""
+
+
+def _is_lacking(state: ClusterState, following: Release, name: str, node_id: str) -> bool:
+    """Return whether the volume is older than the release, and is not left out of all snapshots."""
+    settings = settings_of(state)
+    entry = volume_entries(state).get((name, node_id))
+    if (entry and entry.retired) or excluded_names(state, {name}, settings.exclude if settings else ()):
+        return False
+    copies = state.bind_sources_at(name) if is_path(name) else state.volumes_named(name)
+    return any(copy.node_id == node_id and copy.created_at < following.created_at for copy in copies)
+
+
+def _check_node(state: ClusterState, name: str, node_id: str) -> None:
+    where = f"volume {name} is on node {node_name(state, node_id)}"
+    if (node := state.nodes.get(node_id)) is None or not is_reachable(node):
+        raise FailedPrecondition(
+            f"{where}, which is down: wait for it, or first run 'swarmpy snapshot restore {name}'"
+        )
+    if not is_active(node):
+        raise FailedPrecondition(f"{where}, where no task could start again: set the node to active first")
+
+
+def check_rights(state: ClusterState, user: User, choice: Choice) -> None:
+    """Raise PermissionDenied unless a deployer may replace the volumes."""
+    for restore in choice.restores:
+        if is_path(restore.name):
+            raise PermissionDenied(f"only an admin can replace the bind mount {restore.name}: ask one")
+        check_volume(state, user, restore.name)
+
+
+def with_stopped_jobs(state: ClusterState, target: Release, steps: Sequence[Step]) -> Iterator[Step]:
+    """Remove the later jobs that are still trying, since they would migrate the restored data.
+
+    The other services start in the order that their halt ends, and wait for no job.
+    """
+    kept = history.specs_of(state, target)
+    for step in steps:
+        job = state.service_named(step.name) if (step.kind, step.action) == ("service", "keep") else None
+        is_later = job and (job.name not in kept or specs.of_service(state, job).id != kept[job.name].id)
+        if job and is_later and any(slot.live for slot in service_slots(state, job)):
+            note = "it has not finished, and would run on the restored data"
+            yield Step("service", job.name, "remove", job.id, RemoveService(service=job.id), notes=(note,))
+        else:
+            yield dataclasses.replace(step, ignores_dependencies=True)

@@ -1,0 +1,115 @@
+"""The phases of a rollback with data: their admission, and what follows an error.
+
+No volume changes before `replacing`. From then on the services stay halted until every volume is restored,
+or has its earlier data again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from urllib.parse import quote
+
+from msgspec.structs import replace
+
+from swarmpy.features.stacks.plan.releases import execution
+from swarmpy.features.stacks.plan.releases.ledger import MAX_REASON_LENGTH, Ledger
+from swarmpy.model.audit import Caller
+from swarmpy.model.commands import AdvanceData, Result
+from swarmpy.model.errors import ClusterError, FailedPrecondition, NotFound, Unavailable
+from swarmpy.model.objects import Release, ReleaseData, VolumeRestore
+from swarmpy.plan.declaration import ROUTINE, AdmitStep, Admitted, Compound, Declaration
+from swarmpy.plan.diagnostics.release_outcome import Verdict
+from swarmpy.plan.problem_types import Facts, Problem
+from swarmpy.plan.releases import history
+from swarmpy.plan.volumes import replicas
+from swarmpy.plan.volumes.mounts import is_moving, record_of
+from swarmpy.plan.volumes.restores import is_restoring
+from swarmpy.state.changes import Put
+from swarmpy.state.cluster_state import ClusterState
+
+
+def relocated(state: ClusterState, data: ReleaseData) -> ReleaseData:
+    """Follow the replicated volumes that have failed over."""
+
+    def follow(restore: VolumeRestore) -> VolumeRestore:
+        replicated = replicas.active(state, restore.name)
+        return replace(restore, target=replicated.node_id) if replicated else restore
+
+    return replace(data, volumes=tuple(map(follow, data.volumes)), kept=tuple(map(follow, data.kept)))
+
+
+def due(state: ClusterState, data: ReleaseData) -> list[VolumeRestore]:
+    """Return the restores of the next attempt. What was on a removed node cannot be put back."""
+    if data.phase != "undoing":
+        return list(data.volumes)
+    written = {(one.name, one.target) for one in data.volumes if one.written}
+    return [one for one in data.kept if (one.name, one.target) in written and one.target in state.nodes]
+
+
+def after_error(state: ClusterState, data: ReleaseData, error: ClusterError) -> ReleaseData:
+    """Give up if nothing has changed, wait for a node that may return, and otherwise undo the changes."""
+    data = replace(data, error=error.message[:MAX_REASON_LENGTH])
+    written = [one for one in data.volumes if one.written]
+    if not written:
+        return replace(data, phase="failed")
+    if any(one.target not in state.nodes for one in data.volumes):
+        return replace(data, phase="undoing")
+    if isinstance(error, Unavailable) or data.skips_snapshot:
+        return data
+    return replace(data, phase="undoing")
+
+
+def _advance(
+    now: int, state: ClusterState, command: AdvanceData, _caller: Caller | None, admit: AdmitStep
+) -> Admitted:
+    stored = state.releases.get(command.id)
+    if stored is None or not stored.awaits_data:
+        raise NotFound("the rollback has ended")
+    ledger = Ledger(now, state)
+    release = replace(stored, data=command.data)
+    if command.data.phase == "failed":
+        is_mixed = command.data.skips_snapshot and any(one.written for one in command.data.volumes)
+        outcome = "the data is partly replaced" if is_mixed else "the data is as it was"
+        ledger.end(release, Verdict("failed", f"{outcome}: {command.data.error}"))
+    elif command.data.phase == "done":
+        execution.apply_steps(ledger, replace(release, applied_at=now), admit, at_least=0)
+    else:
+        ledger.put(release)
+    if command.data.phase == "stopping":
+        ledger.apply(_halts(state, release, command.data))
+    return ledger.changes, Result(id=release.id)
+
+
+def _halts(state: ClusterState, release: Release, data: ReleaseData) -> Iterator[Put]:
+    """Halt the stack, and the other services that use its volumes. Raises ClusterError."""
+    names = history.service_names(state, release.stack)
+    for restore in data.volumes:
+        if (record := record_of(state, restore.name, restore.target)) is not None:
+            if record.moved_to or is_moving(record) or is_restoring(record):
+                raise FailedPrecondition(f"volume {record.name} was moved or restored meanwhile: try again")
+            names.update(user.service for user in record.users)
+    for service in filter(None, map(state.service_named, sorted(names))):
+        other = state.releases.get(service.halted_by)
+        if other is not None and other.id != release.id and other.awaits_data:
+            raise FailedPrecondition(f"stack {other.stack} is being rolled back too: try again afterwards")
+        yield Put(replace(service, halted_by=release.id), "its data is being rolled back")
+
+
+def held_up(facts: Facts) -> Iterator[Problem]:
+    """Yield the rollbacks that keep their stack stopped after an error."""
+    for release in history.running(facts.state):
+        if release.data is not None and release.awaits_data and release.data.error:
+            yield Problem(
+                kind="release",
+                subject=release.id,
+                name=release.stack,
+                severity="critical",
+                label="Stopped with partly restored data",
+                detail=release.data.error,
+                fix="repair that, or remove a lost node with 'swarmpy node rm': the rollback then goes on",
+                link=f"stacks/{quote(release.stack, safe='')}",
+                stack=release.stack,
+            )
+
+
+COMMANDS = (Declaration(AdvanceData, Compound(_advance), audit=ROUTINE),)

@@ -1,0 +1,103 @@
+"""What a stack's releases may have done to its data, and the command that takes that back."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+
+from swarmpy.model.labels import cron
+from swarmpy.model.objects import Release, ReleaseSpec, Task
+from swarmpy.model.specs import ServiceSpec, service_view
+from swarmpy.plan.releases import history, specs
+from swarmpy.plan.volumes.data import is_database
+from swarmpy.plan.volumes.saved import data_of
+from swarmpy.state.cluster_state import ClusterState
+
+
+def is_unscheduled_job(spec: ServiceSpec) -> bool:
+    """Return whether the spec is that of a job that runs when it is deployed."""
+    return spec.is_job and cron.LABEL not in spec.labels
+
+
+def predecessor(state: ClusterState, release: Release) -> Release | None:
+    """Return the last release before this one whose specs are on record."""
+    earlier = (item for item in history.releases_of(state, release.stack) if item.number < release.number)
+    return max((item for item in earlier if item.specs), key=lambda item: item.number, default=None)
+
+
+def _changes(state: ClusterState, release: Release) -> Iterator[tuple[ReleaseSpec | None, ReleaseSpec]]:
+    """Yield the old and the new spec of each service that the release has created or updated."""
+    last = predecessor(state, release)
+    old = history.specs_of(state, last) if last else {}
+    for name, spec in history.specs_of(state, release).items():
+        if name in release.changed:
+            yield old.get(name), spec
+
+
+def _view(spec: ReleaseSpec) -> ServiceSpec:
+    return service_view(specs.text_of(spec))
+
+
+def may_change_data(state: ClusterState, release: Release) -> bool:
+    """Return whether the release has changed an image, run a job or replaced data. A snapshot precedes it."""
+    if release.data is not None:
+        return release.data.phase == "done"
+    if not release.specs:
+        return bool(release.changed)
+    return any(
+        old is None or old.image != new.image or is_unscheduled_job(_view(new))
+        for old, new in _changes(state, release)
+    )
+
+
+def _started_tasks(state: ClusterState, release: Release) -> Iterator[Task]:
+    for service in filter(None, map(state.service_named, release.changed)):
+        for task in state.tasks_of(service.id):
+            if task.created_at >= release.created_at and task.status.container_id and not task.run_state:
+                yield task
+
+
+def jobs_run(state: ClusterState, release: Release) -> list[str]:
+    """Return the names of the release's jobs of which a task has started."""
+    return sorted({task.service_name for task in _started_tasks(state, release) if task.job})
+
+
+def way_back(state: ClusterState, release: Release) -> str:
+    """Return how the release may have migrated the stack's data, with the way back. Otherwise ""."""
+    last = predecessor(state, release)
+    if last is None or release.data or state.cluster is None or state.cluster.snapshots is None:
+        return ""
+    members = filter(None, map(state.service_named, history.service_names(state, release.stack)))
+    tasks = [task for service in members for task in state.tasks_of(service.id)]
+    if not data_of(state, {task.service_name for task in tasks}):
+        return ""
+    command = f"'swarmpy stack rollback --data --to {last.number} {release.stack}'"
+    if jobs := ", ".join(jobs_run(state, release)):
+        return f"job {jobs} has run, which a rollback does not undo: {command} brings the data back too"
+    if (
+        any(map(is_database, tasks))
+        and any(_started_tasks(state, release))
+        and may_change_data(state, release)
+    ):
+        return f"if it has migrated the database, {command} brings the data back too"
+    return ""
+
+
+def changes_since(state: ClusterState, services: Collection[str], time: int) -> Iterator[str]:
+    """Yield a line for each later release with which the services' data of that time may not match."""
+    found = filter(None, map(state.service_named, services))
+    for stack in sorted(set(filter(None, map(history.stack_of, found)))):
+        for release in (item for item in history.releases_of(state, stack) if item.created_at > time):
+            if deeds := " and ".join(_deeds(state, release, services)):
+                yield f"release {release.number} of stack {stack} is newer than this data, and {deeds}"
+
+
+def _deeds(state: ClusterState, release: Release, services: Collection[str]) -> Iterator[str]:
+    for old, new in _changes(state, release):
+        if is_unscheduled_job(_view(new)):
+            yield f"ran job {new.name}"
+        elif old is not None and new.name in services:
+            before, after = (_view(spec).task_template.container for spec in (old, new))
+            names = {item.partition("=")[0] for item in set(before.env) ^ set(after.env)}
+            names.update(item.name for item in set(before.files) ^ set(after.files) if item.kind == "secret")
+            if names:
+                yield f"changed {', '.join(sorted(names))} of service {new.name}"

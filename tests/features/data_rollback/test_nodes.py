@@ -1,0 +1,256 @@
+"""Rollbacks with data on whole nodes in virtual time. The two services write their image's tag all the time."""
+
+import asyncio
+import itertools
+import json
+
+import pytest
+
+from swarmpy.api.context import ApiContext
+from swarmpy.api.resources.services import ServicesApi
+from swarmpy.features.data_rollback.api import Body, DataRollbackApi
+from swarmpy.features.snapshots.port.restic import ResticError
+from swarmpy.model import commands as c
+from swarmpy.model.audit import Caller
+from swarmpy.model.errors import FailedPrecondition, InvalidArgument
+from swarmpy.model.ids import derive_id
+from swarmpy.plan.releases import history
+from swarmpy.ports import VolumeError
+from swarmpy.ports.audit import current_caller
+from swarmpy.sim.fakes import volumes as fake_volumes
+from swarmpy.sim.fakes.snapshots.restic import frozen_containers
+from tests.features.rules import RULES
+from tests.features.snapshots.test_guards import spec_of
+from tests.node.cluster_harness import ClusterHarness
+
+HOMES = {"data": "w1", "files": "w2"}
+SERVICES = {"shop_db": "data", "shop_web": "files", "shop_front": ""}
+MANAGERS = ("m1", "m2", "m3")
+
+
+class Shop(ClusterHarness):
+    def __init__(self, monkeypatch):
+        super().__init__(managers=3, workers=2)
+        self.monkeypatch = monkeypatch
+        self.stage.restic.restore = self._restore
+        self.written = dict.fromkeys(HOMES, b"")
+        """Each volume's content after the last write of version 2."""
+        self.is_watching = False
+        self.ids = itertools.count()
+
+    async def _restore(self, _repository, snapshot, target):
+        await asyncio.sleep(1)
+        stagings = (one for box in self.stage.machines.values() for one in box.volumes.staging)
+        next(one for one in stagings if one.path == target).data = self.stage.restic.files[snapshot]
+
+    def content(self):
+        return {name: self.box(node).volumes.content.get(name, b"") for name, node in HOMES.items()}
+
+    def containers(self):
+        """Yield each container of the shop that is running, with its machine and its image's tag."""
+        for box in self.stage.machines.values():
+            for key, one in box.dockerd.containers.items():
+                is_running = one.state == "running" and key not in frozen_containers(box.program_state)
+                if is_running and "shop_" in str(one.config):
+                    yield box, one, b"2" if "web:2" in str(one.config) else b"1"
+
+    async def _write(self):
+        while True:
+            await asyncio.sleep(0.05)
+            for box, container, tag in self.containers():
+                if self.is_watching:  # no version runs on any of the other's data
+                    assert {b"2" in data for data in self.content().values()} == {tag == b"2"}
+                for name in container.written_volumes:
+                    box.volumes.content[name] += tag
+                    if tag == b"2":
+                        self.written[name] = box.volumes.content[name]
+
+    @property
+    def leader(self):
+        return next(name for name in MANAGERS if self.box(name).is_leader())
+
+    async def call(self, work):
+        box = self.box(self.server)
+        new_id = lambda _: derive_id("request", next(self.ids))  # noqa: E731
+        context = ApiContext(self.node(self.server), None, box.clock, None, lambda _: None, lambda: RULES)
+        self.monkeypatch.setattr(ApiContext, "new_id", new_id)
+        return await self.stage.loop.spawn(box.process, work(context))
+
+    async def state(self):
+        return await self.on(self.server, self.control(self.server).read_state)
+
+    async def latest(self):
+        return history.latest(await self.state(), "shop")
+
+    async def submit(self, name, pid, image, **options):
+        volume = SERVICES.get(name, options.pop("volume", ""))
+        spec = json.loads(spec_of(name, image, volume=volume, **options))
+        spec["TaskTemplate"]["Placement"] = {"Constraints": [f"node.hostname=={HOMES.get(volume, 'w2')}"]}
+        command = c.CreateService(id=derive_id(name), spec=json.dumps(spec))
+        if old := (await self.state()).service_named(name):
+            command = c.UpdateService(service=old.id, version=old.version, spec=json.dumps(spec))
+
+        async def request(context):
+            current_caller.set(Caller(uid=0, pid=pid))
+            await ServicesApi(context)._submit_spec(command)
+
+        await self.call(request)
+
+    async def deploy(self, version):
+        for name in SERVICES:
+            await self.submit(name, version, f"web:{version}")
+        await self.ended()
+
+    async def ended(self):
+        async with asyncio.timeout(300):
+            while (release := await self.latest()).state == "running":
+                await asyncio.sleep(0.5)
+        await self.until(lambda: len(list(self.containers())) >= len(SERVICES), 90)
+        await asyncio.sleep(2)
+        return release
+
+    async def roll_back(self, *, dry_run=False, **fields):
+        async def request(context):
+            api = DataRollbackApi(context, lambda: self.stage.restic.in_cluster(context.control))
+            return (await api.start("shop", Body(**fields), dry_run=dry_run))[1]
+
+        return await self.call(request)
+
+    def after_two_releases(self, scenario):
+        async def main():
+            self.server = next(name for name in MANAGERS if name != self.leader)
+            writing = asyncio.create_task(self._write())
+            await self.deploy(1)
+            self.early = self.content()
+            await self.deploy(2)
+            self.is_watching = True
+            await scenario()
+            assert not writing.done(), writing.exception()
+            writing.cancel()
+
+        self.run(main)
+
+    def assert_version(self, tag):
+        assert [one for _, _, one in self.containers()] == [tag] * len(SERVICES)
+        for name, data in self.content().items():
+            assert data.startswith(self.early[name] if tag == b"1" else self.written[name])
+            assert (b"2" in data) == (tag == b"2")
+
+
+@pytest.fixture
+def shop(monkeypatch):
+    return Shop(monkeypatch)
+
+
+def test_code_and_data_go_back_together_and_forward_again_with_every_write(shop):
+    async def scenario():
+        plan = await shop.roll_back(dry_run=True)
+        assert [one["name"] for one in plan["data"]["volumes"]] == ["data", "files"]
+        assert (plan["target"]["number"], (await shop.latest()).number) == (1, 2)
+        reply = await shop.roll_back()
+        assert (await shop.ended()).state == "succeeded"
+        shop.assert_version(b"1")
+        present = dict(shop.written)
+        await shop.roll_back()  # it undoes the same release, and not the rollback
+        assert (await shop.ended()).restores == 1
+        shop.assert_version(b"1")
+        assert reply["data"]["undo"] == "swarmpy stack rollback --data --to 2 shop"
+        await shop.roll_back(to=2)
+        await shop.ended()
+        shop.assert_version(b"2")
+        assert all(data.startswith(present[name]) for name, data in shop.content().items())
+
+    shop.after_two_releases(scenario)
+
+
+def slow_commits(monkeypatch, fails=lambda _name: False):
+    commit = fake_volumes._Staging.commit
+
+    async def slowly(self, target):
+        await asyncio.sleep(0.5)
+        if fails(target.name):
+            raise VolumeError("Input/output error")
+        await commit(self, target)
+        await asyncio.sleep(0.5)
+
+    monkeypatch.setattr(fake_volumes._Staging, "commit", slowly)
+
+
+MOMENTS = {
+    "reading": lambda shop, data: data.phase == "reading",
+    "stopping": lambda shop, data: data.phase == "stopping",
+    "stopped": lambda shop, data: not any(shop.containers()),
+    "replacing": lambda shop, data: data.phase == "replacing",
+    "half": lambda shop, data: b"2" not in shop.content()["data"],
+    "replaced": lambda shop, data: b"2" not in shop.content()["files"],
+    "done": lambda shop, data: data.phase == "done",
+}
+
+
+@pytest.mark.parametrize("moment", MOMENTS)
+@pytest.mark.parametrize("victim", ["leader", "w1", "w2"])
+def test_a_kill_at_any_step_leaves_all_or_nothing(shop, monkeypatch, victim, moment):
+    async def scenario():
+        slow_commits(monkeypatch)
+        await shop.roll_back()
+        while not MOMENTS[moment](shop, (await shop.latest()).data):
+            await asyncio.sleep(0.02)
+        box = shop.box(shop.leader if victim == "leader" else victim)
+        box.kill()
+        await asyncio.sleep(45)
+        box.start()
+        release = await shop.ended()
+        assert release.data.phase == "done" or victim != "leader"
+        shop.assert_version(b"1" if release.data.phase == "done" else b"2")
+        assert not (await shop.state()).halted_services()
+
+    shop.after_two_releases(scenario)
+
+
+@pytest.mark.parametrize("broken", HOMES)
+def test_a_volume_that_cannot_be_replaced_leaves_the_data_as_it_was(shop, monkeypatch, broken):
+    async def scenario():
+        slow_commits(monkeypatch, lambda name: name == broken)
+        await shop.roll_back()
+        release = await shop.ended()
+        assert release.state == "failed"
+        assert release.reason.startswith("the data is as it was: ")
+        assert "Input/output error" in release.reason
+        shop.assert_version(b"2")
+
+    shop.after_two_releases(scenario)
+
+
+def test_named_volumes_alone_go_back_and_one_with_another_writer_must_be_named(shop):
+    async def scenario():
+        shop.is_watching = False
+        with pytest.raises(InvalidArgument, match="no volume date: it has data, files"):
+            await shop.roll_back(volumes=("date",))
+        with pytest.raises(FailedPrecondition, match="no release after 2"):
+            await shop.roll_back(to=2)
+        await shop.submit("blog_web", 3, "blog:1", volume="files")
+        await asyncio.sleep(10)
+        left = (await shop.roll_back(dry_run=True))["data"]["left"]
+        assert left == {"files": "service blog_web writes to it too, so it goes back only if it is named"}
+        reply = await shop.roll_back(volumes=("data",))
+        await shop.ended()
+        assert reply["data"]["undo"].endswith("--to 2 shop data")
+        assert [b"2" in data for data in shop.content().values()] == [False, True]
+
+    shop.after_two_releases(scenario)
+
+
+def test_nothing_changes_unless_the_present_data_is_kept(shop, monkeypatch):
+    async def refuse(*_, **__):
+        raise ResticError("no space left")
+
+    async def scenario():
+        monkeypatch.setattr(shop.stage.restic, "backup", refuse)
+        await shop.roll_back()
+        assert "--no-snapshot" in (await shop.ended()).reason
+        shop.assert_version(b"2")
+        assert not (await shop.roll_back(no_snapshot=True))["data"]["undo"]
+        await shop.ended()
+        shop.assert_version(b"1")
+
+    shop.after_two_releases(scenario)
