@@ -14,6 +14,7 @@ from typing import Any, Generic, TypeVar
 from swarmpy.model.labels import dependencies
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import (
+    Action,
     Address,
     BindSource,
     Build,
@@ -265,6 +266,7 @@ SNAPSHOT: Kind[Snapshot] = Kind("snapshot", Snapshot, lambda item: item.id)
 PLACEMENT: Kind[SnapshotPlacement] = Kind(
     "snapshot-placement", SnapshotPlacement, lambda item: item.id, plural="snapshot_placements"
 )
+ACTION: Kind[Action] = Kind("action", Action, lambda item: item.id)
 FOLLOW: Kind[Follow] = Kind("follow", Follow, lambda item: item.id, redacted=("repository", "settings"))
 BUILD: Kind[Build] = Kind(
     "build", Build, lambda item: f"{item.stack}/{item.number}", indexes={"stack": lambda item: (item.stack,)}
@@ -296,6 +298,7 @@ REGISTRY: dict[str, Kind[Any]] = {
     for kind in (
         *(NODE, SERVICE, TASK, NETWORK, STANDALONE, SECRET, CONFIG, VOLUME, IMAGE),
         *(CERTIFICATE, RELEASE, RELEASE_SPEC),
+        ACTION,
         USER,
         GRANTS,
         SNAPSHOT,

@@ -15,6 +15,7 @@ import msgspec
 from swarmpy.model.ids import volume_id
 from swarmpy.model.kinds import NAME_INDEX, NETWORK, REGISTRY, SERVICE, Kind
 from swarmpy.model.objects import (
+    Action,
     Address,
     AnyObject,
     BindSource,
@@ -82,6 +83,7 @@ class ClusterState:
     releases: Table[Release] = field(default_factory=Table)
     release_specs: Table[ReleaseSpec] = field(default_factory=Table)
     snapshots: Table[Snapshot] = field(default_factory=Table)
+    actions: Table[Action] = field(default_factory=Table)
     snapshot_placements: Table[SnapshotPlacement] = field(default_factory=Table)
     follows: Table[Follow] = field(default_factory=Table)
     builds: Table[Build] = field(default_factory=Table)

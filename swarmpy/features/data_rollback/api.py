@@ -27,6 +27,7 @@ from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.objects import Release, ReleaseData
 from swarmpy.model.snapshots import Manifest, erased_ids, host_of
 from swarmpy.plan.access.admission import admit_step
+from swarmpy.plan.access.commands import check_data
 from swarmpy.plan.access.roles import DEPLOY
 from swarmpy.plan.admission.cluster import require_cluster
 from swarmpy.plan.levels import require_gate
@@ -91,7 +92,8 @@ class DataRollbackApi:
         manifests = await self._manifests(state, following)
         chosen = choice.choose_volumes(state, following, manifests, params.volumes)
         if (user := restricted_user()) is not None:
-            choice.check_rights(state, user, chosen)
+            for restore in chosen.restores:
+                check_data(state, user, restore.name)
         key = self._context.new_id()
         admit = partial(admit_step, self._context.rules())
         steps = rollback.plan(state.at, state, target, key, admit=admit, run_jobs=params.run_jobs, user=user)

@@ -37,11 +37,11 @@ class History(Feature):
 
     @staticmethod
     def rules() -> Rules:
-        """Return the admission of purges."""
-        from swarmpy.features.history.plan import admission
+        """Return the admission of purges, and the record of actions on data."""
+        from swarmpy.features.history.plan import actions, admission
         from swarmpy.plan.rules import Rules
 
-        return Rules(commands=admission.COMMANDS, amendments=(admission.amend,))
+        return Rules(commands=admission.COMMANDS, amendments=(admission.amend,), recorders=(actions.record,))
 
     def manager_part(self, manager: ManagerContext) -> ManagerPart | None:
         """Return the part that stores copies and sends the settings."""

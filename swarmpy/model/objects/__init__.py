@@ -15,7 +15,14 @@ from swarmpy.model.objects.addresses import Address
 from swarmpy.model.objects.base import Object
 from swarmpy.model.objects.certificates import AcmeAccount, Certificate, InternalCA, OrderFailure
 from swarmpy.model.objects.checkpoints import Checkpoint, CheckpointPhase
-from swarmpy.model.objects.cluster import ApiListener, Cluster, HistoryPurge, RevokedNode, RootRotation
+from swarmpy.model.objects.cluster import (
+    Action,
+    ApiListener,
+    Cluster,
+    HistoryPurge,
+    RevokedNode,
+    RootRotation,
+)
 from swarmpy.model.objects.files import Config, Secret, StoredFile
 from swarmpy.model.objects.git import (
     Build,
@@ -131,6 +138,7 @@ __all__ = [
     "RUN_ACTIVE",
     "RUN_ENDED",
     "AcmeAccount",
+    "Action",
     "Address",
     "Alert",
     "AllocatedPort",
@@ -261,6 +269,7 @@ AnyObject = (
     | ReleaseSpec
     | Snapshot
     | SnapshotPlacement
+    | Action
     | Follow
     | Build
     | ReplicatedVolume

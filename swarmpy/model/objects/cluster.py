@@ -51,6 +51,15 @@ class ApiListener(StrictStruct, frozen=True, kw_only=True):
         return f"ApiListener(port={self.port})"
 
 
+class Action(Object, frozen=True, kw_only=True, tag="action"):
+    """What a user has done to data, for the timeline; see features/history/plan/actions.py."""
+
+    text: str
+    author: str = ""
+    stack: str = ""
+    node_id: str = ""
+
+
 class HistoryPurge(StrictStruct, frozen=True, kw_only=True):
     """Deletes the kept logs of the stack or service `name`, or all of them if that is empty."""
 

@@ -125,12 +125,14 @@ def _own_image_name(state: ClusterState, user: User, command: Any) -> None:
     pushing_stack(state, user, command.name)
 
 
-def _own_release(_state: ClusterState, user: User, command: c.StartRelease) -> None:
+def _own_release(state: ClusterState, user: User, command: c.StartRelease) -> None:
     """Check that the user may deploy the release's stack.
 
     Each step is a command of the same user, and is checked when it is applied.
     """
     specs.check_stack(user, command.release.stack, f"stack {command.release.stack}")
+    for restore in command.release.data.volumes if command.release.data else ():
+        check_data(state, user, restore.name)
 
 
 def _own_follow(state: ClusterState, user: User, command: c.ChangeVariables | c.RequestPoll) -> None:
@@ -139,8 +141,30 @@ def _own_follow(state: ClusterState, user: User, command: c.ChangeVariables | c.
         specs.check_stack(user, command.stack, f"stack {command.stack}")
 
 
-def _own_data(state: ClusterState, user: User, command: c.StartSnapshot) -> None:
-    if (scope := command.snapshot.scope) is None or command.snapshot.erases:
+def check_data(state: ClusterState, user: User, name: str) -> None:
+    """Raise PermissionDenied unless the user may list and restore the snapshots of a volume or bind mount."""
+    if name.startswith("/"):
+        raise PermissionDenied(f"only an admin can replace the data of the bind mount {name}: ask one")
+    check_volume(state, user, name)
+
+
+def owns_data(state: ClusterState, user: User | None, name: str) -> bool:
+    """Return whether `check_data` passes. None is an admin."""
+    try:
+        if user is not None:
+            check_data(state, user, name)
+    except PermissionDenied:
+        return False
+    return True
+
+
+def _own_data(
+    state: ClusterState, user: User, command: c.StartSnapshot | c.RestoreVolumes | c.CancelRestore
+) -> None:
+    if not isinstance(command, c.StartSnapshot):
+        for name in command.restores if isinstance(command, c.RestoreVolumes) else (command.name,):
+            check_data(state, user, name)
+    elif (scope := command.snapshot.scope) is None or command.snapshot.erases:
         admin_only(state, user, command)
     elif scope.stack:
         specs.check_stack(user, scope.stack, f"stack {scope.stack}")

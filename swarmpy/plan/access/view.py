@@ -146,6 +146,7 @@ SELECTORS: dict[str, Selector | None] = {
     "user": None,
     "receiver": None,
     "address": None,
+    "action": None,
     "snapshot": None,
     "snapshot-placement": None,
 }

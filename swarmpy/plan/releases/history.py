@@ -41,6 +41,18 @@ def latest(state: ClusterState, stack: str) -> Release | None:
     return next(reversed(releases_of(state, stack)), None)
 
 
+def author_of(state: ClusterState, caller: Caller | None) -> str:
+    """Return the name of a cluster's user, USER@NODE for a local one, or "" if the caller is unknown."""
+    if caller is not None and caller.user_id:
+        return caller.user
+    if caller is None or caller.uid is None:
+        return ""
+    task = state.tasks.get(caller.task)
+    node = state.nodes.get(caller.node)
+    user = f"service {task.service_name}" if task else caller.login or caller.user or f"uid {caller.uid}"
+    return f"{user}@{node.hostname}" if node else user
+
+
 def process_of(caller: Caller | None) -> str:
     """Return the value of `Release.process` for a caller's requests."""
     if caller and caller.user_id:

@@ -12,8 +12,8 @@ from __future__ import annotations
 
 import asyncio
 import gc
-import inspect
 import heapq
+import inspect
 import logging
 import warnings
 from collections.abc import Callable, Coroutine, Generator

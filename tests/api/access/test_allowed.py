@@ -97,6 +97,11 @@ ROUTES = {
         "POST /swarmpy/v1/services/{id}/restore",
         "POST /swarmpy/v1/services/{id}/resume",
         "POST /swarmpy/v1/services/{id}/run",
+        # These show and take only the user's own: see test_snapshots.py.
+        "GET /swarmpy/v1/restores",
+        "GET /swarmpy/v1/snapshots",
+        "POST /swarmpy/v1/snapshots",
+        "GET /swarmpy/v1/snapshots/{id}",
     },
     ("deploy", Target.IMAGE_NAME): {
         "POST /swarmpy/v1/images/missing",
@@ -109,6 +114,7 @@ ROUTES = {
     ("deploy", Target.STACK): {
         "POST /swarmpy/v1/stacks/{name}/abort",
         "POST /swarmpy/v1/stacks/{name}/check",
+        "POST /swarmpy/v1/stacks/{name}/data-rollback",
         "POST /swarmpy/v1/stacks/{name}/deploy",
         "POST /swarmpy/v1/stacks/{name}/promote",
         "POST /swarmpy/v1/stacks/{name}/rollback",
@@ -125,6 +131,8 @@ ROUTES = {
         "POST /swarmpy/v1/volumes/{id}/move",
         "POST /swarmpy/v1/volumes/{id}/replication",
         "DELETE /swarmpy/v1/volumes/{id}/replication",
+        "POST /swarmpy/v1/volumes/{id}/restore",
+        "DELETE /swarmpy/v1/volumes/{id}/restore",
         "POST /swarmpy/v1/volumes/{id}/use",
     },
     ("exec", None): {
@@ -162,7 +170,7 @@ ROUTES = {
 """The routes, by the action that they need and the target that is checked."""
 
 DEPLOYER_COMMANDS = {
-    Permission.OWN_DATA: {"start-snapshot"},
+    Permission.OWN_DATA: {"start-snapshot", "restore-volumes", "cancel-restore"},
     Permission.NEW_SERVICE: {"create-service"},
     Permission.OWN_SERVICE: {
         "update-service",

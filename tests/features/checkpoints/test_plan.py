@@ -1,6 +1,7 @@
 """When a checkpoint is taken, put back and given up, with the node's answers given by the test."""
 
 import pytest
+from msgspec.structs import replace
 
 from swarmpy.features.checkpoints.plan import lifecycle, steps
 from swarmpy.features.checkpoints.plan.admission import restore_command
@@ -12,11 +13,12 @@ from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.labels import ROUTES_LABEL
 from swarmpy.model.labels.checkpoints import LABEL
 from swarmpy.model.lifecycle import NodeState, TaskState
-from swarmpy.model.objects import TaskStatus
+from swarmpy.model.objects import Repository, SnapshotSettings, TaskStatus
 from swarmpy.plan.admission.admit import admit
 from swarmpy.plan.pipeline.reconcile import Planner
 from swarmpy.plan.problem_types import Facts
 from swarmpy.plan.volumes import checkpoints, replicas
+from swarmpy.state.changes import Delete, Put
 from tests.features.rules import RULES
 from tests.plan.harness import SECOND, spec
 from tests.plan.orchestrator.routed_site import BIND, ROUTE, VOLUME, Site
@@ -316,3 +318,16 @@ def test_a_sick_node_postpones_the_copy_and_the_new_image():
     site.stop_retired()
     site.pull_images()
     site.answer("precopy")
+
+
+def test_a_copy_that_was_removed_with_the_old_volume_is_not_restored():
+    site = Forge().begin_trial().serve()
+    site.submit(
+        c.ConfigureSnapshots(settings=SnapshotSettings(repository=Repository(location="/b", password="x")))
+    )
+    (volume,) = site.state.volumes
+    site.put(Delete("volume", volume.id))  # it has moved away, and its old copy was removed
+    site.now += SECOND
+    site.put(Put(replace(volume, created_at=0)))
+    with pytest.raises(FailedPrecondition, match=r"was removed with the old copy.*swarmpy snapshot restore"):
+        site.submit(restore_command(site.state, site.service))

@@ -9,12 +9,15 @@ import pytest
 from swarmpy.api.context import ApiContext
 from swarmpy.api.resources.services import ServicesApi
 from swarmpy.features.data_rollback.api import Body, DataRollbackApi
+from swarmpy.features.history.plan.actions import action_events
 from swarmpy.features.snapshots.port.restic import ResticError
 from swarmpy.model import commands as c
 from swarmpy.model.audit import Caller
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument
 from swarmpy.model.ids import derive_id
+from swarmpy.model.objects import VolumeRestore
 from swarmpy.plan.releases import history
+from swarmpy.plan.releases.data import changes_since, way_back
 from swarmpy.ports import VolumeError
 from swarmpy.ports.audit import current_caller
 from swarmpy.sim.fakes import volumes as fake_volumes
@@ -59,7 +62,7 @@ class Shop(ClusterHarness):
             await asyncio.sleep(0.05)
             for box, container, tag in self.containers():
                 if self.is_watching:  # no version runs on any of the other's data
-                    assert {b"2" in data for data in self.content().values()} == {tag == b"2"}
+                    assert {b"2" in text for text in self.content().values()} == {tag == b"2"}
                 for name in container.written_volumes:
                     box.volumes.content[name] += tag
                     if tag == b"2":
@@ -252,5 +255,65 @@ def test_nothing_changes_unless_the_present_data_is_kept(shop, monkeypatch):
         assert not (await shop.roll_back(no_snapshot=True))["data"]["undo"]
         await shop.ended()
         shop.assert_version(b"1")
+
+    shop.after_two_releases(scenario)
+
+
+def test_a_job_that_keeps_trying_does_not_run_on_the_restored_data(shop):
+    async def scenario():
+        shop.is_watching = False
+        await shop.submit("shop_migrate", 3, "migrate:3", job=True)
+        await asyncio.sleep(5)
+        state = await shop.state()
+        assert way_back(state, history.latest(state, "shop")) == (
+            "job shop_migrate has run, which a rollback does not undo: "
+            "'swarmpy stack rollback --data --to 2 shop' brings the data back too"
+        )
+        reply = await shop.roll_back()
+        assert reply["data"]["notes"] == [
+            "release 3 of stack shop is newer than this data, and ran job shop_migrate"
+        ]
+        assert (await shop.ended()).state == "succeeded"
+        assert (await shop.state()).service_named("shop_migrate") is None
+
+    shop.after_two_releases(scenario)
+
+
+def test_a_restore_names_a_later_change_of_a_password(shop):
+    async def scenario():
+        await shop.submit("shop_db", 3, "web:2", env=["PASSWORD=hunter2"])
+        state = await shop.state()
+        then = history.numbered(state, "shop", 2).created_at
+        assert list(changes_since(state, {"shop_db"}, then)) == [
+            "release 3 of stack shop is newer than this data, and changed PASSWORD of service shop_db"
+        ]
+        assert not list(changes_since(state, {"shop_web"}, then))
+
+    shop.after_two_releases(scenario)
+
+
+def test_the_timeline_says_who_has_removed_a_stack_and_its_volume(shop):
+    async def scenario():
+        shop.is_watching = False
+        before = await shop.state()
+        node_id = before.volumes_named("data")[0].node_id
+
+        async def request(context):
+            current_caller.set(Caller(uid=1000, user="ada"))
+            await context.submit(c.RestoreVolumes(node_id=node_id, restores={"data": restore}))
+            await asyncio.sleep(90)
+            for name in SERVICES:
+                await context.submit(c.RemoveService(service=derive_id(name)))
+            await asyncio.sleep(20)
+            await context.submit(c.ForgetVolume(name="data", node_id=node_id))
+
+        restore = VolumeRestore(id="restore", snapshot="0" * 64, taken_at=0)
+        await shop.call(request)
+        found = sorted(action_events(before, await shop.state()), key=lambda event: event.at)
+        assert [(one.subject.name, one.text, *one.details) for one in found] == [
+            ("shop", "volume data on w1 was to be restored as of 1970-01-01T00:00:00Z", "by ada"),
+            ("shop", "stack was removed", "by ada"),
+            ("w1", "volume data on w1 was removed", "by ada"),
+        ]
 
     shop.after_two_releases(scenario)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from datetime import UTC, datetime, timedelta
 from types import SimpleNamespace
 
 import pytest
@@ -12,6 +13,7 @@ from swarmpy.cli.parser.definitions import CommandError
 from swarmpy.features.images.adapter.store import FileBlobStore
 from swarmpy.features.snapshots.adapter.restic import make_restic
 from swarmpy.features.snapshots.cli import restore
+from swarmpy.features.snapshots.cli.restore import _last_time_of_day
 from swarmpy.features.snapshots.feature import Snapshots
 from swarmpy.features.snapshots.streams.cluster import save_cluster
 from swarmpy.features.snapshots.streams.repository import write_manifest
@@ -135,3 +137,10 @@ def test_a_volume_that_fits_no_node_is_an_error():
     client = SimpleNamespace(get=lambda _: {"restores": [waiting]})
     with pytest.raises(CommandError, match="not all volumes"):
         restore._follow_volumes(client, {"snapshot": {"volumes": [waiting]}, "manager": {"grace_period": 0}})
+
+
+@pytest.mark.parametrize("hours", [1, 23])
+def test_a_time_of_day_is_the_last_one_that_has_passed(hours):
+    then = datetime.now(UTC).astimezone() - timedelta(hours=hours)
+    assert _last_time_of_day(f"{then:%H:%M:%S}") == int(then.timestamp())
+    assert not _last_time_of_day("24:00")

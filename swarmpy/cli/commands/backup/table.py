@@ -17,7 +17,7 @@ CREDENTIAL_FLAGS = (
     Flag("ssh-key", STRING, "File with the private key for SFTP"),
 )
 SNAPSHOT_CHOICE = (
-    Flag("at", STRING, "Snapshot ID, or use the latest up to a timestamp or an age such as 36h"),
+    Flag("at", STRING, "Snapshot ID, or use the latest up to a timestamp, 23:02 or an age such as 36h"),
     Flag("cluster", STRING, "ID of the cluster whose snapshots to use, if the repository has several"),
 )
 RESTORE_FROM_SNAPSHOT = "swarmpy.features.snapshots.cli.restore:restore_cluster"

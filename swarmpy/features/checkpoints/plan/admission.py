@@ -7,13 +7,15 @@ from msgspec.structs import replace
 from swarmpy.features.checkpoints.plan import exposure, lifecycle, scope, steps
 from swarmpy.model.commands import AdvanceCheckpoint, AnyCommand, Result, UpdateService
 from swarmpy.model.errors import FailedPrecondition
+from swarmpy.model.ids import SHORT_ID_LENGTH
 from swarmpy.model.objects import Checkpoint, Service
 from swarmpy.model.specs import compact_json, parse_spec
 from swarmpy.plan.admission.held_services import without_hold
 from swarmpy.plan.admission.service import UNFINISHED_UPDATE_STATES
 from swarmpy.plan.declaration import ROUTINE, Admitted, Declaration
 from swarmpy.plan.nodes.status import is_reachable
-from swarmpy.plan.volumes import checkpoints
+from swarmpy.plan.releases import data, history
+from swarmpy.plan.volumes import checkpoints, saved
 from swarmpy.plan.volumes.checkpoints import image_of
 from swarmpy.plan.volumes.mounts import node_name
 from swarmpy.state.changes import Change, Put
@@ -136,9 +138,37 @@ def _restore(now: int, state: ClusterState, service: Service, key: str) -> list[
     if checkpoint.id != key:
         obstacle = "a newer one has just replaced it"
     if obstacle:
+        obstacle += _snapshot_advice(state, checkpoint)
         raise FailedPrecondition(f"service {service.name} cannot return to its checkpoint: {obstacle}")
     restored = replace(checkpoint, image=image_of(service.spec), spec=service.spec)
     return lifecycle.begin_restore(now, state, restored, requested=True)
+
+
+def _snapshot_advice(state: ClusterState, checkpoint: Checkpoint) -> str:
+    """Name the snapshot from before the release that the checkpoint is from, if the cluster takes any."""
+    if state.cluster is None or state.cluster.snapshots is None:
+        return ""
+    releases = (
+        item
+        for item in history.releases_of(state, checkpoint.stack)
+        if item.created_at <= checkpoint.created_at
+    )
+    last = next((item for item in reversed(list(releases)) if data.may_change_data(state, item)), None)
+    if last is not None and (before := data.predecessor(state, last)):
+        command = f"swarmpy stack rollback --data --to {before.number} {checkpoint.stack}"
+        return f". To return to the snapshot from before release {last.number}, run '{command}'"
+    runs = (run for run in saved.history(state, scoped=True) if run.precedes_release and run.restic_id)
+    keys = [(name, checkpoint.node_id) for name in checkpoint.volumes]
+    own = [
+        run.id[:SHORT_ID_LENGTH]
+        for run in runs
+        if keys[0] in run.keys and run.created_at <= checkpoint.created_at
+    ]
+    choice = own[-1] if own else "ID"
+    return (
+        f". For the snapshot from before that update, see 'swarmpy snapshot ls', roll the service back, "
+        f"and run 'swarmpy snapshot restore --overwrite --at {choice} {keys[0][0]}'"
+    )
 
 
 COMMANDS = (Declaration(AdvanceCheckpoint, _advance, audit=ROUTINE),)

@@ -119,6 +119,8 @@ def restore_obstacle(state: ClusterState, checkpoint: Checkpoint, service: Servi
         if volume.node_id != checkpoint.node_id:
             holder = node_name(state, checkpoint.node_id)
             return f"the copy is on node {holder}, and volume {name} would first have to return there"
+        if volume.created_at > checkpoint.created_at:
+            return f"the copy was removed with the old copy of volume {name} on node {volume.node_name}"
         if volume.hold is not None:
             return f"volume {name} is held for {volume.hold.reason or 'another operation'}"
     return ""

@@ -12,10 +12,9 @@ from swarmpy.features.snapshots.plan.schedule import settings_of
 from swarmpy.features.stacks.plan.deploy import Step
 from swarmpy.features.stacks.plan.releases import rollback
 from swarmpy.model.commands import RemoveService
-from swarmpy.model.errors import FailedPrecondition, InvalidArgument, PermissionDenied
-from swarmpy.model.objects import Release, User, VolumeRestore
+from swarmpy.model.errors import FailedPrecondition, InvalidArgument
+from swarmpy.model.objects import Release, VolumeRestore
 from swarmpy.model.snapshots import Manifest, ResticSnapshot, SavedVolume, is_path
-from swarmpy.plan.access.commands import check_volume
 from swarmpy.plan.admission.release_data import MAX_LEAD, writers
 from swarmpy.plan.nodes.status import is_active, is_reachable
 from swarmpy.plan.orchestrator.slots import service_slots
@@ -128,14 +127,6 @@ def _check_node(state: ClusterState, name: str, node_id: str) -> None:
         )
     if not is_active(node):
         raise FailedPrecondition(f"{where}, where no task could start again: set the node to active first")
-
-
-def check_rights(state: ClusterState, user: User, choice: Choice) -> None:
-    """Raise PermissionDenied unless a deployer may replace the volumes."""
-    for restore in choice.restores:
-        if is_path(restore.name):
-            raise PermissionDenied(f"only an admin can replace the bind mount {restore.name}: ask one")
-        check_volume(state, user, restore.name)
 
 
 def with_stopped_jobs(state: ClusterState, target: Release, steps: Sequence[Step]) -> Iterator[Step]:

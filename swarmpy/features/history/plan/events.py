@@ -11,6 +11,7 @@ from typing import TypeVar
 from msgspec.structs import replace
 
 from swarmpy.features.history.plan import node_causes, records, subjects
+from swarmpy.features.history.plan.actions import action_events
 from swarmpy.features.history.plan.pause_events import withheld_repairs
 from swarmpy.features.history.plan.route_events import path_moves, route_events
 from swarmpy.model import status_text
@@ -74,6 +75,7 @@ def between(old: ClusterState, new: ClusterState) -> list[Event]:
         _addresses,
         _stranded,
         _failovers,
+        action_events,
         route_events,
         path_moves,
         withheld_repairs,
@@ -103,7 +105,8 @@ def _origin(commit: str, author: str, message: str) -> str:
 def _release_text(release: Release) -> str:
     outcome = {"running": "began", "superseded": "was superseded"}.get(release.state, release.state)
     if release.restores:
-        return f"release {release.number} (rollback to {release.restores}) {outcome}"
+        extent = " with data" if release.data else ""
+        return f"release {release.number} (rollback to {release.restores}{extent}) {outcome}"
     return f"release {release.number} {outcome}"
 
 

@@ -16,6 +16,7 @@ from swarmpy.features.snapshots.port.restic import IncompleteListingError, Resti
 from swarmpy.model.commands import StartSnapshot
 from swarmpy.model.objects import Snapshot, SnapshotScope
 from swarmpy.model.snapshots import ResticSnapshot, host_of
+from swarmpy.plan.access.roles import DEPLOY
 from swarmpy.plan.levels import require_gate
 from swarmpy.plan.releases.history import service_names
 from swarmpy.plan.volumes.saved import data_of, repositories
@@ -31,9 +32,9 @@ class SnapshotsApi:
     def routes(self) -> list[Route]:
         """Declare the routes."""
         return [
-            Route("GET", "/swarmpy/v1/snapshots", self.list_snapshots),
-            Route("POST", "/swarmpy/v1/snapshots", self.create, audit="snapshot requested"),
-            Route("GET", "/swarmpy/v1/snapshots/{id}", self.inspect),
+            Route("GET", "/swarmpy/v1/snapshots", self.list_snapshots, DEPLOY),
+            Route("POST", "/swarmpy/v1/snapshots", self.create, DEPLOY, audit="snapshot requested"),
+            Route("GET", "/swarmpy/v1/snapshots/{id}", self.inspect, DEPLOY),
             Route("DELETE", "/swarmpy/v1/volumes/{id}/snapshots", self.erase, audit="snapshots erased"),
             Route("GET", "/swarmpy/v1/snapshot-settings", self.settings),
             Route("POST", "/swarmpy/v1/snapshot-settings", self.configure),
@@ -107,7 +108,7 @@ class SnapshotsApi:
     async def _scope(self, stack: str) -> SnapshotScope:
         state = await self._context.unfiltered_control().read_state()
         require_gate(state, "snapshots of one stack")
-        if not stack or not (services := service_names(state, stack)):
+        if not stack or not (services := service_names(await self._context.control().read_state(), stack)):
             raise HttpError(404, f"stack {stack!r} not found: see 'swarmpy stack ls'")
         user = restricted_user()
         volumes = tuple(data_of(state, services))
@@ -118,7 +119,9 @@ class SnapshotsApi:
         from swarmpy.features.snapshots.api import render as snapshots
 
         key = request.match_info["id"]
-        if (item := (await self._context.control().read_state()).snapshots.get(key)) is None:
+        item = (await self._context.unfiltered_control().read_state()).snapshots.get(key)
+        user = restricted_user()
+        if item is None or (user is not None and (item.scope is None or item.scope.user_id != user.id)):
             raise HttpError(
                 404, f"snapshot {key} not found: it is old, or the repository's settings were removed"
             )
@@ -130,7 +133,7 @@ class SnapshotsApi:
         from swarmpy.features.snapshots.plan.admission import NOT_CONFIGURED
         from swarmpy.features.snapshots.streams.repository import manifests
 
-        state = await self._context.control().read_state()
+        state = await self._context.unfiltered_control().read_state()
         found: list[ResticSnapshot] = []
         problem = ""
         is_readable = True
@@ -146,18 +149,18 @@ class SnapshotsApi:
                 problem = str(error)
                 is_readable = False
         now = self._context.clock.now()
-        return render.json_response(
-            {
-                "snapshots": snapshots.listing(state, found if found or is_readable else None),
-                "volumes": list(snapshots.volumes(now, state).values()),
-                "settings": await self._settings(),
-                "error": problem,
-            }
-        )
+        reply = {
+            "snapshots": snapshots.listing(state, found if found or is_readable else None),
+            "volumes": list(snapshots.volumes(now, state).values()),
+            "settings": await self._settings(),
+            "error": problem,
+        }
+        user = restricted_user()
+        return render.json_response(snapshots.for_deployer(state, user, reply) if user else reply)
 
     async def _settings(self) -> render.Json | None:
         from swarmpy.features.snapshots.api import render as snapshots
 
-        state = await self._context.control().read_state()
+        state = await self._context.unfiltered_control().read_state()
         settings = state.cluster.snapshots if state.cluster else None
         return snapshots.settings(self._context.clock.now(), state, settings) if settings else None

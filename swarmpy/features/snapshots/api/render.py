@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from functools import cache, partial
 
 from swarmpy.api.render import Json, timestamp
 from swarmpy.features.snapshots.plan import schedule, status
-from swarmpy.model.objects import Snapshot, SnapshotScope, SnapshotSettings
+from swarmpy.model.objects import Snapshot, SnapshotScope, SnapshotSettings, User
 from swarmpy.model.restic import DEFAULT_VERIFY_WEEKS
 from swarmpy.model.snapshots import ResticSnapshot
 from swarmpy.model.specs import SECOND
+from swarmpy.plan.access.commands import owns_data
 from swarmpy.plan.volumes.saved import Key
 from swarmpy.state.cluster_state import ClusterState
 
@@ -119,4 +121,29 @@ def volumes(now: int, state: ClusterState) -> dict[Key, Json]:
         | {"restic_id": item.entry.restic_id, "directory": item.entry.directory}
         | {"left_out": item.entry.left_out, "space": item.entry.space}
         for key, item in status.protections(now, state).items()
+    }
+
+
+def for_deployer(state: ClusterState, user: User, listed: Json) -> Json:
+    """Return the part of a listing that concerns the user's volumes. Errors may name others."""
+    is_own = cache(partial(owns_data, state, user))
+    hidden = {
+        "progress": "",
+        "errors": [],
+        "retention_error": "",
+        "stored": 0,
+        "size": 0,
+        "added": 0,
+        "volumes": [],
+    }
+    snapshots = []
+    for item in (one for one in listed["snapshots"] if one["type"] == "snapshot"):
+        scope = item["scope"] and item["scope"] | {"volumes": list(filter(is_own, item["scope"]["volumes"]))}
+        if not scope or (scope["volumes"] and scope["stack"] in ("", *user.stacks)):
+            snapshots.append(item | hidden | {"scope": scope})
+    return {
+        "snapshots": snapshots,
+        "volumes": [one | {"error": ""} for one in listed["volumes"] if is_own(one["name"])],
+        "settings": listed["settings"] and {key: listed["settings"][key] for key in ("suspended", "overdue")},
+        "error": listed["error"] and "ask an admin for the cause",
     }

@@ -13,11 +13,11 @@ from msgspec.structs import replace
 from swarmpy.api import lookup, render
 from swarmpy.api import request as body
 from swarmpy.api.audit import audit
-from swarmpy.api.context import ApiContext
+from swarmpy.api.context import ApiContext, restricted_user
 from swarmpy.api.errors import HttpError, plain_errors
 from swarmpy.api.resources import backup
 from swarmpy.api.resources.volumes import EVENTS, Output, check_name, natural_number
-from swarmpy.api.router import Route
+from swarmpy.api.router import Route, Target
 from swarmpy.api.volumes import catalog
 from swarmpy.api.volumes.moves import Emit
 from swarmpy.api.volumes.operations import PROGRESS_INTERVAL
@@ -35,13 +35,17 @@ from swarmpy.features.snapshots.plan.cluster_restore import Recovery, prepare
 from swarmpy.features.snapshots.port.restic import Restic
 from swarmpy.features.snapshots.port.store import StoredFiles
 from swarmpy.model.commands import CancelRestore, RestoreVolumes
-from swarmpy.model.errors import FailedPrecondition, Unimplemented
+from swarmpy.model.errors import FailedPrecondition, PermissionDenied, Unimplemented
+from swarmpy.model.ids import SHORT_ID_LENGTH
 from swarmpy.model.objects import Repository, Volume
 from swarmpy.model.snapshots import Manifest, SavedCluster, SavedVolume, is_path
 from swarmpy.model.specs import SECOND
 from swarmpy.plan import images
+from swarmpy.plan.access.commands import check_data, owns_data
+from swarmpy.plan.access.roles import DEPLOY
 from swarmpy.plan.admission.cluster import require_cluster
 from swarmpy.plan.levels import gate_is_open
+from swarmpy.plan.releases import data
 from swarmpy.plan.restore import DEFAULT_GRACE
 from swarmpy.plan.volume_lifecycle import sources
 from swarmpy.plan.volumes.mounts import node_name
@@ -67,15 +71,22 @@ class RestoresApi:
     def routes(self) -> list[Route]:
         """Declare the routes."""
         return [
-            Route("GET", "/swarmpy/v1/restores", self.list_restores),
+            Route("GET", "/swarmpy/v1/restores", self.list_restores, DEPLOY),
             Route(
                 "POST",
                 "/swarmpy/v1/volumes/{id}/restore",
                 self.restore_volume,
+                DEPLOY,
+                Target.VOLUME,
                 audit="volume restore started",
             ),
             Route(
-                "DELETE", "/swarmpy/v1/volumes/{id}/restore", self.cancel, audit="volume restore cancelled"
+                "DELETE",
+                "/swarmpy/v1/volumes/{id}/restore",
+                self.cancel,
+                DEPLOY,
+                Target.VOLUME,
+                audit="volume restore cancelled",
             ),
             Route(
                 "POST",
@@ -101,13 +112,19 @@ class RestoresApi:
         if query.get("as") or not is_path(name):
             check_name(new_name)
         async with output.reporting():
-            control = self._context.control()
+            control = self._context.unfiltered_control()
             state = await wait_until_stored(control, query.get("snapshot", ""), output.emit)
+            if (user := restricted_user()) is not None:
+                check_data(state, user, new_name)
+                if query.get("cluster"):
+                    raise PermissionDenied("only an admin can restore from another cluster's snapshots")
             cluster = require_cluster(state)
             target = lookup.node(state, query["node"]).id if query.get("node") else ""
             with restic_errors():
                 cluster_id = query.get("cluster") or cluster.id
                 manifest = await find_own_manifest(self._restic(), state, cluster_id, at)
+            own = (one for one in manifest.volumes if owns_data(state, user, one.name))
+            manifest = replace(manifest, volumes=tuple(own))
             existing = catalog.Listing()
             if new_name != name:
                 existing = await catalog.list_nodes(control, state.nodes, new_name)
@@ -126,7 +143,13 @@ class RestoresApi:
             commands = sources.with_remainder(state, manifest, command) if new_name == name else [command]
             if body.strict_flag(request, "no-snapshot") and gate_is_open(state):
                 commands = list(map(_without_snapshot, commands))
-            for warning in _warnings(manifest, entry, commands, chosen=bool(query.get("from"))):
+            taken = short_time(entry.taken_at)
+            await output.emit(
+                {"message": f"Chose snapshot {entry.snapshot_id[:SHORT_ID_LENGTH]} of {taken} (UTC)"}
+            )
+            services = {one.service for one in entry.users} if new_name == name else set()
+            later = data.changes_since(await self._context.control().read_state(), services, entry.taken_at)
+            for warning in (*_warnings(manifest, entry, commands, chosen=bool(query.get("from"))), *later):
                 await output.emit({"warning": warning})
             fields = {"volume": name, "snapshot": entry.snapshot_id, "overwrite": overwrite}
             if new_name != name:

@@ -7,6 +7,7 @@ import re
 import shlex
 import time
 from collections.abc import Iterator
+from datetime import datetime, timedelta
 from typing import Any
 
 from swarmpy.cli.commands.backup.report import SECOND, describe, next_steps, restore_query, taken
@@ -15,7 +16,7 @@ from swarmpy.cli.commands.system.events import parse_time
 from swarmpy.cli.commands.volumes.handlers import volume_path
 from swarmpy.cli.commands.volumes.progress import Progress
 from swarmpy.cli.format.human import escape_control, format_bytes, time_ago
-from swarmpy.cli.format.output import echo, echo_lines, print_list
+from swarmpy.cli.format.output import echo, echo_lines, print_list, warn
 from swarmpy.cli.parser.definitions import CommandError, ParsedArgs
 from swarmpy.client.api import Client
 from swarmpy.client.outage import outlast_outage
@@ -29,6 +30,7 @@ _NO_RESULT = "the daemon ended the restore without a result: check `swarmpy snap
 Json = dict[str, Any]
 _SNAPSHOT_ID = re.compile(r"(?!(\d+[hmnsu]+)+$)[0-9a-z]{12,25}")
 """An ID as listings show it, which is no duration."""
+_TIME_OF_DAY = re.compile(r"([01]?[0-9]|2[0-3]):([0-5][0-9])(?::([0-5][0-9]))?")
 
 
 def _snapshot_query(parsed: ParsedArgs) -> dict[str, str]:
@@ -36,8 +38,22 @@ def _snapshot_query(parsed: ParsedArgs) -> dict[str, str]:
     if _SNAPSHOT_ID.fullmatch(parsed.get_str("at")):
         query["snapshot"] = parsed.get_str("at")
     elif parsed.has("at"):
-        query["at"] = str(parse_time("at", parsed.get_str("at"), time.time_ns()) // SECOND)
+        seconds = _last_time_of_day(parsed.get_str("at"))
+        seconds = seconds or parse_time("at", parsed.get_str("at"), time.time_ns()) // SECOND
+        query["at"] = str(seconds)
+        if not parsed.get_bool("quiet"):
+            limit = datetime.fromtimestamp(seconds).astimezone()
+            warn(f"Looking for the last snapshot up to {limit:%F %T %Z (%z)}")
     return query
+
+
+def _last_time_of_day(text: str) -> int:
+    """Return the Unix time at which this machine's clock last showed HH:MM[:SS], or 0 for other text."""
+    if not (found := _TIME_OF_DAY.fullmatch(text)):
+        return 0
+    now = datetime.now()  # noqa: DTZ005  a fixed offset would be wrong across a change to summer time
+    then = now.replace(hour=int(found[1]), minute=int(found[2]), second=int(found[3] or 0))
+    return int((then if then <= now else then - timedelta(days=1)).timestamp())
 
 
 def _events(

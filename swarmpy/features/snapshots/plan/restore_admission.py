@@ -18,7 +18,7 @@ from swarmpy.model.snapshots import is_path
 from swarmpy.plan.admission.cluster import require_node
 from swarmpy.plan.admission.volume.commands import require_hold
 from swarmpy.plan.admission.volume.moves import MAX_TEXT
-from swarmpy.plan.declaration import ROUTINE, Admitted, Declaration
+from swarmpy.plan.declaration import ROUTINE, Admitted, Declaration, Permission
 from swarmpy.plan.nodes.status import is_active, is_reachable
 from swarmpy.plan.volumes import binds, replicas
 from swarmpy.plan.volumes.lineage import as_old_copy, as_successor
@@ -225,8 +225,8 @@ def _complete_bind(state: ClusterState, old: Volume, new: Volume, restore_id: st
 
 
 COMMANDS = (
-    Declaration(RestoreVolumes, _admit_request, audit=ROUTINE),
-    Declaration(CancelRestore, _admit_cancel, audit=ROUTINE),
+    Declaration(RestoreVolumes, _admit_request, Permission.OWN_DATA, audit=ROUTINE),
+    Declaration(CancelRestore, _admit_cancel, Permission.OWN_DATA, audit=ROUTINE),
     Declaration(AdvanceRestores, _admit_advance, audit=ROUTINE),
     Declaration(ReportRestore, _admit_report, audit=ROUTINE),
 )

@@ -182,7 +182,8 @@ def giving_way(
     Only from a share that is over its limit do the pushed images go, and then a volume's last one, the
     largest first. No upload takes a share there, so one volume never displaces another's last.
     """
-    needed_until = {key: item.time for item in _manifests(stored) for key in item.values("uses")}
+    by_rank = sorted(_manifests(stored), key=lambda item: not item.values("by"))  # a deployer's go first
+    needed_until = {key: 0 if one.values("by") else one.time for one in by_rank for key in one.values("uses")}
     lasts = {key for item in _newest(stored) for key in item.values("uses")}
     removed = sorted(removed_volumes(state), key=lambda entry: entry.taken_at)
     names = {entry.directory: entry.name for entry in volume_entries(state).values()}

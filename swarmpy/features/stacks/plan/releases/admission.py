@@ -10,6 +10,7 @@ from swarmpy.model import commands as c
 from swarmpy.model.audit import Caller
 from swarmpy.plan.access.roles import calling_user
 from swarmpy.plan.declaration import ROUTINE, AdmitStep, Admitted, Compound, Declaration, Permission
+from swarmpy.plan.releases import history
 from swarmpy.state.cluster_state import ClusterState
 
 
@@ -17,7 +18,7 @@ def _start(
     now: int, state: ClusterState, command: c.StartRelease, caller: Caller | None, admit: AdmitStep
 ) -> Admitted:
     user = calling_user(state, caller)
-    author = recording.author_of(state, caller)
+    author = history.author_of(state, caller)
     release = replace(command.release, author=author, user_id=user.id if user else "")
     ledger = Ledger(now, state)
     execution.start(ledger, release, admit, command.follows)

@@ -19,18 +19,6 @@ RECORDED = (c.CreateService, c.UpdateService, c.RemoveService, c.ReviseFile)
 """Autoscaling, restarts and runs of a job are not among them."""
 
 
-def author_of(state: ClusterState, caller: Caller | None) -> str:
-    """Return the name of a cluster's user, USER@NODE for a local one, or "" if the caller is unknown."""
-    if caller is not None and caller.user_id:
-        return caller.user
-    if caller is None or caller.uid is None:
-        return ""
-    task = state.tasks.get(caller.task)
-    node = state.nodes.get(caller.node)
-    user = f"service {task.service_name}" if task else caller.login or caller.user or f"uid {caller.uid}"
-    return f"{user}@{node.hostname}" if node else user
-
-
 def record(now: int, state: ClusterState, changes: list[Change], caller: Caller | None) -> list[Change]:
     """Return a command's changes, with those to the history of each stack that it affects.
 
@@ -75,7 +63,7 @@ def _open(ledger: Ledger, stack: str, names: set[str], caller: Caller | None) ->
     if last and history.joined(ledger.now, ledger.state, stack, names, caller):
         return replace(last, state="running", reason="", failed=(), ended_at=0)
     number = ledger.close_latest(stack) + 1
-    author = author_of(ledger.state, caller)
+    author = history.author_of(ledger.state, caller)
     key = ledger.new_id(stack, number)
     process = history.process_of(caller)
     release = Release(id=key, stack=stack, number=number, source="api", author=author, process=process)
