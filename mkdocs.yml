@@ -65,6 +65,7 @@ nav:
           - docs/how-to/rotate-database-password.md
       - Operate:
           - docs/how-to/snapshots.md
+          - docs/how-to/get-it-back.md
           - docs/how-to/restore-snapshots.md
           - docs/how-to/monitoring.md
           - docs/how-to/notifications.md
@@ -136,6 +137,7 @@ nav:
           - docs/design/snapshots.md
           - docs/design/replication.md
           - docs/design/checkpoints.md
+          - docs/design/data-rollback.md
           - docs/design/backup.md
           - docs/design/log-history.md
           - docs/design/disks.md

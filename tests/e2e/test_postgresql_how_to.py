@@ -117,7 +117,7 @@ def shop(tmp_path):
 
 
 def test_every_recipe(shop):
-    migration, password, staging, one_file, copy, switch = blocks("sh")
+    migration, password, dump, staging, one_file, copy, switch = blocks("sh")
     shop.sh("swarmpy exec shop_web sh -c 'echo picture >uploads/logo.png'; echo correct horse battery >key")
     shop.sh('swarmpy snapshot configure --schedule none --repo "$PWD/snapshots" --password-file key')
     shop.sh("swarmpy snapshot create")
@@ -132,6 +132,12 @@ def test_every_recipe(shop):
     assert shop.visit("shop") == "tea|1"
     old_login = "swarmpy exec shop_web psql postgresql://app:first-of-shop@db/app -c '' || true"
     assert "authentication failed" in shop.sh(old_login)
+
+    shop.sh("swarmpy exec shop_db pg_dump --no-owner -U app app >app.sql")
+    shop.sh("swarmpy exec shop_db psql -U app -c 'DELETE FROM orders'")
+    shop.sh(dump)
+    assert shop.visit("shop") == "tea|1"
+    shop.sh("swarmpy snapshot create")
 
     shop.follow("stage", "w1")
     assert shop.visit("stage") == ""

@@ -1,1 +1,1 @@
-"""`stack rollback --data`: returns a stack's code and its data together; see docs/design/snapshots.md."""
+"""`stack rollback --data`: returns code and data together; see docs/design/data-rollback.md."""
