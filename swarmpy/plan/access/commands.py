@@ -131,8 +131,9 @@ def _own_release(state: ClusterState, user: User, command: c.StartRelease) -> No
     Each step is a command of the same user, and is checked when it is applied.
     """
     specs.check_stack(user, command.release.stack, f"stack {command.release.stack}")
-    for restore in command.release.data.volumes if command.release.data else ():
-        check_data(state, user, restore.name)
+    if command.release.data is not None:
+        for restore in command.release.data.volumes:
+            check_data(state, user, restore.name)
 
 
 def _own_follow(state: ClusterState, user: User, command: c.ChangeVariables | c.RequestPoll) -> None:
@@ -161,8 +162,10 @@ def owns_data(state: ClusterState, user: User | None, name: str) -> bool:
 def _own_data(
     state: ClusterState, user: User, command: c.StartSnapshot | c.RestoreVolumes | c.CancelRestore
 ) -> None:
-    if not isinstance(command, c.StartSnapshot):
-        for name in command.restores if isinstance(command, c.RestoreVolumes) else (command.name,):
+    if isinstance(command, c.CancelRestore):
+        check_data(state, user, command.name)
+    elif isinstance(command, c.RestoreVolumes):
+        for name in command.restores:
             check_data(state, user, name)
     elif (scope := command.snapshot.scope) is None or command.snapshot.erases:
         admin_only(state, user, command)

@@ -9,6 +9,8 @@ from collections.abc import Iterator
 
 from msgspec.structs import replace
 
+from swarmpy.model import storage
+from swarmpy.model.images import repository_of
 from swarmpy.model.lifecycle import TaskState, holds_resources
 from swarmpy.model.objects import Release, Service, Task
 from swarmpy.model.specs import SECOND
@@ -66,6 +68,11 @@ def _awaits_database(state: ClusterState, service: Service) -> bool:
     for other in needs.needed(state, service):
         live = [task for task in state.tasks_of(other.id) if task.desired <= TaskState.RUNNING]
         is_starting = live and not any(task.is_healthy for task in live)
-        if is_starting and service not in needs.needed(state, other):
+        is_first = service not in needs.needed(state, other) or _is_store(other) > _is_store(service)
+        if is_starting and is_first:
             return True
     return False
+
+
+def _is_store(service: Service) -> bool:
+    return storage.needs_own_copies(repository_of(service.view.task_template.container.image), ())

@@ -348,7 +348,8 @@ def _logging_disabled() -> Generator[None, None, None]:
 
 def _close_coroutine(coro: Any) -> None:
     """Close a coroutine even if its `finally` blocks await. Each attempt gets past one of them."""
-    if inspect.iscoroutine(inner := getattr(coro, "cr_await", None)):
+    inner = getattr(coro, "cr_await", None)
+    if inspect.iscoroutine(inner):
         _close_coroutine(inner)  # its caller would abandon it after one attempt
     for _ in range(20):
         # Ignore errors from dead processes. A task group wraps GeneratorExit in an exception group.

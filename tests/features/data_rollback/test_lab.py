@@ -81,7 +81,7 @@ def test_a_bad_migration_is_undone_and_that_is_undone_too(site, tmp_path):
     site.run("grant", "add", STACK, "host=shop.test")
     site.follow(STACK, "--env-file", str(tmp_path / "prod.env"))
     assert request(site, "/notes/early", "-d", "kept")[0] == "201"
-    sql(site, "create table bulk as select n, repeat(md5(n::text), 7) from generate_series(1, 900000) n")
+    sql(site, "create table bulk as select n, repeat(md5(n::text), 7) from generate_series(1, 750000) n")
     sql(site, "checkpoint")
 
     broken = (
@@ -97,7 +97,7 @@ def test_a_bad_migration_is_undone_and_that_is_undone_too(site, tmp_path):
     wait_until(
         lambda: site.rows("stack", "history", STACK)[-1]["State"] != "running", 90, "the rollback ends"
     )
-    print(cluster.swarmpy("status", check=False).stdout)
+    assert "All is well" not in cluster.swarmpy("status", check=False).stdout
     assert request(site, "/notes/early")[0] == "500"
     sql(site, "insert into app_note (key) values ('late')")
 
@@ -106,9 +106,8 @@ def test_a_bad_migration_is_undone_and_that_is_undone_too(site, tmp_path):
     output = run_beside_a_visitor(site, command)
     assert request(site, "/notes/early") == ("200", "kept")
     assert sql(site, "select key from app_note") == ["early"]
-    site.run("snapshot", "ls")
-    print(cluster.swarmpy("status", check=False).stdout)
+    assert "failed 1 time" not in output
 
     run_beside_a_visitor(site, re.search("To return to the present: (.*)", output)[1])
     assert sql(site, "select key from app_note order by id") == ["early", "late"]
-    site.run("stack", "history", STACK)
+    assert "(rollback to 1 with data) succeeded" in site.run("explain", "--since", "1h", STACK)

@@ -23,7 +23,7 @@ from swarmpy.ports.audit import current_caller
 from swarmpy.sim.fakes import volumes as fake_volumes
 from swarmpy.sim.fakes.snapshots.restic import frozen_containers
 from tests.features.rules import RULES
-from tests.features.snapshots.test_guards import spec_of
+from tests.features.snapshots.stack_specs import spec_of
 from tests.node.cluster_harness import ClusterHarness
 
 HOMES = {"data": "w1", "files": "w2"}

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import itertools
-import json
 import re
 from contextlib import asynccontextmanager
 from types import SimpleNamespace
@@ -23,7 +22,6 @@ from swarmpy.model import commands as c
 from swarmpy.model.audit import Caller
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.ids import derive_id
-from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.labels.snapshots import RELEASE_LABEL
 from swarmpy.model.objects import Repository, Snapshot, SnapshotSettings
 from swarmpy.model.streams.volumes import ImportParams
@@ -33,28 +31,12 @@ from swarmpy.plan.volumes.saved import history
 from swarmpy.ports import VolumeError
 from swarmpy.ports.audit import current_caller
 from swarmpy.sim.fakes.snapshots.restic import SimLiveVolumes, frozen_containers
-from swarmpy.sim.workloads.clients import service_spec
 from swarmpy.streams.kept_data import copy_ahead
+from tests.features.snapshots.stack_specs import spec_of
 from tests.node.cluster_harness import ClusterHarness
 
 REPOSITORY = Repository(location="/backups", password="secret")
 PRINTED = re.compile(r"swarmpy snapshot restore --overwrite --at (\w{12}) --from (\w+) (\w+)$")
-
-
-def spec_of(name, image="web:1", *, job=False, volume="", labels=None, env=()):
-    spec = json.loads(
-        service_spec(name, replicas=1, image=image, mark="1", constraints=("node.hostname==w1",))
-    )
-    spec["Labels"] = {NAMESPACE_LABEL: name.partition("_")[0]} | (labels or {})
-    spec["TaskTemplate"]["ContainerSpec"]["Mounts"] = [
-        {"Source": one, "Target": f"/{one}"} for one in volume.split(",") if one
-    ]
-    spec["TaskTemplate"]["ContainerSpec"].setdefault("Env", []).extend(env)
-    if job:
-        spec = {key: spec[key] for key in ("Name", "Labels", "TaskTemplate")} | {
-            "Mode": {"ReplicatedJob": {}}
-        }
-    return json.dumps(spec)
 
 
 class Shop(ClusterHarness):

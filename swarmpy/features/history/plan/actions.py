@@ -61,8 +61,9 @@ def _described(state: ClusterState, command: c.AnyCommand) -> Iterator[tuple[str
 def _of_volume(state: ClusterState, name: str, node_id: str, deed: str) -> tuple[str, str, str]:
     node_id = node_id or next((item.node_id for item in state.volumes_named(name)), "")
     volume = record_of(state, name, node_id)
-    users = (state.service_named(user.service) for user in (volume.users if volume else ()))
-    stacks = [history.stack_of(service) for service in users if service]
+    users = volume.users if volume else ()
+    services = (state.service_named(user.service) for user in users)
+    stacks = [history.stack_of(service) for service in services if service]
     stacks += sorted({item.stack for item in state.releases if name.startswith(f"{item.stack}_")})
     return f"volume {name} on {node_name(state, node_id)} {deed}", next(iter(stacks), ""), node_id
 

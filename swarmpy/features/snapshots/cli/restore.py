@@ -53,7 +53,9 @@ def _last_time_of_day(text: str) -> int:
         return 0
     now = datetime.now()  # noqa: DTZ005  a fixed offset would be wrong across a change to summer time
     then = now.replace(hour=int(found[1]), minute=int(found[2]), second=int(found[3] or 0))
-    return int((then if then <= now else then - timedelta(days=1)).timestamp())
+    if then > now:
+        then -= timedelta(days=1)
+    return int(then.timestamp())
 
 
 def _events(
