@@ -19,7 +19,8 @@ from swarmpy.model.snapshots import is_path
 from swarmpy.model.specs import SECOND
 from swarmpy.model.streams.volumes import ImportParams
 from swarmpy.plan.nodes.status import is_reachable
-from swarmpy.plan.releases import halts, history
+from swarmpy.plan.releases import history
+from swarmpy.plan.volume_lifecycle import halts
 from swarmpy.plan.volumes import replicas
 from swarmpy.plan.volumes.mounts import node_name, record_of
 from swarmpy.ports import Stream

@@ -257,7 +257,7 @@ class Service(Object, frozen=True, kw_only=True, tag="service"):
     """Sorted by name; see plan/volume_lifecycle/inference.py."""
     traffic_check: TrafficCheck | None = None
     halted_by: str = ""
-    """The ID of the release for which its tasks stay stopped; see plan/releases/halts.py."""
+    """The ID of the release for which its tasks stay stopped; see plan/volume_lifecycle/halts.py."""
 
     @property
     def view(self) -> ServiceSpec:

@@ -41,11 +41,10 @@ from swarmpy.plan.orchestrator.slots import Slot, SlotKey
 from swarmpy.plan.paths import evictions, verdicts
 from swarmpy.plan.pipeline.cache import PlannerCache, ServiceCache
 from swarmpy.plan.rebalance import mover, progress
-from swarmpy.plan.releases import halts
 from swarmpy.plan.scheduler import placement
 from swarmpy.plan.scheduler.node_set import NodeSet
 from swarmpy.plan.types import EMPTY_PLAN, Plan, earliest, run_to_completion
-from swarmpy.plan.volume_lifecycle import borrowers, holds, inference, records, relocation
+from swarmpy.plan.volume_lifecycle import borrowers, halts, holds, inference, records, relocation
 from swarmpy.plan.volumes import kept
 from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.cluster_state import ClusterState

@@ -11,8 +11,8 @@ from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task, Volume
 from swarmpy.plan.orchestrator.moves import with_working_spec
 from swarmpy.plan.orchestrator.slots import Slot, build_slot, new_task, retire
-from swarmpy.plan.releases import halts
 from swarmpy.plan.types import Plan, earliest
+from swarmpy.plan.volume_lifecycle import halts
 from swarmpy.plan.volumes.mounts import tasks_using
 from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.cluster_state import ClusterState
