@@ -197,6 +197,10 @@ class Node(Object, frozen=True, kw_only=True, tag="node"):
     ingress: tuple[str, ...] = ()
     """The node's addresses (CIDR) on the ingress network, which receive routing mesh replies."""
     tunnel: Tunnel | None = None
+    spec_version: int = 1
+    """The version that clients see. Only a change of the spec raises it, so none of the node's own reports
+    puts a client's update out of sequence.
+    """
 
     @property
     def view(self) -> NodeSpec:

@@ -70,7 +70,7 @@ class Subscription(msgspec.Struct, frozen=True):
 class Subject(msgspec.Struct, frozen=True, array_like=True):
     """What a series or an event is about, as it was at the time. It may no longer exist."""
 
-    scope: Literal["service", "stack", "node"]
+    scope: Literal["service", "stack", "node", "cluster"]
     id: str
     name: str
     stack: str = ""

@@ -7,9 +7,11 @@ from msgspec.structs import replace
 
 from swarmpy.features.history.manager.record_writer import RecordWriter
 from swarmpy.features.history.plan import events, records, timeline
+from swarmpy.model.commands import PauseRepairs
 from swarmpy.model.lifecycle import NodeState
 from swarmpy.model.objects import Replica, ReplicatedVolume, VolumeHold, VolumeUser
 from swarmpy.model.streams.records import HOUR, MINUTE, TICK, Event, MemoryKill, Series, Span, Subject
+from swarmpy.plan.levels import FEATURE_LEVEL
 from swarmpy.plan.volumes.mounts import new_volume
 from swarmpy.sim.fakes.history_records import SimRecords
 from swarmpy.state.changes import Put
@@ -93,6 +95,31 @@ def test_distant_repeats_are_folded_only_if_the_screen_is_full():
     hourly = [event(events.MEMORY, hour * HOUR) for hour in range(20)]
     assert len(folded(hourly[:5])) == 5
     assert [entry.text for entry in folded(hourly)] == ["boom (20 times)"]
+
+
+@pytest.mark.parametrize(("outages", "counts"), [(2, [1, 1]), (30, [25, 1, 1, 1, 1, 1])])
+def test_the_latest_outages_of_a_node_stay_apart(outages, counts):
+    h = Recorded()
+    for _ in range(outages):
+        for state in (NodeState.DOWN, NodeState.READY):
+            h.advance(90)
+            h.set_node("w1", state=state)
+    entries = folded(stored(*h.batches))
+    assert [one.event.kind for one in entries] == [events.NODE_DOWN, events.NODE_CHANGE] * len(counts)
+    assert [one.event.count for one in entries[::2]] == counts
+
+
+@pytest.mark.parametrize("ends_early", [False, True])
+def test_a_pause_of_repairs_is_in_every_timeline_with_its_start_and_end(ends_early):
+    h = Recorded()
+    h.put(Put(replace(h.state.cluster, feature_level=FEATURE_LEVEL)))
+    h.submit(PauseRepairs(duration=30 * MINUTE))
+    h.advance(60 if ends_early else 1800)
+    if ends_early:
+        h.submit(PauseRepairs(duration=0))
+    h.settle()
+    entries = [one for one in folded(stored(*h.batches)) if timeline.concerns(WEB, one.event)]
+    assert [one.text for one in entries] == ["repairs were paused for 30 min", "the pause of repairs ended"]
 
 
 @given(

@@ -41,7 +41,7 @@ async def test_a_healthy_cluster(site):
         "Quorum    host1 is the only manager",
         "Services  1 of 1 up",
         "Snapshot  none: swarmpy snapshot create",
-        "Risks     failover needs the registry and 1 more: swarmpy doctor --cluster",
+        "Risks     failover needs the registry; no notifications: swarmpy doctor --cluster",
         "",
         "STACK     URL               RELEASE                   CERTIFICATE  FAILED IN 1H",
         "shop      http://shop.test  1 (ab12cd3), 2 hours ago  off          unknown",
@@ -243,3 +243,13 @@ async def test_a_pause_of_repairs_is_shown_to_everyone_and_set_only_by_admins(si
         assert reply["cluster"]["repairs_paused_until"]
     await pause("off")
     assert "Paused" not in (await site.status())[1]
+
+
+async def test_a_service_is_up_while_a_healthy_task_runs(site):
+    tasks = site.control.current.tasks_of(site.control.current.service_named("shop_web").id)
+    assert len(tasks) > 1
+    for count, line in ((1, "1 of 1 up"), (len(tasks), "0 of 1 up")):
+        site.control.evolve(
+            [Put(replace(one, status=replace(one.status, unhealthy=True))) for one in tasks[:count]]
+        )
+        assert f"Services  {line}; shop_web unhealthy" in (await site.status())[1]

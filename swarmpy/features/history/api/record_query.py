@@ -99,7 +99,7 @@ class RecordQuery:
         self._problems.update(dict.fromkeys(self._store.problems(span)))
 
     def _may_read(self, subject: Subject, at: int) -> bool:
-        if subject.scope == "node":
+        if subject.scope in ("node", "cluster"):
             return True
         service_id = subject.id if subject.scope == "service" else ""
         return self._rights.may_read(subject.stack, at, service_id)

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from swarmpy.features.history.plan import node_causes, records, subjects
 from swarmpy.features.history.plan.actions import action_events
-from swarmpy.features.history.plan.pause_events import withheld_repairs
+from swarmpy.features.history.plan.pause_events import pauses, withheld_repairs
 from swarmpy.features.history.plan.route_events import path_moves, route_events
 from swarmpy.model import status_text
 from swarmpy.model.kinds import REGISTRY
@@ -78,6 +78,7 @@ def between(old: ClusterState, new: ClusterState) -> list[Event]:
         action_events,
         route_events,
         path_moves,
+        pauses,
         withheld_repairs,
     )
     return [event for source in sources for event in source(old, new)]

@@ -1,18 +1,33 @@
-"""The timeline's events about the repairs that an operator's pause withheld."""
+"""The timeline's events about an operator's pause of repairs, and the repairs that it withheld."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 
 from swarmpy.features.history.plan import subjects
-from swarmpy.model.streams.records import Event
-from swarmpy.plan import pause
+from swarmpy.model.streams.records import MINUTE, Event, Subject
+from swarmpy.plan import levels, pause
 from swarmpy.plan.lookup.task_names import replica_on_node
 from swarmpy.plan.volumes.mounts import node_name
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.state.table import changed_ids
 
 WITHHELD = "repair-withheld"
+PAUSE = "repair-pause"
+_CLUSTER = Subject("cluster", "cluster", "cluster")
+
+
+def pauses(old: ClusterState, new: ClusterState) -> Iterator[Event]:
+    """Yield the start of a pause, a change of its length, or its end."""
+    if old.cluster is None or new.cluster is None or not levels.gate_is_open(new):
+        return
+    at, until = new.cluster.updated_at, new.cluster.repairs_paused_until
+    if until == old.cluster.repairs_paused_until or 0 < until <= at:  # `pause.expire` follows
+        return
+    text = "the pause of repairs ended"
+    if until:
+        text = f"repairs were paused for {max(1, round((until - at) / MINUTE)):,} min"
+    yield Event(kind=PAUSE, subject=_CLUSTER, variant=text, at=at, end=at, text=text)
 
 
 def withheld_repairs(old: ClusterState, new: ClusterState) -> Iterator[Event]:

@@ -6,12 +6,23 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 
-from swarmpy.features.history.plan import events, route_events, subjects
+from swarmpy.features.history.plan import events, pause_events, route_events, subjects
 from swarmpy.model.streams.records import DAY, HOUR, MINUTE, TICK, Event, Series, Subject
 
 GAPS = (10 * MINUTE, 90 * MINUTE, 6 * HOUR, 90 * DAY)
 SCREEN_ENTRIES = 12
 """Repeats are folded across the shortest of the `GAPS` that leaves at most this many entries."""
+TRANSITIONS = (
+    events.NODE_DOWN,
+    events.NODE_CHANGE,
+    events.STRANDED,
+    events.FAILOVER,
+    events.ADDRESS,
+    events.LEADER,
+    pause_events.PAUSE,
+)
+KEPT_APART = 5
+"""The latest repeats of a transition are never folded: what lies between two of them is part of the story."""
 MARGINS = {
     events.RELEASE: (0, 0),
     events.UPDATE: (0, 0),
@@ -67,7 +78,7 @@ def _some(names: Sequence[str]) -> str:
 
 def concerns(selected: Subject | None, event: Event) -> bool:
     """Return whether an event belongs in the timeline of a subject, or with None in that of the cluster."""
-    if selected is None or subjects.includes(selected, event.subject):
+    if selected is None or event.subject.scope == "cluster" or subjects.includes(selected, event.subject):
         return True
     if selected.scope == "node":
         return selected.name in event.nodes
@@ -182,10 +193,13 @@ def fold(entries: Iterable[Entry]) -> list[Entry]:
 def _fold(ordered: list[Entry], gap: int) -> list[Entry]:
     folded: list[Entry] = []
     latest: dict[tuple[str, Subject, str], Entry] = {}
+    remaining = Counter((one.event.kind, one.event.subject, one.event.variant) for one in ordered)
     for entry in ordered:
         event = entry.event
         key = (event.kind, event.subject, event.variant)
-        if key in latest and event.at - latest[key].event.end <= gap:
+        stays_apart = event.kind in TRANSITIONS and remaining[key] <= KEPT_APART
+        remaining[key] -= 1
+        if key in latest and event.at - latest[key].event.end <= gap and not stays_apart:
             latest[key].event = events.repeated(latest[key].event, event)
         else:
             latest[key] = Entry(event)

@@ -64,7 +64,10 @@ def services(facts: Facts, stack: str) -> list[Json]:
         is_listed = own == stack if stack else not parent_of(facts.state, own)
         if is_listed:
             status = facts.statuses[service.id]
-            rows.append({"name": service.name, "stack": own, "tone": status.tone, "label": status.label})
+            is_up = any(task.is_healthy for task in (facts.state.task_map_of(service.id) or {}).values())
+            rows.append(
+                {"name": service.name, "stack": own, "up": is_up, "tone": status.tone, "label": status.label}
+            )
     return rows
 
 

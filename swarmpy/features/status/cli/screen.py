@@ -4,17 +4,16 @@ from __future__ import annotations
 
 import re
 import textwrap
-from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from typing import Any
 
 from swarmpy.cli.format.human import escape_control, human_duration, parse_timestamp
 from swarmpy.cli.format.output import align_columns
+from swarmpy.client import overview
 
 Json = dict[str, Any]
 
 MARGIN = 10
-MAX_NAMES = 3
 MAX_SITES = 10
 MAX_DETAILED = 4
 MAX_PROBLEMS = 8
@@ -31,7 +30,7 @@ _ONLY_A_POINTER = re.compile(
 def format_report(report: Json, stack: str, width: int) -> list[str]:
     """Return the lines. Prose is wrapped at `width`, but the next command stays whole, to be copied."""
     cluster = report["cluster"]
-    blocks = [[_headline(report, stack)]]
+    blocks = [[overview.headline(report, stack)]]
     pauses = [one for one in report["problems"] if one["kind"] == "repair-pause"]
     problems = [one for one in report["problems"] if one not in pauses]
     if cluster:  # a pause is shown here, because a long list of problems would hide it
@@ -46,32 +45,6 @@ def format_report(report: Json, stack: str, width: int) -> list[str]:
     return [line.rstrip() for block in blocks if block for line in ("", *block)][1:]
 
 
-def _headline(report: Json, stack: str) -> str:
-    if report["verdict"] == "ok":
-        subject = f" with {stack}" if stack else ""
-        if not report["cluster"]["admin"]:
-            subject += ", as far as your role can see"
-        if _is_busy(report["cluster"]):
-            return f"No open problems{subject}; work is under way."
-        return f"No open problems{subject}." if report["problems"] else f"All is well{subject}."
-    severities = [one["severity"] for one in report["problems"] if one["category"] == "open"]
-    if not severities:
-        return "Cannot tell whether all is well."
-    critical = severities.count("critical")
-    noun = "problem" if len(severities) == 1 else "problems"
-    if critical == len(severities):
-        return f"{critical} critical {noun}."
-    return f"{len(severities)} {noun}, {critical} critical." if critical else f"{len(severities)} {noun}."
-
-
-def _is_busy(cluster: Json) -> bool:
-    return (
-        any(service["tone"] == "busy" for service in cluster["services"])
-        or any(stack["release"] and stack["release"]["state"] == "running" for stack in cluster["stacks"])
-        or any(site["certificate"]["state"] == "pending" for site in cluster["sites"])
-    )
-
-
 def _wrap(title: str, text: str, width: int) -> list[str]:
     return textwrap.wrap(
         escape_control(text),
@@ -83,11 +56,6 @@ def _wrap(title: str, text: str, width: int) -> list[str]:
     )
 
 
-def _some(names: Sequence[str], limit: int = MAX_NAMES) -> str:
-    more = f" and {len(names) - limit} more" if len(names) > limit else ""
-    return ", ".join(names[:limit]) + more
-
-
 def _age(cluster: Json, time: str) -> str:
     return f"{human_duration(parse_timestamp(cluster['time']) - parse_timestamp(time)).lower()} ago"
 
@@ -97,10 +65,10 @@ def _age(cluster: Json, time: str) -> str:
 
 def _facts(cluster: Json) -> Iterator[tuple[str, str]]:
     if cluster["current"]:
-        yield "Nodes", _nodes(cluster["nodes"])
-    yield "Quorum", _quorum(cluster["quorum"])
+        yield "Nodes", overview.nodes(cluster["nodes"])
+    yield "Quorum", overview.quorum(cluster["quorum"])
     if cluster["services"]:
-        yield "Services", _services(cluster["services"])
+        yield "Services", overview.services(cluster["services"])
     if snapshot := cluster["snapshot"]:
         if snapshot["last_complete_at"]:
             advice = (
@@ -113,46 +81,10 @@ def _facts(cluster: Json) -> Iterator[tuple[str, str]]:
             command = "create" if snapshot["configured"] else "configure --help"
             yield "Snapshot", f"none: swarmpy snapshot {command}"
     if cluster["current"] and cluster["admin"]:
-        yield "Risks", f"{_risks(cluster['risks'])}: swarmpy doctor --cluster"
+        yield "Risks", f"{overview.risks(cluster['risks'])}: swarmpy doctor --cluster"
         leaks = {risk["kind"]: risk for risk in cluster["risks"] or () if risk["kind"] in _LEAKS}
         for risk in leaks.values():
             yield "", f"{risk['name']}: {risk['label']}. Fix: {risk['fix']}"
-
-
-def _nodes(nodes: list[Json]) -> str:
-    names: dict[str, list[str]] = {}
-    for node in nodes:
-        names.setdefault("drained" if node["status"] == "drain" else node["status"], []).append(node["name"])
-    ready = f"{len(names.pop('ready', []))} of {len(nodes)} ready"
-    return "; ".join((ready, *(f"{_some(names[status])} {status}" for status in names)))
-
-
-def _quorum(quorum: Json) -> str:
-    if quorum["managers"] == 1 and quorum["leader"]:
-        return f"{quorum['leader']} is the only manager"
-    leader = f"{quorum['leader']} leads" if quorum["leader"] else "no leader"
-    if not quorum["managers"]:
-        return leader
-    reachable = f"{quorum['reachable']} of {quorum['managers']} managers reachable"
-    return f"{reachable}, {quorum['needed']} needed; {leader}"
-
-
-def _services(services: list[Json]) -> str:
-    tones = Counter(service["tone"] for service in services)
-    counts = f"{tones['ok']} of {len(services)} up"
-    if tones["idle"]:
-        counts += f", {tones['idle']} idle"
-    others = [
-        f"{one['name']} {one['label'].lower()}" for one in services if one["tone"] not in ("ok", "idle")
-    ]
-    return f"{counts}; {_some(others)}" if others else counts
-
-
-def _risks(risks: list[Json] | None) -> str:
-    if not risks:
-        return "check that it survives the loss of a node"
-    labels = list(dict.fromkeys(risk["label"][:1].lower() + risk["label"][1:] for risk in risks))
-    return _some(labels, 1)
 
 
 # ---- sites
