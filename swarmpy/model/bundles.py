@@ -10,6 +10,7 @@ from __future__ import annotations
 import hashlib
 import posixpath
 from collections.abc import Iterable, Iterator, Sequence
+from functools import lru_cache
 from itertools import groupby
 from typing import Annotated, Literal
 
@@ -78,6 +79,26 @@ def unpack(parts: Iterable[bytes]) -> list[Entry]:
     entries = [_joined(list(group)) for _, group in groupby(pieces, lambda piece: piece.path)]
     _check_tree(entries)
     return entries
+
+
+def read(parts: Sequence[bytes], path: str, limit: int) -> Entry | None:
+    """Return one entry, which has all its data or more than `limit` bytes. Decodes only the parts with it."""
+    pieces: list[Entry] = []
+    for offset in range(0, limit + 1, PIECE_BYTES):
+        part = parts[_hash(Entry(path=path, offset=offset)) % len(parts)]
+        if (piece := _piece_in(part, path, offset)) is None:
+            break
+        pieces.append(piece)
+    return _joined(pieces) if pieces else None
+
+
+@lru_cache(maxsize=256)
+def _piece_in(part: bytes, path: str, offset: int) -> Entry | None:
+    try:
+        pieces = decoding.from_msgpack(part, list[Entry])
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+        return None
+    return next((piece for piece in pieces if (piece.path, piece.offset) == (path, offset)), None)
 
 
 def _pieces(entry: Entry) -> Iterator[Entry]:

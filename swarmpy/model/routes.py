@@ -54,6 +54,9 @@ class Backend:
     """Replaced tasks, which get only the requests for their version's assets."""
     held_until: float = 0.0
     """Until when, on the event loop's clock, new requests wait for a service behind the route; or 0."""
+    error_page: bytes = b""
+    maintenance_page: bytes = b""
+    """The content of the route's own pages. Where one is empty, the proxy's is shown."""
 
     @property
     def pools(self) -> dict[str, tuple[Server, ...]]:
@@ -102,6 +105,8 @@ class ProxyConfig:
     """Whether it does the same as while `draining`, because it is cut off from something that tasks need."""
     refusing: bool = False
     """Whether it refuses connections, so that clients try another node."""
+    logs_senders: bool = True
+    """Whether every request gets an ID, which is logged with the referrer and the user agent."""
 
     @property
     def refused_ports(self) -> frozenset[int]:

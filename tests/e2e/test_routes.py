@@ -124,3 +124,31 @@ def test_an_unclear_port_is_explained(cluster: Cluster) -> None:
     cluster.create("idle", "--route", ROUTE, image=WEB_1.replace("web:1", "sleeper"))
     errors = ("service", "ps", "--no-trunc", "--format", "{{.Error}}", "idle")
     wait_until(lambda: "names no port" in cluster.swarmpy(*errors).stdout, 30, "the task says why")
+
+
+@pytest.mark.full
+def test_visitors_get_the_projects_pages_and_the_log_names_them(cluster: Cluster, tmp_path) -> None:
+    (tmp_path / "errors").mkdir()
+    (tmp_path / "errors/500.html").write_text("Sorry %[path] ")
+    (tmp_path / "compose.yaml").write_text(
+        f"""
+services:
+  web:
+    image: {WEB_1}
+    volumes: ["./errors:/errors:ro"]
+    configs: [soon]
+    x-routes: ["{ROUTE},error-page=/errors/500.html,maintenance-page=soon"]
+configs:
+  soon: {{content: "Back soon "}}
+"""
+    )
+    cluster.swarmpy("stack", "deploy", "-c", str(tmp_path / "compose.yaml"), "paged", seconds=90)
+    wait_served(cluster, "w1")
+    get(cluster, "w1", "/?delay=1.2")
+    slow = ("route", "logs", "--min-duration", "1s", "--format", "{{.Path}} {{.UserAgent}} {{.RequestID}}")
+    wait_until(lambda: "/ curl/" in cluster.swarmpy(*slow).stdout, 30, "the slow request is logged")
+    cluster.swarmpy("service", "scale", "paged_web=0")
+    wait_until(lambda: get(cluster, "w1") == "Sorry %[path] 503", 30, "the error page is served")
+    cluster.swarmpy("service", "update", "-d", "--route-add", "shop.test,maintenance=true", "paged_web")
+    wait_until(lambda: get(cluster, "w1") == "Back soon 503", 30, "the maintenance page is served")
+    cluster.swarmpy("stack", "rm", "paged", seconds=90)

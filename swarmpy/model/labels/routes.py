@@ -89,6 +89,15 @@ class Route(NamedTuple):
     """The client networks (CIDR) that are refused, even if `allow` includes them."""
     after: str = ""
     """A service that may have the same address. This route takes effect once that one gives it up."""
+    error_page: str = ""
+    """The path in the service's containers of the HTML file for the proxy's own 502, 503 and 504."""
+    maintenance_page: str = ""
+    """The same for `maintenance`, which otherwise shows the `error_page`."""
+
+    @property
+    def pages(self) -> tuple[str, ...]:
+        """The paths of the pages that it names."""
+        return tuple(filter(None, (self.error_page, self.maintenance_page)))
 
     @property
     def needs_tasks(self) -> bool:
@@ -296,6 +305,17 @@ def _service_name(text: str) -> str:
     return text
 
 
+def _page(text: str) -> str:
+    if text == NONE:
+        return ""
+    path = "/" + text.removeprefix("/")  # as with the target of a config
+    if len(path) > 200 or not re.fullmatch(_PATH, path) or {".", ".."} & set(path.split("/")):
+        raise ValueError(
+            f"{_quoted(text)} is not valid: use the file's path in the container, such as /srv/503.html"
+        )
+    return path
+
+
 def _user(text: str) -> str:
     if not re.fullmatch(rf"[A-Za-z0-9._@-]{{1,64}}:(?:{_PASSWORD_HASH})", text):
         raise ValueError(
@@ -328,10 +348,12 @@ _OPTIONS: dict[str, Callable[[str], Any]] = {
     "max-requests": _max_requests,
     "deny": _network,
     "after": _service_name,
+    "error-page": _page,
+    "maintenance-page": _page,
 }
 OPTIONS = tuple(_OPTIONS)
 REPEATABLE = ("allow", "basic-auth", "deny")
-EDITABLE = ("maintenance", "max-requests", *RESTRICTIONS)
+EDITABLE = ("maintenance", "max-requests", "error-page", "maintenance-page", *RESTRICTIONS)
 """The options that, given without any other, change an existing route instead of replacing it."""
 
 

@@ -90,6 +90,8 @@ class ServiceEntry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
     """The name of its stack, if it has one."""
     limited_routes: str = ""
     """The routes with all their options, if any has `max-requests` or `deny`."""
+    pages: tuple[tuple[str, bytes], ...] = ()
+    """The path and content of each page that the routes name."""
 
 
 class RouteSettings(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
@@ -104,6 +106,8 @@ class RouteSettings(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
     forwarded_host: bool = False
     draining: tuple[str, ...] = ()
     """The IDs of the nodes that are drained or shutting down."""
+    logs_senders: bool = False
+    """See `ProxyConfig`. It follows the feature gate, because the previous release cannot read such lines."""
 
 
 class PublishedPort(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):

@@ -39,6 +39,10 @@ class AccessEntry:
     """Empty if the proxy answered."""
     reason: str = ""
     """Why the proxy refused the request, or why it failed."""
+    request_id: str = ""
+    referrer: str = ""
+    user_agent: str = ""
+    """The client's text too, cut to length and in printable ASCII. The referrer has no query."""
 
     @property
     def ended_at(self) -> int:
@@ -75,10 +79,12 @@ class AccessLogRequest(msgspec.Struct, frozen=True, kw_only=True):
     since: int = 0
     """Leaves out the existing entries that began before this time, in ns since the epoch."""
     follow: bool = False
+    min_duration_ms: int = 0
 
     def selects(self, entry: AccessEntry) -> bool:
         """Return whether the entry is wanted, whatever its time."""
-        return not self.selectors or any(one.matches(entry) for one in self.selectors)
+        is_routed = not self.selectors or any(one.matches(entry) for one in self.selectors)
+        return is_routed and entry.duration_ms >= self.min_duration_ms
 
 
 class AccessLogReply(msgspec.Struct, frozen=True, kw_only=True):

@@ -14,6 +14,7 @@ from swarmpy.plan.allocator import ports
 from swarmpy.plan.allocator.attachments import PREDEFINED, uses_ingress
 from swarmpy.plan.canary.staging import runs_other_program
 from swarmpy.plan.canary.status import wants_canary
+from swarmpy.plan.http_routes import pages
 from swarmpy.plan.levels import require_gate
 from swarmpy.plan.lookup.routes import cluster_settings, is_waiting, taken
 from swarmpy.plan.network import host_conflicts
@@ -46,6 +47,7 @@ def check_service(state: ClusterState, spec: ServiceSpec) -> None:
         )
     _check_claims(spec, state.service_named(spec.name), others)
     _check_default_port(state, spec)
+    pages.check(state, spec)
     if not ports.has_routes(state):
         _check_free(state, _numbers(settings), others)
 

@@ -10,7 +10,9 @@ from swarmpy.model.labels.routes import ANY_HOST, Route, format_routes
 from swarmpy.model.network.tables import Endpoint, NetworkTable, RouteSettings, ServiceEntry
 from swarmpy.model.objects import Service, Task
 from swarmpy.model.specs import endpoint_view, service_view
+from swarmpy.plan.http_routes.pages import pages_of
 from swarmpy.plan.http_routes.versions import versioned_endpoints
+from swarmpy.plan.levels import gate_is_open
 from swarmpy.plan.lookup.routes import cluster_routes, cluster_settings
 from swarmpy.plan.nodes.status import is_draining
 from swarmpy.plan.orchestrator.slots import is_dirty
@@ -32,13 +34,19 @@ def with_routes(state: ClusterState, table: NetworkTable) -> NetworkTable:
     entries = {entry.id: entry for entry in table.services}
     for key, own in routes.items():
         entry = entries.get(key) or ServiceEntry(id=key, name=state.services[key].name)
-        entries[key] = _with_labels(entry, own)
+        entries[key] = replace(
+            _with_labels(entry, own), pages=tuple(pages_of(state, state.services[key].view).items())
+        )
     draining = (one.id for one in state.nodes if is_draining(one))
     return replace(
         table,
         endpoints=_endpoints(state, table, routes.keys()),
         services=tuple(entries[key] for key in sorted(entries)),
-        routing=RouteSettings(**cluster_settings(state)._asdict(), draining=tuple(sorted(draining))),
+        routing=RouteSettings(
+            **cluster_settings(state)._asdict(),
+            draining=tuple(sorted(draining)),
+            logs_senders=gate_is_open(state),
+        ),
     )
 
 

@@ -41,6 +41,13 @@ async def test_a_deployer_reads_only_the_requests_to_its_stack(logged, user, ser
     assert "\x1b" not in output
 
 
+@pytest.mark.parametrize(("duration", "shown"), [("1ms", True), ("1.5ms", False)])
+async def test_requests_are_selected_by_duration(logged, duration, shown):
+    code, output = await logged.run("swarmpy", logged.admin, "route", "logs", "--min-duration", duration)
+    assert (code, "shop_web" in output) == (0, shown)
+    assert (await logged.admin.call("GET", "/swarmpy/v1/routes/logs?min_duration_ms=-1"))[0] == 400
+
+
 @pytest.mark.parametrize("reference", ["billing_api", "https://billing.example.com"])
 async def test_the_route_of_another_stack_is_not_found(logged, reference):
     for command in (("route", "logs"), ("explain",)):

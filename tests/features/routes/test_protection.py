@@ -14,7 +14,7 @@ LOCKED = f"shop.test,port=80,{ANN}"
 WARNING = "route shop.test is less protected: basic-auth is dropped"
 NO_PROTECTION = {
     *("host", "path", "port", "secret", "strip_path", "redirect", "sticky", "maintenance", "idle_timeout"),
-    *("health", "hold_timeout", "compress", "eject", "after"),
+    *("health", "hold_timeout", "compress", "eject", "after", "error_page", "maintenance_page"),
 }
 LOOSER = [
     (ANN, "compress=true", "basic-auth is dropped"),

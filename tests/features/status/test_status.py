@@ -11,7 +11,7 @@ from swarmpy.features.status.api import probes, survey
 from swarmpy.features.status.plan import local
 from swarmpy.features.status.plan.findings import incomplete_upgrade
 from swarmpy.model.lifecycle import NodeState, TaskState
-from swarmpy.model.objects import Ejection, Follow, RouteFailure, RouteHealth
+from swarmpy.model.objects import Ejection, Follow, RouteFailure, RouteHealth, TaskHealth
 from swarmpy.plan.cluster.upgrade import DOWN_WORKER_WAIT
 from swarmpy.plan.levels import FEATURE_LEVEL, PREVIOUS_LEVEL
 from swarmpy.plan.nodes.liveness import begin_term
@@ -246,10 +246,11 @@ async def test_a_pause_of_repairs_is_shown_to_everyone_and_set_only_by_admins(si
 
 
 async def test_a_service_is_up_while_a_healthy_task_runs(site):
-    tasks = site.control.current.tasks_of(site.control.current.service_named("shop_web").id)
-    assert len(tasks) > 1
-    for count, line in ((1, "1 of 1 up"), (len(tasks), "0 of 1 up")):
-        site.control.evolve(
-            [Put(replace(one, status=replace(one.status, unhealthy=True))) for one in tasks[:count]]
-        )
-        assert f"Services  {line}; shop_web unhealthy" in (await site.status())[1]
+    mode = {"Mode": {"Replicated": {"Replicas": 3}}}
+    await deploy(site.rig, "blog", Services=[service("blog_web", mode)])
+    tasks = site.control.current.tasks_of(site.control.current.service_named("blog_web").id)
+    for count, line in ((1, "1 of 1 up"), (3, "0 of 1 up")):
+        for number, task in enumerate(tasks):
+            status = replace(task.status, state=TaskState.RUNNING, unhealthy=number < count)
+            site.control.evolve([Put(replace(task, status=status, health=TaskHealth()))])
+        assert f"Services  {line}; blog_web unhealthy" in (await site.status("blog"))[1]

@@ -21,7 +21,7 @@ from swarmpy.features.history.plan.log_lines import Tail
 from swarmpy.features.history.plan.request_lines import from_text, to_text
 from swarmpy.features.history.streams.log_search import Search
 from swarmpy.features.routes import streams as proxies
-from swarmpy.features.routes.api.access_log import NO_ROUTES, render_entry, selector_for
+from swarmpy.features.routes.api.access_log import NO_ROUTES, min_duration, render_entry, selector_for
 from swarmpy.model.objects import Node
 from swarmpy.model.streams.access_log import AccessLogRequest, Selector
 from swarmpy.model.streams.kept_logs import REQUESTS, STDOUT, Line, Source
@@ -40,14 +40,17 @@ async def stream(context: ApiContext, request: web.Request) -> web.StreamRespons
     tail = Tail(query.tail, per_source=False)
     follow = body.loose_flag(request, "follow") and query.until > now
     query = replace(query, names=tuple(one.service for one in selectors), survey_all=bool(unknown))
-    if follow or any(one.host for one in selectors):  # not every line that a node finds is shown
+    duration = min_duration(request)
+    if follow or duration or any(one.host for one in selectors):  # not every line that a node finds is shown
         query = replace(query, tail=-1)
 
     async def nodes() -> list[Node]:
         current = await control.wait_changed(-1)
         return list(current.nodes) if has_routes(current) else []
 
-    live_request = AccessLogRequest(selectors=selectors, since=query.since, follow=follow)
+    live_request = AccessLogRequest(
+        selectors=selectors, since=query.since, follow=follow, min_duration_ms=duration
+    )
     async with aclosing(proxies.AccessLog(control.open_stream, nodes, live_request).batches(-1)) as live:
         present = await anext(live)
         async with Search(control, state, restricted_user(), query) as search:

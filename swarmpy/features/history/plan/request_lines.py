@@ -7,7 +7,11 @@ import re
 from swarmpy.model.streams.access_log import AccessEntry
 
 _HEAD = re.compile(r"(\S+) (\S+) (?:(\S*)\t|([^\s/]*))", re.ASCII)
-_TAIL = re.compile(r" (-?\d{1,3}) (\d{1,18})B (\d{1,18})ms ([\w.-]*)\.(\w*)(?: \(([^()]*)\))?\Z", re.ASCII)
+_TAIL = re.compile(
+    r" (-?\d{1,3}) (\d{1,18})B (\d{1,18})ms ([\w.-]*)\.(\w*)(?: \(([^()]*)\))?"
+    r"(?:\t([^\t]*)\t([^\t]*)\t([^\t]*))?\Z",
+    re.ASCII,
+)
 
 
 def to_text(entry: AccessEntry) -> bytes:
@@ -15,9 +19,11 @@ def to_text(entry: AccessEntry) -> bytes:
     is_plain = entry.path.startswith("/") and "\t" not in entry.path and "/" not in entry.host
     separator = "" if is_plain else "\t"
     reason = f" ({entry.reason})" if entry.reason else ""
+    sender = ("", entry.request_id, entry.referrer, entry.user_agent)
+    suffix = "\t".join(sender) if any(sender) else ""
     return (
         f"{entry.client} {entry.method} {entry.host}{separator}{entry.path} {entry.status} {entry.size}B "
-        f"{entry.duration_ms}ms {entry.service}.{entry.task_id}{reason}"
+        f"{entry.duration_ms}ms {entry.service}.{entry.task_id}{reason}{suffix}"
     ).encode()
 
 
@@ -28,7 +34,7 @@ def from_text(at: int, data: bytes) -> AccessEntry | None:
     tail = _TAIL.search(text)
     if head is None or tail is None:
         return None
-    status, size, duration, service, task, reason = tail.groups("")
+    status, size, duration, service, task, reason, request_id, referrer, user_agent = tail.groups("")
     return AccessEntry(
         at=at,
         client=head[1],
@@ -41,4 +47,7 @@ def from_text(at: int, data: bytes) -> AccessEntry | None:
         service=service,
         task_id=task,
         reason=reason,
+        request_id=request_id,
+        referrer=referrer,
+        user_agent=user_agent,
     )

@@ -36,6 +36,7 @@ async def stream(request: web.Request, control: ControlPlane) -> web.StreamRespo
         selectors=selectors,
         since=parse_time_filter(request.query.get("since", ""), "since") or 0,
         follow=body.loose_flag(request, "follow"),
+        min_duration_ms=min_duration(request),
     )
     if not has_routes(state):
         raise HttpError(404, NO_ROUTES)
@@ -51,6 +52,14 @@ async def stream(request: web.Request, control: ControlPlane) -> web.StreamRespo
                 await response.write(msgspec.json.Encoder().encode_lines(map(_render, lines)))
     await response.write_eof()
     return response
+
+
+def min_duration(request: web.Request) -> int:
+    """Return ?min_duration_ms=. Raises HttpError."""
+    text = request.query.get("min_duration_ms", "0")
+    if not (text.isascii() and text.isdigit() and len(text) <= 15):
+        raise HttpError(400, "invalid value for min_duration_ms: use a whole number of milliseconds")
+    return int(text)
 
 
 def selector_for(state: ClusterState, reference: str) -> Selector:
@@ -89,4 +98,7 @@ def render_entry(node_id: str, node_name: str, entry: AccessEntry | str) -> rend
         "service_name": entry.service,
         "task": entry.task_id,
         "reason": entry.reason,
+        "request_id": entry.request_id,
+        "referrer": entry.referrer,
+        "user_agent": entry.user_agent,
     }

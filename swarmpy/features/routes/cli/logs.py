@@ -21,6 +21,7 @@ _FIELDS = {
     "Time": "time", "Node": "node_name", "Client": "client", "Method": "method", "Host": "host",
     "Path": "path", "Status": "status", "Bytes": "bytes", "DurationMs": "duration_ms",
     "Service": "service_name", "Task": "task", "Reason": "reason",
+    "RequestID": "request_id", "Referrer": "referrer", "UserAgent": "user_agent",
 }  # fmt: skip
 
 
@@ -32,6 +33,8 @@ def logs(parsed: ParsedArgs) -> int:
     query = [("tail", parse_tail(parsed.get_str("tail"))), ("follow", str(int(follow)))]
     query += search_query(parsed).items()
     query += [("ref", reference) for reference in parsed.args]
+    if parsed.has("min-duration"):
+        query.append(("min_duration_ms", str(-(-parsed.values["min-duration"] // 10**6))))
     path = REQUESTS_PATH if search_query(parsed) else "/swarmpy/v1/routes/logs"
     for line in read_lines(Client(parsed.host).stream(f"{path}?{urlencode(query)}", {})):
         entry = json.loads(line)
@@ -63,9 +66,11 @@ def _printer(format_: str) -> Callable[[Entry], None]:
 def _format(entry: Entry) -> str:
     task = f".{short_id(entry['Task'])}" if entry["Task"] else ""
     reason = f" ({entry['Reason']})" if entry["Reason"] else ""
+    labels = {"id": "RequestID", "referrer": "Referrer", "agent": "UserAgent"}
+    sender = "".join(f" {label}={json.dumps(entry[name])}" for label, name in labels.items() if entry[name])
     whole, _, fraction = entry["Time"].removesuffix("Z").partition(".")
     return (
         f"{whole}.{fraction[:3]:0<3}Z {entry['Node']} {entry['Client']} {entry['Method']} "
         f"{entry['Host']}{entry['Path']} {entry['Status'] or '-'} {entry['Bytes']}B {entry['DurationMs']}ms "
-        f"{entry['Service'] or '-'}{task}{reason}"
+        f"{entry['Service'] or '-'}{task}{reason}{sender}"
     )

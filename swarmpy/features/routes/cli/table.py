@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from swarmpy.cli.commands.common_flags import FORMAT
 from swarmpy.cli.commands.service.table import LOGS_FLAGS
-from swarmpy.cli.parser.definitions import Command, CommandGroup, Flag
-from swarmpy.cli.parser.values import STRING
+from swarmpy.cli.parser.definitions import Command, CommandGroup, Flag, FlagType
+from swarmpy.cli.parser.values import STRING, parse_positive_duration
 
 GROUP = CommandGroup(
     "route",
@@ -27,10 +27,16 @@ GROUP = CommandGroup(
             completes="service",
             flags=(
                 *(flag for flag in LOGS_FLAGS if flag.name in ("follow", "grep", "since", "tail", "until")),
+                Flag(
+                    "min-duration",
+                    FlagType("duration", parse_positive_duration),
+                    "Show only requests that took at least this long (e.g. 500ms)",
+                ),
                 Flag("format", STRING, "Format output: 'json', or a Go template"),
             ),
             examples={
                 "Follow the requests to a service as they arrive on any node": "swarmpy route logs -f web",
+                "Find slow requests, and who sent them": "swarmpy route logs --min-duration 2s web",
             },
         ),
     ),

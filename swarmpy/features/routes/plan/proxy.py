@@ -35,8 +35,17 @@ def proxy_config(
             tuple(_servers(route, ready.get((service.id, side), ()))) for side in (False, True)
         )
         share = None if route.redirect else service.canary
+        pages = dict(service.pages)
         canary = CanaryServers(share.version, share.percent, canaries) if share else None
-        plain = Backend(backend_name(service.name, route), service.name, route, stable, canary)
+        plain = Backend(
+            backend_name(service.name, route),
+            service.name,
+            route,
+            stable,
+            canary,
+            error_page=pages.get(route.error_page, b""),
+            maintenance_page=pages.get(route.maintenance_page or route.error_page, b""),
+        )
         return _with_versions(plain, versioned.get(service.id, []), lost_peers)
 
     backends = (
@@ -47,7 +56,10 @@ def proxy_config(
     )
     settings = Settings(*(getattr(table.routing, field) for field in Settings._fields))
     lost = frozenset(one.addresses[0] for one in table.endpoints if one.vtep in lost_peers and one.addresses)
-    return ProxyConfig(settings, tuple(backends), certificates, node_id in table.routing.draining, lost)
+    draining = node_id in table.routing.draining
+    return ProxyConfig(
+        settings, tuple(backends), certificates, draining, lost, logs_senders=table.routing.logs_senders
+    )
 
 
 def _with_versions(backend: Backend, endpoints: list[Endpoint], lost_peers: Set[str]) -> Backend:

@@ -8,11 +8,21 @@ from swarmpy.features.routes.adapter.proxy.backends import RESUME
 from swarmpy.model.streams.access_log import CLIENT_LEFT, HELD_TOO_LONG, NO_ROUTE, NO_TASK, AccessEntry
 
 RING = "access"
+MAX_LINE = 2304
+"""HAProxy writes up to three bytes for each captured one, and 1 KiB remains for the rest of the line."""
+SENDER_RULES = (
+    " capture request header Referer len 160",
+    " capture request header User-Agent len 200",
+    " http-request add-header X-Request-ID %[uuid] unless { req.fhdr(x-request-id) -m found }",
+    " http-request capture req.fhdr(x-request-id) len 64",
+)
+_ESCAPED = re.compile(r"#([0-9A-F]{2})")
 _LINE = re.compile(
-    r"(\d{1,18}) (\S+) (\S+) (\S+) (-?\d{1,3}) (\d{1,18}) (-?\d{1,18}) (\S+) (\S+) (?:(\S\S):(\S*) )?(.*)",
+    r"(\d{1,18}) (\S+) (\S+) (\S+) (-?\d{1,3}) (\d{1,18}) (-?\d{1,18}) (\S+) (\S+) (?:(\S\S):(\S*) )?"
+    r"(?:\{([^|]*)\|([^|]*)\|([^}]*)\} )?(.*)",
     re.ASCII,
 )
-"""A worker that 0.3.0 started writes no termination state and reason."""
+"""A worker that 0.3.0 started writes no termination state and reason, and only SENDER_RULES capture."""
 _UNANSWERED = "the task ended the connection without an answer"
 _IDLE = "the task sent nothing for the route's idle-timeout"
 _BUSY = "the tasks had the route's max-requests in progress for too long"
@@ -60,9 +70,9 @@ def directives(path: str = "%HPO") -> list[str]:
     """Return a frontend's lines. The second format is for connections that fail before a request is read."""
     request = "%[var(txn.start)] %[var(txn.client)] %HM %[var(txn.host)]"
     return [
-        f" log ring@{RING} local0",
+        f" log ring@{RING} len {MAX_LINE} local0",
         " option dontlognull",
-        f' log-format "{request} %ST %B %Ta %b %s %ts:%[var(txn.reason)] {path}"',
+        f' log-format "{request} %ST %B %Ta %b %s %ts:%[var(txn.reason)] %hr {path}"',
         ' error-log-format "%Ts%ms %ci - - %ST %B 0 - - %ts:%[fc_err] "',
     ]
 
@@ -71,9 +81,8 @@ def parse(line: str) -> AccessEntry | None:
     """Parse a line. Returns None if it is no entry, or if the request went on to where it is logged again."""
     if (match := _LINE.fullmatch(line)) is None:
         return None
-    start, client, method, host, status, size, duration, backend, server, state, reason, path = match.groups(
-        ""
-    )
+    *fields, referrer, agent, request_id, path = match.groups("")
+    start, client, method, host, status, size, duration, backend, server, state, reason = fields
     if server == RESUME:
         return None
     return AccessEntry(
@@ -88,7 +97,20 @@ def parse(line: str) -> AccessEntry | None:
         service=backend.rpartition(":")[0],
         task_id=server.rpartition(".")[0],
         reason=_reason(int(status), state, reason),
+        request_id=_header(request_id),
+        referrer=_header(referrer).partition("?")[0].partition("#")[0],
+        user_agent=_header(agent),
     )
+
+
+def _header(text: str) -> str:
+    """Undo HAProxy's escapes. A byte that is not printable ASCII becomes \\xNN."""
+
+    def decode(match: re.Match[str]) -> str:
+        code = int(match[1], 16)
+        return chr(code) if 0x20 <= code < 0x7F else f"\\x{code:02x}"
+
+    return _ESCAPED.sub(decode, text)
 
 
 def _reason(status: int, state: str, reason: str) -> str:

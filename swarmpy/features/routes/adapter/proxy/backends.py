@@ -16,7 +16,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 
-from swarmpy.features.routes.adapter.proxy.syntax import TLS, page, with_lua, word
+from swarmpy.features.routes.adapter.proxy.syntax import TLS, own_page, page, with_lua, word
 from swarmpy.model.labels.routes import OFF, Route, Settings
 from swarmpy.model.routes import Backend, Server
 from swarmpy.model.streams.traffic import GIVE_UP_MS
@@ -48,6 +48,8 @@ MAX_RATED_CLIENTS = 100_000
 QUEUE_TIMEOUT = 2
 """Seconds for which a request waits for a task that has `max-requests` in progress."""
 RETRY_AFTER = 5
+NO_STORE = "hdr Cache-Control no-store"
+TRY_AGAIN = f"hdr Retry-After {RETRY_AFTER} {NO_STORE}"
 RESUME_SLOTS = 1_000_000_000
 _SECURE = "{ var(txn.scheme) -m str https }"
 _VACANT = f"{{ be_conn_free ge {RESUME_SLOTS // 2} }}"
@@ -124,12 +126,13 @@ def render(backend: Backend, settings: Settings, directory: str, uploads: int) -
         yield f" timeout tunnel {max(route.idle_timeout, MIN_TUNNEL_TIMEOUT):d}s"
         if route.max_requests:
             yield from _queue(route)
+        yield from _error_pages(backend, directory)
         if route.hold_timeout:
             # With a limit all take turns: they arrive together, and would see the same free slot.
             again = resumed if route.max_requests else f"{resumed} {_VACANT} or {resumed} {held}"
             yield from with_lua(_hold(route, f" if {again}"))
         yield f" http-request allow if {resumed}"
-        yield from _restrictions(backend, settings, has_table=pool == name)
+        yield from _restrictions(backend, settings, directory, has_table=pool == name)
         yield from _limit_uploads(name, uploads, f" !{_VACANT} !{held}" if route.hold_timeout else "")
         yield _await_small_body(route)
         yield from _rewrites(backend)
@@ -147,7 +150,7 @@ def render(backend: Backend, settings: Settings, directory: str, uploads: int) -
             yield f" server {server_name(server)} {arguments} weight {weight(backend, server):d}"
 
 
-def _restrictions(backend: Backend, settings: Settings, *, has_table: bool) -> Iterator[str]:
+def _restrictions(backend: Backend, settings: Settings, directory: str, *, has_table: bool) -> Iterator[str]:
     """Yield the rules by which the proxy answers a request itself."""
     route = backend.route
     name = word(backend.name)
@@ -172,7 +175,9 @@ def _restrictions(backend: Backend, settings: Settings, *, has_table: bool) -> I
         yield f" http-request auth realm {word(route.host)} unless {{ http_auth({name}) }}"
     if route.maintenance:
         maintenance = page(503, "Down for maintenance", "Please try again in a few minutes.")
-        yield f"{maintenance} hdr Retry-After 120 hdr Cache-Control no-store"
+        if backend.maintenance_page:
+            maintenance = own_page(503, backend.maintenance_page, directory)
+        yield f"{maintenance} hdr Retry-After 120 {NO_STORE}"
 
 
 def _redirects(route: Route, settings: Settings) -> Iterator[str]:
@@ -237,8 +242,16 @@ def _limit_uploads(name: str, uploads: int, not_held: str) -> Iterator[str]:
 def _queue(route: Route) -> Iterator[str]:
     yield f" fullconn {route.max_requests:d}"  # without effect, but a change must reload the servers
     yield f" timeout queue {QUEUE_TIMEOUT}s"
-    busy = page(503, "Service unavailable", "Please try again in a moment.", directive="http-error")
-    yield f"{busy} hdr Retry-After {RETRY_AFTER} hdr Cache-Control no-store"
+
+
+def _error_pages(backend: Backend, directory: str) -> Iterator[str]:
+    """Yield the pages for HAProxy's own errors. requests.lua answers the others."""
+    if backend.error_page:
+        for status, headers in ((502, NO_STORE), (503, TRY_AGAIN), (504, NO_STORE)):
+            yield f"{own_page(status, backend.error_page, directory, directive='http-error')} {headers}"
+    elif backend.route.max_requests:
+        busy = page(503, "Service unavailable", "Please try again in a moment.", directive="http-error")
+        yield f"{busy} {TRY_AGAIN}"
 
 
 def _hold(route: Route, condition: str = "") -> Iterator[str]:

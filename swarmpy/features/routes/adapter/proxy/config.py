@@ -25,7 +25,7 @@ from swarmpy.features.routes.adapter.proxy.backends import (
     cookie_name,
     stream_marks,
 )
-from swarmpy.features.routes.adapter.proxy.syntax import TLS, page, with_lua, word
+from swarmpy.features.routes.adapter.proxy.syntax import TLS, own_page, page, page_file, with_lua, word
 from swarmpy.model.labels.routes import (
     ANY_HOST,
     AUTO,
@@ -40,6 +40,8 @@ from swarmpy.model.streams.traffic import LATENCY_BOUNDS_MS
 MAIN_FILE, SHARES_FILE, WORKER_SOCKET = "haproxy.cfg", "shares.map", "run/worker.sock"
 NO_ROUTE = "no-route"
 SCRIPT_FILE, CERTIFICATES_FILE = "requests.lua", "certificates.list"
+PAGES_FILE = "pages.list"
+"""Each backend with an error page of its own, and that page's file."""
 PREVIEW = "swarmpy-canary"
 """The name of the header and of the cookie that choose a version."""
 MAX_HELD, MAX_HELD_PER_ROUTE = 2000, 1000
@@ -54,8 +56,8 @@ MAX_HOPS = 16
 """How often a request may pass through RESUME. Each time takes a connection and its buffers."""
 HEADER_ROOM = 8192
 """Bytes of a buffer beyond the limit on headers. HAProxy needs 2 KiB, and larger headers that fit get 431."""
-_OWN_HEADERS = 512
-"""Bytes of the X-Forwarded headers, at most."""
+_OWN_HEADERS = 564
+"""Bytes of the X-Forwarded headers and the request's ID, at most."""
 MAX_HEADERS = 256
 """Over HTTP/2, browsers send each cookie as a header."""
 _SEPARATORS = 4 * MAX_HEADERS + 2
@@ -83,6 +85,7 @@ class Rendered:
 
     files: Mapping[str, str]
     generation: str
+    pages: Mapping[str, bytes]
 
 
 def _words(texts: Iterable[str]) -> str:
@@ -105,20 +108,15 @@ def render(
     routes = [backend.route for backend in config.backends]
     canaries = [backend for backend in config.backends if backend.canary]
     uploads = max_uploads(memory, config.settings)
-    files = {
-        "routes.map": _route_map(config.backends),
-        "latency.map": "".join(f"0:{bound} {bucket}\n" for bucket, bound in enumerate(LATENCY_BOUNDS_MS)),
-        "acme.list": "".join(sorted({f"{word(one.host)}\n" for one in routes if one.tls == AUTO})),
-        CERTIFICATES_FILE: f"{word(certificates[ANY_HOST])} default.invalid\n",  # the first is the default
-        LENT_FILE: "".join(f"{name} {one}\n" for name, one in lent_slots.unknown(config).items()),
-        SCRIPT_FILE: _SCRIPT,
-        versions.SCRIPT_FILE: versions.SCRIPT,
-    }
+    pages = _pages(config.backends)
+    largest = max([config.settings.max_header_size, *map(len, pages.values())])
+    files = _static_files(config, directory, certificates[ANY_HOST])
     lines = [
-        *_globals(word(directory), config.settings, uploads),
+        *_globals(word(directory), largest + HEADER_ROOM, uploads),
         *_defaults(max((one.idle_timeout for one in routes), default=DEFAULT_IDLE_TIMEOUT)),
         *_listeners(config.settings, directory, ipv6=ipv6),
         " http-request allow if { stopping }",
+        *(access_log.SENDER_RULES if config.logs_senders else ()),
         *_forwarded_headers(config.settings),
         *_read_request(config.settings),
         *([] if canaries else _dispatch_plain(directory)),
@@ -129,7 +127,7 @@ def render(
         f" use_backend %[var(txn.route,{HANDOVER})]",
         f" default_backend {NO_ROUTE}",
         *_response_rules(directory),
-        *_resume_frontend(directory),
+        *_resume_frontend(directory, config),
         f"backend {LATENCY_TABLE}",
         " stick-table type string len 128 size 1m store http_req_cnt",
         f"backend {TURNS_TABLE}",
@@ -146,7 +144,29 @@ def render(
     files[CERTIFICATES_FILE] += "".join(f"{word(path)} {word(host)}\n" for host, path in named)
     files.update(_runtime_maps(config, epoch))
     files[MAIN_FILE] = "\n".join(["global", f" description {generation}", *lines, ""])
-    return Rendered(files, generation)
+    return Rendered(files, generation, pages)
+
+
+def _pages(backends: Iterable[Backend]) -> dict[str, bytes]:
+    """Return the routes' own pages by file name."""
+    found = (content for one in backends for content in (one.error_page, one.maintenance_page))
+    return {page_file(content): content for content in found if content}
+
+
+def _static_files(config: ProxyConfig, directory: str, default_certificate: str) -> dict[str, str]:
+    """Render the files that take a reload, apart from the main one."""
+    ordered = {f"{word(one.route.host)}\n" for one in config.backends if one.route.tls == AUTO}
+    pages = {pool: one.error_page for one in config.backends if one.error_page for pool in one.pools}
+    return {
+        "routes.map": _route_map(config.backends),
+        "latency.map": "".join(f"0:{bound} {bucket}\n" for bucket, bound in enumerate(LATENCY_BOUNDS_MS)),
+        "acme.list": "".join(sorted(ordered)),
+        CERTIFICATES_FILE: f"{word(default_certificate)} default.invalid\n",  # the first is the default
+        PAGES_FILE: "".join(f"{word(pool)} {directory}/{page_file(one)}\n" for pool, one in pages.items()),
+        LENT_FILE: "".join(f"{name} {one}\n" for name, one in lent_slots.unknown(config).items()),
+        SCRIPT_FILE: _SCRIPT,
+        versions.SCRIPT_FILE: versions.SCRIPT,
+    }
 
 
 def _runtime_maps(config: ProxyConfig, epoch: float) -> dict[str, str]:
@@ -203,7 +223,7 @@ def _route_map(backends: Iterable[Backend]) -> str:
     return "".join(f"{_words(entry)}\n" for entry in sorted(entries.items(), reverse=True))
 
 
-def _globals(directory: str, settings: Settings, uploads: int) -> list[str]:
+def _globals(directory: str, buffer_size: int, uploads: int) -> list[str]:
     return [
         f" stats socket {directory}/{WORKER_SOCKET} mode 600 level admin",
         " stats maxconn 64",
@@ -213,7 +233,7 @@ def _globals(directory: str, settings: Settings, uploads: int) -> list[str]:
         " ssl-default-bind-options ssl-min-ver TLSv1.2",
         " ssl-default-bind-ciphers ECDHE+AESGCM:ECDHE+CHACHA20",
         " ssl-load-extra-files none",
-        f" tune.bufsize {settings.max_header_size + HEADER_ROOM:d}",
+        f" tune.bufsize {buffer_size:d}",
         f" tune.http.maxhdr {MAX_HEADERS}",
         f" setenv MAX_HELD {MAX_HELD}",
         f" setenv MAX_HELD_PER_ROUTE {MAX_HELD_PER_ROUTE}",
@@ -224,12 +244,13 @@ def _globals(directory: str, settings: Settings, uploads: int) -> list[str]:
         f" setenv STICKY_FILE {directory}/{STICKY_FILE}",
         f" setenv HOLDS_FILE {directory}/{HOLDS_FILE}",
         f" setenv LENT_FILE {directory}/{LENT_FILE}",
+        f" setenv PAGES_FILE {directory}/{PAGES_FILE}",
         *with_lua([f" lua-load {directory}/{SCRIPT_FILE}"]),
         *versions.global_lines(directory),
         f"ring {access_log.RING}",
         " format raw",
-        " maxlen 1024",
-        " size 262144",
+        f" maxlen {access_log.MAX_LINE}",
+        " size 655360",
     ]
 
 
@@ -424,7 +445,7 @@ def _response_rules(directory: str) -> Iterator[str]:
     yield from stream_marks()
 
 
-def _resume_frontend(directory: str) -> Iterator[str]:
+def _resume_frontend(directory: str, config: ProxyConfig) -> Iterator[str]:
     """Take a request to its route's backend again. One for a canary stays there only if it has no choice."""
     state = "fc_pp_unique_id,field({},/)".format
     yield f"frontend {RESUME}"
@@ -432,6 +453,7 @@ def _resume_frontend(directory: str) -> Iterator[str]:
     yield _INHERIT_PEER
     yield from access_log.directives("%[var(txn.path)]")
     yield _RESUME_STATE.format(hops="%[var(txn.hops,0)]")
+    yield from access_log.SENDER_RULES if config.logs_senders else ()
     yield f" http-request set-var(txn.route) {state(1)},regsub([.]canary$,)"
     yield f" http-request set-var(txn.start) {state(2)},add(0)"
     yield f" http-request set-var(txn.hops) {state(3)},add(1)"
@@ -441,6 +463,10 @@ def _resume_frontend(directory: str) -> Iterator[str]:
     yield " http-request set-var(txn.host) req.fhdr(host),field(1,:),rtrim(.),lower"
     yield " http-request set-var-fmt(txn.path) %[req.fhdr(x-forwarded-prefix)]%[path]"
     yield f" http-request set-var(txn.reason) str(hops) if {{ var(txn.hops) -m int gt {MAX_HOPS} }}"
+    for backend in config.backends:
+        if backend.error_page:
+            this = f"{{ var(txn.reason) -m found }} {{ var(txn.route) -m str {word(backend.name)} }}"
+            yield f"{own_page(503, backend.error_page, directory)} {route_backends.TRY_AGAIN} if {this}"
     yield " http-request deny deny_status 503 if { var(txn.reason) -m found }"
     yield (
         f" http-request set-var(txn.route) var(txn.route),concat({CANARY_SUFFIX})"

@@ -44,7 +44,7 @@ from swarmpy.features.routes.adapter.proxy.servers import (
     read_servers,
 )
 from swarmpy.features.routes.adapter.proxy.sessions import Sessions
-from swarmpy.features.routes.adapter.proxy.syntax import word
+from swarmpy.features.routes.adapter.proxy.syntax import PAGE_PREFIX, word
 from swarmpy.features.routes.port.proxy import ProxyError
 from swarmpy.host.processes import replaced_files
 from swarmpy.model.route_probes import Answer, Probe
@@ -182,8 +182,13 @@ class HAProxy:
             epoch=self._epoch,
             memory=read_memory().total,
         )
+        for name, content in rendered.pages.items():
+            process.write(name, content)
         for name, text in rendered.files.items():
             process.write(name, text.encode())
+        for path in process.directory.glob(f"{PAGE_PREFIX}*"):
+            if path.name not in rendered.pages:
+                path.unlink()
         return config, rendered.generation, stored
 
     # ------------------------------------------------------------ the process

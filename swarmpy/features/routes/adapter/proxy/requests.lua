@@ -14,6 +14,15 @@ local WATCH_MS, WATCH_BYTES_PER_MS = 250, 1000
 local ENOENT = 2
 local PAGE = "<!doctype html><title>%s</title><h1>%s</h1><p>%s</p>"
 
+-- The routes' own error pages, by backend.
+local pages = {}
+for line in io.lines(os.getenv("PAGES_FILE")) do
+  local backend, path = line:match("(%S+) (%S+)")
+  local file = assert(io.open(path, "rb"))
+  pages[backend] = file:read("a")
+  file:close()
+end
+
 -- The clock of `txn.start`. That of `core.now` falls behind it whenever the process is stalled.
 local function now_ms(txn)
   return txn.f:date(0, "ms")
@@ -21,7 +30,8 @@ end
 
 -- Answers the request. `reason` goes to the access log.
 local function fail(txn, status, reason, title, text)
-  local reply = txn:reply({ status = status, body = PAGE:format(title, title, text) })
+  local reply = txn:reply({ status = status })
+  reply.body = pages[txn.f:be_name()] or PAGE:format(title, title, text) -- `txn:reply` would cut it at a NUL
   reply:add_header("content-type", "text/html")
   reply:add_header("cache-control", "no-store")
   reply:add_header("connection", "close")

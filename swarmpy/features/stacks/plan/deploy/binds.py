@@ -141,7 +141,11 @@ def _needs_shipping(stack: str, service: ServiceBinds, mount: Mount, bind: Bind)
     """Return whether to send the source: a small file if any node lacks it, anything else if all nodes do.
 
     A source that was sent once is always sent. Otherwise the loss of a node could restart the service.
+    So is one with a route's page, which every node's proxy needs.
     """
+    pages = (page for route in service.spec.routes for page in route.pages)
+    if any(f"{page}/".startswith(f"{mount.target.rstrip('/')}/") for page in pages):
+        return True
     if service.old and was_delivered(stack, bind, service.old.view.task_template.container):
         return True
     having = {key for key in service.nodes if _has_source(service, key, mount, bind)}
