@@ -53,7 +53,7 @@ from swarmpy.adapters.nftables.listeners import can_redirect
 from swarmpy.adapters.overlay import KernelOverlay
 from swarmpy.adapters.overlay.path_probes import KernelPathProber
 from swarmpy.adapters.prober import UdpProber
-from swarmpy.adapters.volumes import EngineVolumes
+from swarmpy.adapters.volumes.engine import EngineVolumes
 from swarmpy.adapters.wire import TlsTransport
 from swarmpy.adapters.wire.bootstrap import bootstrap_call, fetch_bundle
 from swarmpy.adapters.wire.errors import parse_address

@@ -7,7 +7,8 @@ import pytest
 from aiohttp import web
 
 from swarmpy.adapters.docker.engine import DockerEngine
-from swarmpy.adapters.volumes import EngineVolumes, files
+from swarmpy.adapters.volumes import files
+from swarmpy.adapters.volumes.engine import EngineVolumes
 from swarmpy.features.disks.adapter.storage import DockerStorage
 from swarmpy.features.disks.plan.ledger import EngineImage
 from swarmpy.model.streams.volumes import Pass

@@ -10,7 +10,7 @@ from contextlib import AsyncExitStack
 
 import pytest
 
-from swarmpy.adapters.volumes import EngineVolumes
+from swarmpy.adapters.volumes.engine import EngineVolumes
 from swarmpy.model.streams.volumes import ImportParams, Pass
 from swarmpy.plan.agent.tasks.container import TASK_LABEL
 from swarmpy.ports import Engine, EngineError, VolumeError, Volumes

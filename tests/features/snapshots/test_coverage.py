@@ -8,7 +8,7 @@ from swarmpy.features.snapshots.plan.manifest import Results, conclude
 from swarmpy.features.snapshots.plan.problems import snapshot_problems
 from swarmpy.features.snapshots.plan.risks import unsaved_volumes
 from swarmpy.model import commands as c
-from swarmpy.model.objects import Repository, Snapshot, SnapshotSettings, VolumeSnapshot
+from swarmpy.model.objects import Repository, Snapshot, SnapshotScope, SnapshotSettings, VolumeSnapshot
 from swarmpy.model.snapshots import ResticSnapshot, stored_name
 from swarmpy.model.streams.snapshots import Outcome
 from swarmpy.model.streams.volumes import LocalVolume
@@ -79,6 +79,19 @@ def test_nothing_is_due_without_data_and_new_data_does_not_wait_for_the_hour(clu
     cluster.advance(120)
     cluster.snapshot(DATA, MEDIA, error="no room")
     assert cluster.due_in() > 40 * MINUTE, "a failure waits for the schedule"
+
+
+def test_a_snapshot_before_a_release_does_not_postpone_the_first(cluster):
+    cluster.deploy(stateful())
+    cluster.put(
+        Put(
+            replace(
+                cluster.snapshot(DATA), scope=SnapshotScope(reason="release"), scheduled=False, restic_id="m"
+            )
+        )
+    )
+    assert cluster.due_in() <= 2 * MINUTE
+    assert not schedule.recent(cluster.now, cluster.state, cluster.settings)
 
 
 @pytest.mark.parametrize(

@@ -62,6 +62,11 @@ def data_times(state: ClusterState, settings: SnapshotSettings) -> dict[Key, int
     }
 
 
+def _entries(state: ClusterState) -> dict[Key, VolumeSnapshot]:
+    """Return the volumes' last snapshots. One before a release does not stand in for the cluster's first."""
+    return volume_entries(state) if latest_stored(state) else {}
+
+
 def due_at(now: int, state: ClusterState) -> int:
     """Return when the next scheduled snapshot is due, or 0. All that were missed are made up for by one.
 
@@ -75,9 +80,7 @@ def due_at(now: int, state: ClusterState) -> int:
     due = next_after(settings, max(last, settings.since if settings.since < now + MAX_GRACE else 0))
     if not gate_is_open(state):
         return due
-    stored = {key for key, entry in volume_entries(state).items() if entry.taken_at}
-    if latest_stored(state) is None:  # one before a release lacks the cluster state
-        stored.clear()
+    stored = {key for key, entry in _entries(state).items() if entry.taken_at}
     times = data_times(state, settings)
     if settings.repository.is_built_in and not stored:
         due = max(due, min(times.values())) if times else 0
@@ -109,7 +112,7 @@ def rests(entries: Iterable[VolumeSnapshot]) -> dict[Key, int]:
 
 def recent(now: int, state: ClusterState, settings: SnapshotSettings) -> set[Key]:
     """Return the volumes that a scheduled snapshot need not read yet."""
-    entries = volume_entries(state)
+    entries = _entries(state)
     return {
         key
         for key, rest in rests(entries.values()).items()
