@@ -421,6 +421,18 @@ def test_snapshot_is_restored_to_both_copies(cluster, writers):
     takes_over(secondary, writers)
 
 
+def test_a_rollback_with_data_reaches_both_copies(cluster, writers):
+    primary, secondary, _ = roles(cluster)
+    job = "--mode replicated-job --label com.docker.stack.namespace=site --no-resolve-image --entrypoint true"
+    with writers.paused():
+        primary.run(f"swarmpy service create --name site_migrate {job} {IMAGE}", 400)
+        writers.query("DROP TABLE rows")
+        primary.run("swarmpy stack rollback --data site && swarmpy service rm site_migrate", 400)
+    writers.check()
+    primary.run(f"swarmpy volume use --node {secondary.name} {VOLUME}")
+    takes_over(secondary, writers)
+
+
 def test_second_volume_is_replicated_and_removed(cluster):
     primary, _, _ = roles(cluster)
     primary.run("echo kept >$(docker volume inspect -f '{{.Mountpoint}}' $(docker volume create other))/file")

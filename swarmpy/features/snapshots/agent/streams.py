@@ -308,7 +308,7 @@ class _Save:
         fingerprint = self._quiet[name] = await self._live.fingerprint(volume, QUIET_TIME)
         last = self._last_fingerprints.get(name)
         self._last_fingerprints[name] = fingerprint
-        if in_use and fingerprint != last and await self._live.has_copy(volume):
+        if not (fingerprint and fingerprint == last) and await self._live.has_copy(volume):
             return
         if not in_use and not is_path(name):  # any process of the host can write to a path
             self._unmounted.add(name)
