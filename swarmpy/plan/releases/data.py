@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator
 
 from swarmpy.model.labels import cron
-from swarmpy.model.objects import Release, ReleaseSpec, Task
+from swarmpy.model.objects import Release, ReleaseSpec, Service, Task
 from swarmpy.model.specs import ServiceSpec, service_view
 from swarmpy.plan.releases import history, specs
 from swarmpy.plan.volumes.data import is_database
@@ -80,6 +80,16 @@ def way_back(state: ClusterState, release: Release) -> str:
     ):
         return f"if it has migrated the database, {command} brings the data back too"
     return ""
+
+
+def is_undone(state: ClusterState, job: Service) -> bool:
+    """Return whether the stack's data has returned to a release before the job's last run."""
+    releases = history.releases_of(state, history.stack_of(job))
+    rollbacks = [item for item in releases if item.data and item.data.phase == "done"]
+    if not rollbacks or rollbacks[-1].created_at < job.last_execution:
+        return False
+    restored = (item.specs for item in releases if item.number == rollbacks[-1].restores)
+    return specs.of_service(state, job).id not in next(restored, ())
 
 
 def changes_since(state: ClusterState, services: Collection[str], time: int) -> Iterator[str]:

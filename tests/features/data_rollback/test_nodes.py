@@ -3,6 +3,7 @@
 import asyncio
 import itertools
 import json
+from functools import partial
 
 import pytest
 
@@ -11,11 +12,14 @@ from swarmpy.api.resources.services import ServicesApi
 from swarmpy.features.data_rollback.api import Body, DataRollbackApi
 from swarmpy.features.history.plan.actions import action_events
 from swarmpy.features.snapshots.port.restic import ResticError
+from swarmpy.features.stacks.plan.deploy import Stack, services
+from swarmpy.features.stacks.plan.deploy.draft import Draft
 from swarmpy.model import commands as c
 from swarmpy.model.audit import Caller
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument
 from swarmpy.model.ids import derive_id
 from swarmpy.model.objects import VolumeRestore
+from swarmpy.plan.access.admission import admit_step
 from swarmpy.plan.releases import history
 from swarmpy.plan.releases.data import changes_since, way_back
 from swarmpy.ports import VolumeError
@@ -315,5 +319,33 @@ def test_the_timeline_says_who_has_removed_a_stack_and_its_volume(shop):
             ("shop", "stack was removed", "by ada"),
             ("w1", "volume data on w1 was removed", "by ada"),
         ]
+
+    shop.after_two_releases(scenario)
+
+
+def test_a_job_whose_work_was_rolled_back_runs_again_when_it_is_deployed_again(shop):
+    async def redeployment():
+        state = await shop.state()
+        stack = Stack("shop", services=((state.service_named("shop_migrate").spec, ""),))
+        draft = Draft(state.at, state, stack, "seed", partial(admit_step, RULES))
+        services.deploy(draft, {})
+        return [(step.action, *step.notes) for step in draft.steps]
+
+    async def scenario():
+        shop.is_watching = False
+        await shop.submit("shop_migrate", 3, "migrate:3", job=True)
+        await asyncio.sleep(5)
+        box, job, _ = next(one for one in shop.containers() if "migrate" in str(one[1].config))
+        box.dockerd.exit_container(job, 0)
+        await shop.ended()
+        assert await redeployment() == [("keep",)]
+        await shop.roll_back()
+        await shop.ended()
+        assert await redeployment() == [
+            ("update", "its work was rolled back with the data, so it runs again")
+        ]
+        await shop.roll_back(to=3)
+        await shop.ended()
+        assert await redeployment() == [("keep",)]
 
     shop.after_two_releases(scenario)

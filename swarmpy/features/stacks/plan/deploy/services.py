@@ -29,6 +29,7 @@ from swarmpy.plan.orchestrator import update
 from swarmpy.plan.orchestrator.autoscale_policy import policy_of
 from swarmpy.plan.orchestrator.modes.registry import mode_of
 from swarmpy.plan.orchestrator.progress import has_exhausted_restarts
+from swarmpy.plan.releases.data import is_undone
 from swarmpy.state.cluster_state import ClusterState
 
 _CONSTRAINTS = "TaskTemplate.Placement.Constraints"
@@ -236,6 +237,8 @@ def _reason_to_update(draft: Draft, old: Service, auth: str, *, runs_once: bool)
         return "its paused update is resumed"
     if runs_once and has_exhausted_restarts(draft.state, old):
         return "the job has failed, and runs again"
+    if runs_once and is_undone(draft.state, old):
+        return "its work was rolled back with the data, so it runs again"
     return ""
 
 
