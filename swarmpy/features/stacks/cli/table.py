@@ -159,8 +159,9 @@ GROUP = CommandGroup(
                 "Return to the last successful release that differs from the current one": (
                     "swarmpy stack rollback shop"
                 ),
-                "Show what a return to release 3 would change": "swarmpy stack rollback --plan --to 3 shop",
-                "Undo the last migration, and keep the uploads": "swarmpy stack rollback --data shop shop_db",
+                "Show what a return to release 3 with its data would change": (
+                    "swarmpy stack rollback --data --plan --to 3 shop"
+                ),
             },
         ),
         Command(
