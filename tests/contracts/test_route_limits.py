@@ -1,11 +1,12 @@
 """Contract tests for the route options `max-requests` and `deny`, on HAProxy."""
 
 import asyncio
+from dataclasses import replace
 
 import pytest
 
 from swarmpy.model.routes import Certificates
-from tests.contracts.proxy_site import DEAD, self_signed
+from tests.contracts.proxy_site import DEAD, config, self_signed
 from tests.contracts.route_sites import (
     OTHER,
     A,
@@ -94,6 +95,23 @@ async def test_after_a_reload_requests_go_to_the_task_with_a_free_slot(site):
     assert [(await site.get("a.test")).task for _ in range(4)] == ["t2"] * 4
     site.release.set()
     assert (await slow).status == 200
+
+
+@pytest.mark.parametrize("has_versions", [False, True])
+async def test_a_new_task_takes_requests_from_the_queue(site, has_versions):
+    def with_tasks(tasks):
+        found = config({ONE: tasks})
+        [backend] = found.backends
+        return replace(found, backends=(replace(backend, versions=("v1", "v2")),)) if has_versions else found
+
+    await site.proxy.apply(site.namespace, with_tasks("t1"))
+    slow = await occupy(site)
+    waiting = asyncio.create_task(site.get("a.test"))
+    await until_open(site, 2)
+    await site.proxy.apply(site.namespace, with_tasks("t1 t2"))
+    assert (await waiting).task == "t2"
+    site.release.set()
+    await slow
 
 
 async def test_an_open_stream_takes_a_slot(site):

@@ -396,6 +396,7 @@ class HAProxy:
         for key in sorted(present.keys() - wanted.keys()):
             commands += [f"{verb} server {'/'.join(map(word, key))}" for verb in ("disable", "del")]
         if additions or commands:
+            commands += _dequeue_commands(wanted)
             replies += await run(*commands)
             listing = await run("show servers state")
             present = runtime.parse_servers(listing)
@@ -544,6 +545,15 @@ def _weight_commands(
     """Return the commands that take servers off standby, and then those that put others on it."""
     weights = sorted(((backends.weight(*wanted[key]), key) for key in wanted if key in present), reverse=True)
     return [f"set weight {'/'.join(key)} {weight:d}" for weight, key in weights if weight != present[key]]
+
+
+def _dequeue_commands(wanted: Mapping[runtime.ServerKey, tuple[Backend, Server]]) -> list[str]:
+    """Return the commands that make idle servers take requests from the queue of `max-requests`.
+
+    Otherwise a server does that only when it finishes one, and in an overload every request is queued.
+    """
+    limits = ((key, backend.route.max_requests) for key, (backend, _) in wanted.items())
+    return [f"set maxconn server {'/'.join(key)} {limit:d}" for key, limit in limits if limit]
 
 
 async def _in_thread(job: Callable[[], T]) -> T:
