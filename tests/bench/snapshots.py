@@ -83,17 +83,18 @@ def restic(directory: Path, *args: str | Path) -> None:
     assert done.returncode in (0, 3), "3 means that a file vanished"
 
 
-def release(cluster: Cluster, api: Client, service: str, image: str) -> float:
-    """Return the seconds until a new image is accepted, and wait for its snapshot."""
+def release(cluster: Cluster, api: Client, service: str, image: str) -> tuple[float, bool]:
+    """Return the seconds until a new image is accepted, and whether that went without its snapshot."""
+
+    def is_idle() -> bool:
+        time.sleep(2)
+        runs = api.get("/swarmpy/v1/snapshots")["snapshots"]
+        return not any(run["state"] in ("queued", "running") or run["retention"] == "pending" for run in runs)
+
+    wait_until(is_idle, 300, "the last snapshot is stored")
     started = time.monotonic()
     done = cluster.swarmpy("service", "update", "--detach", "--image", image, service, seconds=90)
-    seconds = time.monotonic() - started
-    assert "no snapshot" not in done.stderr, done.stderr
-    runs = lambda: api.get("/swarmpy/v1/snapshots")["snapshots"]  # noqa: E731
-    while any(run["state"] != "complete" or run["retention"] == "pending" for run in runs()):
-        assert not any(run["errors"] for run in runs()), runs()
-        time.sleep(3)
-    return seconds
+    return time.monotonic() - started, "no snapshot" in done.stdout + done.stderr
 
 
 def measure(cluster: Cluster, directory: Path, samples: Samples, megabytes: int, rounds: int) -> None:
@@ -107,6 +108,8 @@ def measure(cluster: Cluster, directory: Path, samples: Samples, megabytes: int,
     rows, size = megabytes * ROWS_PER_MEGABYTE, f"{megabytes:,} MB"
     api = Client(cluster.socket("m1", "SWARMPY_HOST"))
     cluster.swarmpy("snapshot", "configure", "--schedule=none")
+    for stack in ("shop", "blog"):
+        cluster.create(f"{stack}_web", f"--label={NAMESPACE_LABEL}={stack}")
     container = start_database(cluster, rows)
     data = cluster.lab.node_dir(cluster.lab.node("m1")) / "docker/volumes/db/_data"
     (directory / "password").write_text("bench")
@@ -121,11 +124,11 @@ def measure(cluster: Cluster, directory: Path, samples: Samples, megabytes: int,
             key = cluster.swarmpy("snapshot", "create", "--quiet", seconds=600).stdout.strip()
         (volume,) = api.get(f"/swarmpy/v1/snapshots/{key}")["volumes"]
         samples.add(f"{case}: frozen (s)", OURS, volume["frozen_for"] / 1e9)
-    for stack in ("shop", "blog"):
-        cluster.create(f"{stack}_web", f"--label={NAMESPACE_LABEL}={stack}")
     for image in islice(cycle((WEB_2, WEB_1)), rounds):
-        added = release(cluster, api, "shop_web", image) - release(cluster, api, "blog_web", image)
-        samples.add(f"{size}: added to a release (s)", OURS, added)
+        without_data, _ = release(cluster, api, "blog_web", image)
+        seconds, has_failed = release(cluster, api, "shop_web", image)
+        outcome = ", whose snapshot failed" if has_failed else ""
+        samples.add(f"{size}: added to a release{outcome} (s)", OURS, seconds - without_data)
 
 
 def main() -> None:
