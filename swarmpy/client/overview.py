@@ -71,6 +71,15 @@ def services(rows: list[Json]) -> str:
     return f"{counts}; {_some(others)}" if others else counts
 
 
+def snapshot_advice(snapshot: Json) -> str:
+    """Return what to do about the last complete snapshot or the lack of one, or ""."""
+    if not snapshot["last_complete_at"]:
+        return f"swarmpy snapshot {'create' if snapshot['configured'] else 'configure --help'}"
+    return (
+        "keep its password elsewhere: swarmpy snapshot password" if snapshot.get("password_at_risk") else ""
+    )
+
+
 def risks(rows: list[Json] | None) -> str:
     """Name each kind of risk once."""
     labels = dict.fromkeys(risk["label"][:1].lower() + risk["label"][1:] for risk in rows or ())

@@ -35,6 +35,8 @@ class Feed:
         self._upstream = upstream
         self._summary: Json = {}
         self._problem: Json | None = None
+        self._contact: Json = {}
+        """The `manager` that last sent the state, by name, and the cluster time `at` which it did."""
         self._events: dict[bytes, Json] = {}
         """By the daemon's line, which identifies an event that is sent again after a reconnection."""
         self._event_count = 0
@@ -80,7 +82,7 @@ class Feed:
             queue.put_nowait(self._snapshot())
 
     def _report(self, kind: str, message: str) -> None:
-        self._problem = {"kind": kind, "message": message}
+        self._problem = {"kind": kind, "message": message, **self._contact}
         self._publish(_encode({"problem": self._problem}))
 
     async def _follow_summary(self) -> None:
@@ -119,6 +121,8 @@ class Feed:
                 else:
                     self._merge(message)
                     self._publish(_encode({**message, "problem": None}))
+                manager = self._summary["nodes"].get(self._summary.get("manager"), {})
+                self._contact = {"manager": manager.get("name"), "at": message["at"]}
 
     def _merge(self, message: Json) -> None:
         for name, value in message.items():

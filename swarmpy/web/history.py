@@ -12,6 +12,8 @@ from swarmpy.web.upstream import Json, Upstream
 RANGES = {"hour": (3600, 60), "day": (86_400, 600), "week": (604_800, 3600), "month": (2_592_000, 21_600)}
 """The seconds that each range covers, and those of one point."""
 MAX_LINES = 3000
+MAX_MATCHES = 200
+"""For each task."""
 _SELECTORS = {"service": "ref", "stack": "stack", "node": "node"}
 
 
@@ -34,7 +36,17 @@ async def charts(upstream: Upstream, reference: str, span: str) -> Json:
 
 async def past_logs(upstream: Upstream, scope: str, name: str, since: str, until: str) -> Json:
     """Return the first lines of a service, stack or node between two Unix times, and what is missing."""
-    query = {_SELECTORS[scope]: name, "since": since, "until": until, "timestamps": "1", "details": "1"}
+    return await _read_logs(upstream, {_SELECTORS[scope]: name, "since": since, "until": until})
+
+
+async def search_logs(upstream: Upstream, name: str, text: str) -> Json:
+    """Return the last of a service's kept lines that contain a text, which is given in hexadecimal."""
+    grep = bytes.fromhex(text).decode(errors="replace")
+    return await _read_logs(upstream, {"ref": name, "grep": grep, "tail": str(MAX_MATCHES)})
+
+
+async def _read_logs(upstream: Upstream, query: dict[str, str]) -> Json:
+    query |= {"timestamps": "1", "details": "1"}
     lines: list[Json] = []
     notices = []
     parser = LogParser(tty=False)

@@ -5,7 +5,9 @@ from __future__ import annotations
 import asyncio
 import json
 from collections.abc import Awaitable, Callable
+from functools import partial
 
+from swarmpy.client import overview as wording
 from swarmpy.client.autoscale import refuse_manual_count
 from swarmpy.client.errors import CommandError, error_reason
 from swarmpy.web import history, releases, specs
@@ -20,6 +22,7 @@ _VOLUME_FIELDS = (
     "snapshot",
     "node",
     "driver",
+    "size",
     "status",
     "move",
     "replica",
@@ -81,11 +84,36 @@ async def service_traffic(upstream: Upstream, service_id: str) -> Json:
     return traffic
 
 
-async def volumes(upstream: Upstream) -> Json:
-    """Return the volumes of all nodes."""
-    listed = await upstream.get("/swarmpy/v1/volumes")
-    rows = [{field: volume.get(field) for field in _VOLUME_FIELDS} for volume in listed["volumes"]]
-    return {"volumes": rows, "unreachable": listed["unreachable"]}
+async def overview(upstream: Upstream) -> Json:
+    """Return the report of `swarmpy status`, in its words."""
+    report = await upstream.get("/swarmpy/v1/overview")
+    cluster = report["cluster"] or {}
+    snapshot = cluster.get("snapshot")
+    counts = (("nodes", wording.nodes), ("quorum", wording.quorum), ("services", wording.services))
+    return {
+        "verdict": report["verdict"],
+        "headline": wording.headline(report),
+        "problems": report["problems"],
+        "counts": {name: word(cluster[name]) for name, word in counts if cluster.get(name)},
+        "snapshot": snapshot and snapshot | {"advice": wording.snapshot_advice(snapshot)},
+        "risks": cluster.get("risks"),
+    }
+
+
+async def volumes(upstream: Upstream, *, size: str = "0") -> Json:
+    """Return the volumes of all nodes, including those that are out of reach."""
+    listed = await upstream.get("/swarmpy/v1/volumes", size=size)
+    found = [*(one for node in listed["unreachable"] for one in node.get("volumes", ())), *listed["volumes"]]
+    return {
+        "volumes": [{field: volume.get(field) for field in _VOLUME_FIELDS} for volume in found],
+        "unreachable": [{"name": node["name"], "error": node["error"]} for node in listed["unreachable"]],
+    }
+
+
+async def preview_drain(upstream: Upstream, node_id: str) -> Json:
+    """Return the tasks that a drain would displace, and what would become of them and of their data."""
+    preview: Json = await upstream.get(f"/swarmpy/v1/nodes/{node_id}/drain")
+    return preview
 
 
 async def routes(upstream: Upstream) -> Json:
@@ -111,9 +139,10 @@ async def snapshot_settings(upstream: Upstream) -> Json:
     return reply
 
 
-async def snapshots(upstream: Upstream) -> Json:
-    """Return the snapshots, and each volume's last good one."""
-    async with upstream.open("GET", "/swarmpy/v1/snapshots", {}, timeout=REPOSITORY_TIMEOUT) as response:
+async def snapshots(upstream: Upstream, stack: str = "") -> Json:
+    """Return the snapshots, or those with a stack's data, and each volume's last good one."""
+    path = f"/swarmpy/v1/stacks/{stack}/snapshots" if stack else "/swarmpy/v1/snapshots"
+    async with upstream.open("GET", path, {}, timeout=REPOSITORY_TIMEOUT) as response:
         listed: Json = await response.json(content_type=None)
         return listed
 
@@ -205,23 +234,30 @@ Query = Callable[..., Awaitable[Json]]
 Action = Callable[[Upstream, str, Json], Awaitable[Json]]
 
 QUERIES: dict[str, Query] = {
+    "overview": overview,
     "services/{id}": service_details,
     "services/{id}/stats": service_stats,
     "services/{id}/traffic": service_traffic,
     "stacks/{stack}/releases": releases.history,
     "stacks/{stack}/releases/{number}/changes": releases.changes,
     "stacks/{stack}/releases/{number}/rollback": releases.preview_rollback,
+    "stacks/{stack}/releases/{number}/logs": releases.last_lines,
+    "stacks/{stack}/builds/{number}": releases.build_log,
     "services/{id}/history/{range}": history.charts,
     "nodes/{id}/history/{range}": history.charts,
     "timeline/{range}": history.timeline,
     "{scope}s/{name}/logs/{since}/{until}": history.past_logs,
+    "services/{name}/search/{text}": history.search_logs,
     "usage": node_usage,
+    "nodes/{id}/drain": preview_drain,
     "volumes": volumes,
+    "volumes/sizes": partial(volumes, size="1"),
     "routes": routes,
     "acme": acme_account,
     "internal-ca": internal_ca,
     "snapshot-settings": snapshot_settings,
     "snapshots": snapshots,
+    "stacks/{stack}/snapshots": snapshots,
     "doctor": doctor,
 }
 ACTIONS: dict[str, Action] = {

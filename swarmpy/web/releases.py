@@ -45,6 +45,18 @@ async def changes(upstream: Upstream, stack: str, number: str) -> Json:
     return {"objects": [_service(item, old, new) for item in diff["objects"]]}
 
 
+async def last_lines(upstream: Upstream, stack: str, number: str) -> Json:
+    """Return the last log lines of the tasks that made a release fail."""
+    reply: Json = await upstream.get(f"/swarmpy/v1/stacks/{stack}/releases/{number}/logs")
+    return reply
+
+
+async def build_log(upstream: Upstream, stack: str, number: str) -> Json:
+    """Return a build of a followed stack, with its log."""
+    reply: Json = await upstream.get(f"/swarmpy/v1/stacks/{stack}/builds/{number}")
+    return reply
+
+
 async def preview_rollback(upstream: Upstream, stack: str, number: str) -> Json:
     """Return what a rollback to a release would change, and the `current` release that this holds for."""
     releases = (await history(upstream, stack))["releases"]
@@ -66,4 +78,8 @@ async def roll_back(upstream: Upstream, stack: str, body: Json) -> Json:
     request = {"To": body["to"], "Current": body["current"]}
     reply = await upstream.post(f"/swarmpy/v1/stacks/{stack}/rollback", request)
     steps = (*reply["steps"], *reply["leftovers"])
-    return {"warnings": [f"{step['name']}: {warning}" for step in steps for warning in step["warnings"]]}
+    message = f"Rolling back {stack} to release {body['to']}"
+    if reply["release"] is None:
+        message = f"Nothing changed: {stack} already has the specs of release {body['to']}"
+    warnings = [f"{step['name']}: {warning}" for step in steps for warning in step["warnings"]]
+    return {"message": message, "warnings": warnings}

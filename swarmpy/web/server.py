@@ -37,6 +37,7 @@ _PARTS = {
     "name": "{name:[A-Za-z0-9][A-Za-z0-9_.-]{0,127}}",
     "since": "{since:[0-9]{1,10}}",
     "until": "{until:[0-9]{1,10}}",
+    "text": "{text:(?:[0-9a-f][0-9a-f]){1,1024}}",
 }
 
 log = logging.getLogger("swarmpy.web")

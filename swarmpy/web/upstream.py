@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import re
 import socket
 import threading
 from collections.abc import AsyncGenerator, AsyncIterator, Mapping
@@ -19,6 +20,7 @@ from swarmpy.client.errors import CommandError, rewrite_docker_commands
 
 Json = dict[str, Any]
 UNREACHABLE = 502
+_RPC_PREFIX = re.compile(r"rpc error: code = \w+ desc = ")
 
 
 class RequestError(Exception):
@@ -113,7 +115,7 @@ class Upstream:
 
 def _error_message(data: bytes) -> str:
     try:
-        return rewrite_docker_commands(str(json.loads(data)["message"]))
+        return rewrite_docker_commands(_RPC_PREFIX.sub("", str(json.loads(data)["message"])))
     except (ValueError, KeyError, TypeError):
         return data.decode(errors="replace").strip()
 

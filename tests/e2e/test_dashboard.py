@@ -2,19 +2,31 @@
 
 from __future__ import annotations
 
+import os
 import re
+import shlex
 from pathlib import Path
 
 import pytest
 from playwright.async_api import Page, expect
 
-from tests.e2e.cluster import WEB_1, WEB_2, Cluster
+from tests.e2e.cluster import WEB_1, WEB_2, Cluster, wait_until
 from tests.e2e.snapshots import configure
 from tests.restic_servers import path_repository
-from tests.web.browser import act, browser_page, dashboard_process, go, open_tab, region, row
+from tests.web.browser import (
+    SECTIONS,
+    act,
+    browser_page,
+    dashboard_process,
+    fits_the_screen,
+    go,
+    open_tab,
+    region,
+    row,
+)
 
 __all__ = ["configure"]
-pytestmark = [pytest.mark.lab, pytest.mark.full, pytest.mark.browser, pytest.mark.timeout(280)]
+pytestmark = [pytest.mark.lab, pytest.mark.full, pytest.mark.browser, pytest.mark.timeout(400)]
 
 MARKUP = "<img src=x onerror=alert(1)>"
 PASSWORD = "correct-horse-battery"
@@ -96,7 +108,7 @@ async def test_views_and_actions_while_nodes_fail(cluster: Cluster, tmp_path: Pa
     cluster.create("transcoder", "--constraint", "node.labels.gpu==true", image="registry:5000/sleeper")
     async with dashboard_process(cluster.socket("m1", "SWARMPY_HOST")) as url, browser_page() as page:
         await page.goto(url)
-        await expect(region(page, "Quorum margin")).to_contain_text("1 manager can fail")
+        await expect(region(page, "Quorum")).to_contain_text("3 of 3 managers")
         await expect(region(page, "Tasks")).to_contain_text("13 of 14 running")
         await look_at_lists(page)
         await lose_a_worker_and_update(cluster, page)
@@ -121,9 +133,7 @@ async def look_at_lists(page: Page) -> None:
 async def lose_a_worker_and_update(cluster: Cluster, page: Page) -> None:
     await go(page, "Overview")
     cluster.kill("w2", "node")
-    await expect(region(page, "Problems").get_by_role("listitem").first).to_contain_text(
-        re.compile("w2.*Down")
-    )
+    await expect(region(page, "Problems")).to_contain_text("w2Down")
     await expect(region(page, "Tasks")).to_contain_text("12 of 13 running")
     cluster.swarmpy("service", "update", "-d", "--update-parallelism", "2", "--image", WEB_2, "shop_web")
     await expect(region(page, "Rollouts")).to_contain_text("2 of 4 updated")
@@ -144,7 +154,7 @@ async def use_actions(cluster: Cluster, page: Page) -> None:
     await expect(region(page, "Task history").locator("tbody .badge")).to_have_text(["Running", "Shutdown"])
     assert cluster.tasks("shop_db")[0]["ID"] != before["ID"]
     await go(page, "Nodes", "w1")
-    await act(page, "Drain", shows="volumes of shop_db stay on this node")
+    await act(page, "Drain", shows="shop_data stays on node w1")
     await expect(page.get_by_role("status")).to_contain_text("no other node can take")
     await expect(region(page, "Tasks")).to_contain_text("No tasks on this node")
     await act(page, "Activate")
@@ -156,10 +166,141 @@ async def lose_quorum(cluster: Cluster, page: Page) -> None:
     cluster.kill("m3", "daemon")
     await expect(region(page, "Problems")).to_contain_text("Quorum at risk")
     cluster.kill("m2", "daemon")
-    await expect(region(page, "Quorum margin")).to_contain_text("Lost")
+    await expect(region(page, "Quorum")).to_contain_text("1 of 3 managers reachable, 2 needed; no leader")
+    await expect(page.get_by_role("alert")).to_contain_text(re.compile("through m1 since.*m2: .*m3: "))
     cluster.kill("m1", "daemon")
-    await expect(page.get_by_role("alert")).to_contain_text("Disconnected from the manager")
+    await expect(page.get_by_role("alert")).to_contain_text("Manager m1 is away since")
     for name in cluster.managers:
         cluster.start(name, "daemon")
-    await expect(region(page, "Quorum margin")).to_contain_text("1 manager can fail")
+    await expect(region(page, "Quorum")).to_contain_text("3 of 3 managers")
     await expect(page.get_by_role("alert")).to_have_count(0)
+
+
+BLOG = """
+services:
+  web:
+    image: %s
+    command: [sh, -c, "%s"]
+    x-routes: ["blog.test,tls=internal"]
+    deploy: {placement: {constraints: [node.role==manager]}, update_config: {monitor: 3s}}
+  db:
+    image: registry:5000/busybox
+    init: true
+    command: [sh, -c, "echo the needle; seq 1500; head -c 3145728 /dev/urandom >/data/rows; exec sleep 9999"]
+    volumes: ["data:/data"]
+    deploy: {placement: {constraints: [node.role==worker]}}
+volumes:
+  data:
+"""
+
+
+async def look(page: Page, name: str) -> None:
+    """Check the page on a phone and on a desktop. $SWARMPY_SCREENSHOTS names a folder for pictures of it."""
+    await expect(page.locator(".loading")).to_have_count(0)
+    for width in (375, 1360):
+        await page.set_viewport_size({"width": width, "height": 860})
+        if folder := os.environ.get("SWARMPY_SCREENSHOTS"):
+            await page.screenshot(path=f"{folder}/{name}-{width}.png", full_page=True)
+        assert await fits_the_screen(page)
+
+
+async def agrees_with_status(cluster: Cluster, page: Page) -> None:
+    await go(page, "Overview")
+    headline, *lines = cluster.swarmpy("status", check=False).stdout.splitlines()
+    await expect(page.locator(".verdict")).to_have_text(headline)
+    for name in ("Nodes", "Quorum", "Services"):
+        line = next(line for line in lines if line.startswith(name))
+        await expect(region(page, name)).to_have_text(name + line.removeprefix(name).strip())
+    for risk in await region(page, "Risks").locator(".label").all_text_contents():
+        assert risk[1:] in next(line for line in lines if line.startswith("Risks"))
+
+
+@pytest.mark.restic
+@pytest.mark.destructive
+async def test_the_pages_tell_the_truth_about_data(cluster: Cluster, tmp_path: Path) -> None:
+    file = tmp_path / "compose.yaml"
+    for version in ((WEB_1, "exec /bin/serve"), (WEB_2, "echo no such table; exit 3")):
+        file.write_text(BLOG % version)
+        cluster.swarmpy("stack", "deploy", "--atomic", "-c", str(file), "blog", seconds=120, check=False)
+    cluster.swarmpy("snapshot", "create", "--quiet", seconds=200)
+    [home] = (task["Node"] for task in cluster.tasks("blog_db"))
+    cluster.swarmpy("node", "update", "--availability", "drain", "m3")
+    async with dashboard_process(cluster.socket("m1", "SWARMPY_HOST")) as url, browser_page() as page:
+        await page.goto(url)
+        await look_at_a_failed_release(page)
+        await look_at_a_volume(page, home)
+        await follow_the_ways_back(cluster, page, home)
+        for count in (1, 2):
+            await go(page, "Volumes")
+            cluster.kill(home, "node")
+            await expect(row(page, "blog_data")).to_contain_text(f"{home}Out of reach")
+            wait_until(lambda: cluster.nodes()[home]["Status"] == "Down", 60, "the node is down")
+            if count == 1:
+                await look(page, "volumes-lost")
+                await go(page, "Overview")
+                await expect(region(page, "Problems")).to_contain_text("Waiting for a volume")
+                await agrees_with_status(cluster, page)
+                await look(page, "overview-problems")
+            cluster.start(home, "node")
+            cluster.wait_running("blog_db", 1, seconds=90)
+        await go(page, "Timeline")
+        await expect(page.locator(".entry", has_text="Node went down")).to_have_count(2)
+        assert cluster.swarmpy("explain", "--since", "1h").stdout.count("node went down") == 2
+        for section in SECTIONS:
+            await go(page, section)
+            await look(page, section.lower())
+        await go(page, "Overview")
+        cluster.kill("m1", "node")
+        await expect(page.get_by_role("alert")).to_contain_text("Manager m1 is away since")
+        await look(page, "away")
+
+
+async def look_at_a_failed_release(page: Page) -> None:
+    await go(page, "Stacks", "blog")
+    await row(page, "Failed").get_by_role("button", name="Last lines").press("Enter")
+    await expect(page.get_by_role("dialog")).to_contain_text("no such table")
+    await look(page, "last-lines")
+    await page.keyboard.press("Escape")
+    await row(page, "Release 1").get_by_role("button", name="Roll back to it").press("Enter")
+    await expect(page.get_by_role("dialog")).to_contain_text("Nothing would change")
+    await page.get_by_role("dialog").get_by_role("button", name="Roll back").press("Enter")
+    await expect(page.get_by_role("status")).to_contain_text("Nothing changed")
+    await page.get_by_role("button", name="Dismiss").press("Enter")
+    await expect(region(page, "Releases and snapshots")).to_contain_text("The data before release 2")
+    await look(page, "stack")
+
+
+async def follow_the_ways_back(cluster: Cluster, page: Page, home: str) -> None:
+    """Each command that returns data is run as it is shown, and removes a later file."""
+    for place, text in (
+        (("Volumes",), "blog_data"),
+        (("Stacks", "blog"), "All data"),
+        (("Stacks", "blog"), "The data before release 2"),
+    ):
+        await go(page, *place)
+        command = await page.locator("tbody tr", has_text=text).locator(".command").last.inner_text()
+        cluster.engine("exec", *cluster.container_ids("blog_db", home), "touch", "/data/later", node=home)
+        cluster.swarmpy(*shlex.split(command)[1:], seconds=120)
+        cluster.wait_running("blog_db", 1)
+        listed = cluster.engine("exec", *cluster.container_ids("blog_db", home), "ls", "/data", node=home)
+        assert listed.stdout.split() == ["rows"], command
+
+
+async def look_at_a_volume(page: Page, home: str) -> None:
+    await go(page, "Volumes")
+    await expect(row(page, "blog_data")).to_contain_text(re.compile(f"{home}In useblog_db3(.0.)? MiB"))
+    await go(page, "Services", "blog_db")
+    for tab in ("Overview", "Explain", "Settings", "Logs"):
+        await open_tab(page, tab)
+        await look(page, f"service-{tab.lower()}")
+    await expect(page.locator(".line").last).to_contain_text("1500")
+    await page.get_by_role("searchbox").fill("needle")
+    await expect(page.locator(".line .text")).to_have_text(["the needle"])
+    await look(page, "log-search")
+    await go(page, "Nodes", home)
+    await expect(region(page, "Disk")).to_contain_text("at most")
+    await look(page, "node")
+    await page.get_by_role("button", name="Drain").press("Enter")
+    await expect(page.get_by_role("dialog")).to_contain_text("Volume blog_data moves to another node")
+    await look(page, "drain")
+    await page.keyboard.press("Escape")

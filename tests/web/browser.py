@@ -22,6 +22,20 @@ CHROMIUM_FLAGS = [
     "--disable-quic",
     "--no-first-run",
 ]
+SECTIONS = (
+    "Overview",
+    "Nodes",
+    "Stacks",
+    "Services",
+    "Routes",
+    "Networks",
+    "Volumes",
+    "Snapshots",
+    "Secrets",
+    "Timeline",
+    "Events",
+    "Doctor",
+)
 HOSTILE = '"><img src=x onerror=alert(1)>/\x1b[2J\x07\u202e'
 ESCAPED = '"><img src=x onerror=alert(1)>/\\x1b[2J\\x07\\u202e'
 
@@ -95,7 +109,7 @@ async def open_tab(page: Page, name: str) -> None:
 
 async def act(page: Page, verb: str, *, shows: str = "", replicas: int | None = None) -> None:
     """Press an action's button, check that its dialog shows some text, and confirm."""
-    await page.locator("main").get_by_role("button", name=verb).click()
+    await page.locator("main").get_by_role("button", name=verb, exact=True).click()
     dialog = page.get_by_role("dialog")
     await expect(dialog).to_contain_text(shows or verb)
     if replicas is not None:
@@ -110,5 +124,24 @@ async def page() -> AsyncIterator[Page]:
         yield made
 
 
+_CUT_OFF = """() => {
+  const texts = [...document.querySelectorAll("body :is(a, button, input, td, p, code, h1, h2)")];
+  const isCut = (element) => {
+    const { left, right, width } = element.getBoundingClientRect();
+    const frame = (element.closest(".card, dialog") ?? document.documentElement).getBoundingClientRect();
+    return width > 0 && !element.closest(".scroll:not(:has(.listing))") && (left < frame.left - 1 || right > frame.right + 1);
+  };
+  const cut = texts.filter(isCut).map((element) => element.textContent);
+  return document.documentElement.scrollWidth > innerWidth ? ["the page", ...cut] : cut;
+}"""
+_WITHOUT_KEYBOARD = """() => [...document.querySelectorAll("a[href], button:enabled, input")]
+  .filter((control) => control.checkVisibility() && control.tabIndex < 0 && !control.matches(".mark"))
+  .filter((control) => !control.parentElement.matches("[data-arrows]:has(> [tabindex='0'])"))
+  .map((control) => control.outerHTML)"""
+
+
 async def fits_the_screen(page: Page) -> bool:
-    return await page.evaluate("() => document.documentElement.scrollWidth <= innerWidth")
+    """Fail if a control or a text lies outside its card or the screen, or is out of the keyboard's reach."""
+    for check in (_CUT_OFF, _WITHOUT_KEYBOARD):
+        assert not (found := await page.evaluate(check)), found
+    return True

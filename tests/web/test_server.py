@@ -22,6 +22,7 @@ from swarmpy.web import feed, server
 from swarmpy.web.operations import ACTIONS, QUERIES
 from swarmpy.web.upstream import Upstream
 from tests.api.conftest import Rig
+from tests.api.fakes import NO_LEADER
 from tests.cli.ssh.server import Ssh
 from tests.web.browser import dashboard_process
 from tests.web.conftest import update_service
@@ -57,7 +58,7 @@ async def test_every_operation_checks_token_host_and_origin(rig: Rig, visitor: V
         (403, {"Origin": "null"}),
     ]
     parts = {"id": key, "stack": "shop", "number": 1, "range": "day"}
-    parts |= {"scope": "service", "name": "web", "since": 1, "until": 2}
+    parts |= {"scope": "service", "name": "web", "since": 1, "until": 2, "text": "61"}
     for method, path in ROUTES:
         for status, headers in [*refusals, *([(403, {"Origin": None})] if method == "POST" else [])]:
             reply = await visitor.call(method, path.format(**parts), {"replicas": 9}, **headers)
@@ -309,3 +310,9 @@ def test_all_assets_are_package_data() -> None:
     shipped = {path for pattern in patterns for path in server.STATIC.parent.glob(pattern)}
     assert shipped == {path for path in server.STATIC.rglob("*") if path.is_file()}
     assert {path.suffix for path in shipped} == set(server.CONTENT_TYPES)
+
+
+async def test_an_error_is_shown_without_dockers_prefix(rig: Rig, visitor: Visitor) -> None:
+    rig.control.broken = NO_LEADER
+    status, reply = await visitor.call("GET", "services/web")
+    assert (status, reply["message"]) == (503, NO_LEADER.message)

@@ -7,11 +7,21 @@ from msgspec.structs import replace
 from playwright.async_api import Page, expect
 
 from swarmpy.features.snapshots.port.restic import ResticError
-from swarmpy.model.objects import Repository, Snapshot, SnapshotSettings, VolumeSnapshot
+from swarmpy.model.objects import (
+    Repository,
+    Snapshot,
+    SnapshotScope,
+    SnapshotSettings,
+    VolumeSnapshot,
+    VolumeUser,
+)
 from swarmpy.model.snapshots import MANIFEST, ResticSnapshot
 from swarmpy.model.specs import SECOND
+from swarmpy.plan.releases import history
+from swarmpy.plan.volumes.mounts import new_volume
 from swarmpy.state.changes import Put
 from tests.api.conftest import Rig
+from tests.features.stacks.api_harness import deploy
 from tests.web.browser import ESCAPED, HOSTILE, fits_the_screen, go, page, region, row
 from tests.web.conftest import serve
 from tests.web.visitor import visit
@@ -28,6 +38,9 @@ class Storage:
     def __init__(self) -> None:
         self.keys: list[str] = []
         self.error = ""
+
+    def in_cluster(self, _control: object) -> Storage:
+        return self
 
     async def snapshots(self, _repository: Repository, host: str) -> list[ResticSnapshot]:
         if self.error:
@@ -79,7 +92,7 @@ async def test_snapshots_and_volumes_appear_as_they_are_stored(
         await expect(row(page, "gone")).to_contain_text("w9Retired")
 
         await go(page, "Overview")
-        await region(page, "Problems").get_by_role("link", name="Snapshots").click()
+        await region(page, "Problems").get_by_role("link", name="Snapshots").first.click()
         await expect(page.locator("h1")).to_have_text("Snapshots")
 
 
@@ -104,3 +117,43 @@ async def test_no_credential_reaches_the_page(rig: Rig, storage: Storage) -> Non
             _, reply = await visitor.call("GET", path)
             assert reply["settings"]["location"] == "/backups"
             assert "hunter2" not in str(reply)
+
+
+async def test_a_stack_has_its_releases_and_snapshots_on_one_line(
+    rig: Rig, page: Page, storage: Storage
+) -> None:
+    await deploy(rig, 1)
+    await deploy(rig, 2)
+    configure(rig)
+    state = rig.control.current
+    node = next(iter(state.nodes))
+    volume = replace(new_volume(state, "shop_data", node.id), users=(VolumeUser("shop_web", 1),))
+    began = history.latest(state, "shop").created_at + SECOND
+    ours, theirs = (((name, node.id),) for name in ("shop_data", "bank_data"))
+    scopes = {
+        "wholecluster": None,
+        "beforerelease": SnapshotScope(reason="release", stack="shop", release=2, volumes=ours),
+        "anotherstack": SnapshotScope(reason="request", stack="bank", volumes=theirs),
+    }
+    storage.keys = list(scopes)
+    runs = [
+        Snapshot(id=key, state="complete", restic_id="r", started_at=began, scope=scope)
+        for key, scope in scopes.items()
+    ]
+    rig.control.evolve([Put(volume), *map(Put, runs)])
+    await page.set_viewport_size({"width": 375, "height": 700})
+    async with serve(rig) as url:
+        await page.goto(url)
+        await go(page, "Stacks", "shop")
+        line = region(page, "Releases and snapshots")
+        await expect(line.locator("td:first-child")).to_have_text(
+            ["Snapshot wholecluster", "Release 2", "Snapshot beforereleas", "Release 1"]
+        )
+        await expect(line.locator(".command")).to_have_text(
+            [
+                f"swarmpy snapshot restore --overwrite --at wholecluster --from {node.hostname} shop_data",
+                "swarmpy stack rollback --data --to 1 shop",
+                "swarmpy stack rollback --to 1 shop",
+            ]
+        )
+        assert await fits_the_screen(page)

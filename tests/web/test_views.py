@@ -40,6 +40,7 @@ from tests.traffic import counts
 from tests.web.browser import (
     ESCAPED,
     HOSTILE,
+    SECTIONS,
     act,
     fits_the_screen,
     go,
@@ -48,26 +49,11 @@ from tests.web.browser import (
     region,
     row,
 )
-from tests.web.conftest import serve, update_service
+from tests.web.conftest import complete_upgrade, serve, update_service
 
 __all__ = ["page"]
 
 pytestmark = [pytest.mark.browser, pytest.mark.slow]
-
-SECTIONS = (
-    "Overview",
-    "Nodes",
-    "Stacks",
-    "Services",
-    "Routes",
-    "Networks",
-    "Volumes",
-    "Snapshots",
-    "Secrets",
-    "Timeline",
-    "Events",
-    "Doctor",
-)
 
 
 async def test_text_from_users_stays_text_and_fits_a_phone(rig: Rig, page: Page) -> None:
@@ -211,6 +197,7 @@ async def test_actions_need_confirmation_and_show_errors(rig: Rig, page: Page) -
 @pytest.mark.full
 async def test_empty_disconnected_and_read_only_states(rig: Rig, page: Page) -> None:
     alert = page.get_by_role("alert")
+    complete_upgrade(rig)
     async with serve(rig, read_only=True) as url:
         await page.goto(url.partition("#")[0])
         await expect(alert).to_contain_text("Access token needed")
@@ -224,7 +211,7 @@ async def test_empty_disconnected_and_read_only_states(rig: Rig, page: Page) -> 
             await expect(page.locator(".empty strong")).to_contain_text("No ")
 
         await rig.server.stop()
-        await expect(alert).to_contain_text("Disconnected from the manager")
+        await expect(alert).to_contain_text("Manager host1 is away since")
         await rig.server.start(rig.socket)
         await rig.create()
         await go(page, "Services", "web")
@@ -305,13 +292,13 @@ async def test_stack_page_shows_releases_and_rolls_back(rig: Rig, page: Page) ->
     async with serve(rig) as url:
         await page.goto(url)
         await go(page, "Stacks", "shop")
-        await expect(region(page, "Releases")).to_contain_text(ESCAPED)
+        await expect(region(page, "Releases and snapshots")).to_contain_text(ESCAPED)
         await row(page, "second").get_by_role("button", name="Changes").click()
         await expect(page.get_by_role("dialog")).to_contain_text("app:1")
         assert "hidden-" not in await page.content()
         await page.get_by_role("button", name="Close").click()
         await act(page, "Roll back", shows="app:1")
-        await expect(region(page, "Releases")).to_contain_text("Rollback to 1")
+        await expect(region(page, "Releases and snapshots")).to_contain_text("Rollback to 1")
     assert rig.control.current.service_named("shop_web").view.task_template.container.image == "app:1"
 
 
@@ -423,4 +410,7 @@ async def test_volumes_show_their_last_good_snapshot(rig: Rig, page: Page, monke
         await go(page, "Volumes")
         await expect(row(page, "bad")).to_contain_text("Latest failed")
         await expect(row(page, "good")).not_to_contain_text(re.compile("None|failed"))
-        await expect(page.locator("main")).to_contain_text("Last snapshot of stranded")
+        await expect(row(page, "stranded")).to_contain_text(re.compile("Out of reach.*ago.*Latest failed"))
+        await expect(row(page, "good").locator(".command")).to_have_text(
+            f"swarmpy snapshot restore --overwrite --from {node.hostname} good"
+        )

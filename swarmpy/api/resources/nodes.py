@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import asdict
 
 from aiohttp import web
+from msgspec.structs import replace
 
 from swarmpy.api import demotion, filters, lookup, render
 from swarmpy.api import request as body
@@ -13,8 +14,9 @@ from swarmpy.api.errors import HttpError, plain_errors
 from swarmpy.api.router import Route
 from swarmpy.model.commands import RemoveNode, UpdateNode
 from swarmpy.model.lifecycle import Availability, Role
-from swarmpy.model.specs import NodeSpec, compact_json, node_view, normalize_keys
+from swarmpy.model.specs import NodeSpec, compact_json, node_view, normalize_keys, parse_spec
 from swarmpy.plan.access.roles import READ
+from swarmpy.plan.admission.node_warnings import displaced_tasks, node_warnings
 from swarmpy.plan.diagnostics.drain_progress import departures, unserved_slots
 
 _FILTERS = ("name", "id", "label", "node.label", "role", "membership")
@@ -35,6 +37,7 @@ class NodesApi:
             Route("POST", "/nodes/{id}/update", self.update),
             Route("DELETE", "/nodes/{id}", self.remove),
             Route("GET", "/swarmpy/v1/nodes/{id}/progress", self.progress),
+            Route("GET", "/swarmpy/v1/nodes/{id}/drain", self.preview_drain),
         ]
 
     async def list(self, request: web.Request) -> web.Response:
@@ -110,6 +113,14 @@ class NodesApi:
                 "unserved": list(map(asdict, unserved_slots(state, followed))),
             }
         )
+
+    async def preview_drain(self, request: web.Request) -> web.Response:
+        """Report the tasks that a drain would displace, and its warnings. Changes nothing."""
+        state = await self._context.control().read_state()
+        node = lookup.node(state, request.match_info["id"])
+        drained = replace(node, spec=compact_json(parse_spec(node.spec) | {"Availability": "drain"}))
+        tasks = sorted(task.name.removesuffix(f".{task.id}") for task in displaced_tasks(state, drained))
+        return render.json_response({"tasks": tasks, "warnings": node_warnings(state, node, drained)})
 
     async def remove(self, request: web.Request) -> web.Response:
         """DELETE /nodes/{id}."""

@@ -49,6 +49,7 @@ class SummaryApi:
         control = self._context.control()
         summary = Summary(self._context.rules())
         message: render.Json = {table: {} for table in TABLES}
+        message["manager"] = self._context.local.view().node_id
         message |= await self._changes(control, summary, None)
         if not watch:
             return render.json_response(message)

@@ -6,6 +6,7 @@ import re
 import struct
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from itertools import chain
 from typing import Any
 
 import msgspec
@@ -23,7 +24,7 @@ from swarmpy.api.volumes.operations import VolumeOperations
 from swarmpy.model.commands import CancelMove, ForgetVolume
 from swarmpy.model.errors import ClusterError, NotFound
 from swarmpy.model.objects import Node, Volume
-from swarmpy.model.streams.volumes import ImportParams
+from swarmpy.model.streams.volumes import ImportParams, LocalVolume
 from swarmpy.plan.access.roles import DEPLOY, READ
 from swarmpy.plan.nodes.status import is_reachable
 from swarmpy.plan.volume_lifecycle.notes import describe_move
@@ -146,20 +147,24 @@ class VolumesApi:
         state = await control.read_state()
         reference = request.query.get("node")
         nodes = [lookup.node(state, reference)] if reference else list(state.nodes)
-        listing = await catalog.list_nodes(control, nodes, request.query.get("name", ""), sizes=sizes)
-        replicated.add_copies(state, listing, nodes, request.query.get("name", ""))
+        name = request.query.get("name", "")
+        listing = await catalog.list_nodes(control, nodes, name, sizes=sizes)
+        replicated.add_copies(state, listing, nodes, name)
         if (user := restricted_user()) is not None and user.stacks:
             from swarmpy.plan.access.view import Visibility
 
             seen = Visibility(await self._context.unfiltered_control().read_state(), user)
             listing.copies = [copy for copy in listing.copies if seen.sees_volume(copy.volume.name)]
         volumes = [_render(state, copy) for copy in listing.copies]
-        unreachable = [_node(node) | {"error": error} for node, error in listing.unreachable]
+        unreachable = [
+            _node(node) | {"error": error, "volumes": _out_of_reach(state, listing, node, name)}
+            for node, error in listing.unreachable
+        ]
         whole = await self._context.unfiltered_control().read_state()
         for field in self._context.rules().volume_fields:
             values = field.values(self._context.clock.now(), whole, user is None)
-            for item, copy in zip(volumes, listing.copies, strict=True):
-                item[field.name] = values.get((copy.volume.name, copy.node.id))
+            for item in chain(volumes, *(node["volumes"] for node in unreachable)):
+                item[field.name] = values.get((item["name"], item["node"]["id"]))
             for item, (node, _) in zip(unreachable, listing.unreachable, strict=True):
                 item[field.plural] = [
                     value for key, value in values.items() if key[1] == node.id and state.volume_on(*key)
@@ -374,6 +379,17 @@ def _render(state: ClusterState, copy: catalog.Copy) -> render.Json:
         "services": sorted(services),
         "containers": sorted(item.name for item in volume.containers if not item.task_id),
     }
+
+
+def _out_of_reach(state: ClusterState, listing: catalog.Listing, node: Node, name: str) -> list[render.Json]:
+    """Render what is on record for a node that did not answer, apart from the copies that are listed."""
+    listed = {copy.volume.name for copy in listing.copies if copy.node.id == node.id}
+    return [
+        _render(state, catalog.Copy(node, LocalVolume(name=record.name, driver=record.driver)))
+        | {"status": "out of reach"}
+        for record in state.volumes_on(node.id)
+        if name in ("", record.name) and record.name not in listed
+    ]
 
 
 def _render_move(state: ClusterState, record: Volume | None) -> render.Json | None:

@@ -93,6 +93,8 @@ class Series(msgspec.Struct, array_like=True):
     errors: list[int] = []
     """Like `requests`, a number for each tick, or empty if there were none."""
     latency: list[int] = []
+    disk_peak: int = 0
+    """The largest single sample. The previous release ignores it."""
 
 
 class Period(msgspec.Struct):

@@ -6,14 +6,16 @@ from collections.abc import Callable, Iterable, Iterator
 
 from msgspec.structs import replace
 
-from swarmpy.model.lifecycle import Availability, Role, TaskState, holds_resources
+from swarmpy.model.lifecycle import Availability, NodeState, Role, TaskState, holds_resources
 from swarmpy.model.objects import Node, Task
 from swarmpy.plan import constraints
-from swarmpy.plan.nodes.status import availability
+from swarmpy.plan.nodes.status import availability, is_reachable
 from swarmpy.plan.orchestrator import moves
 from swarmpy.plan.orchestrator.slots import new_task
 from swarmpy.plan.scheduler import capacity
 from swarmpy.plan.volume_lifecycle.notes import departure_warnings
+from swarmpy.plan.volume_lifecycle.relocation import must_leave
+from swarmpy.plan.volumes import replicas
 from swarmpy.state.cluster_state import ClusterState
 
 Check = Callable[[ClusterState, Node, Node], Iterable[str]]
@@ -71,11 +73,29 @@ def _nowhere_to_go(state: ClusterState, _old: Node, new: Node) -> Iterator[str]:
             )
 
 
+def _is_drained_while_down(node: Node) -> bool:
+    return not is_reachable(node) and availability(node) == Availability.DRAIN
+
+
 def _volumes_left_behind(state: ClusterState, _old: Node, new: Node) -> list[str]:
+    if _is_drained_while_down(new):
+        return []
     return departure_warnings(state, new, displaced_tasks(state, new))
 
 
-CHECKS: tuple[Check, ...] = (_nowhere_to_go, _volumes_left_behind)
+def _volumes_out_of_reach(state: ClusterState, old: Node, new: Node) -> Iterator[str]:
+    """Say what the drain of a node that is down does to its data."""
+    if _is_drained_while_down(old) or not _is_drained_while_down(new):
+        return
+    returned = replace(new, status=replace(new.status, state=NodeState.READY))
+    for volume in state.volumes_on(new.id):
+        is_used = any(user.slot and state.service_named(user.service) for user in volume.users)
+        if is_used and replicas.active(state, volume.name) is None:
+            outcome = "moves when that node is back" if must_leave(state, volume, returned) else "stays there"
+            yield f"volume {volume.name} is out of reach on node {new.hostname}, and {outcome}"
+
+
+CHECKS: tuple[Check, ...] = (_nowhere_to_go, _volumes_left_behind, _volumes_out_of_reach)
 
 
 def node_warnings(state: ClusterState, old: Node, new: Node) -> tuple[str, ...]:

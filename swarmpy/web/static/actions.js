@@ -4,8 +4,8 @@ import { request } from "./api.js";
 import { inline, loading, notice, tag } from "./components.js";
 import { openDialog, toast } from "./dialog.js";
 import { h } from "./dom.js";
-import { count } from "./format.js";
-import { byName, may, refresh, sorted, store, where } from "./store.js";
+import { capitalize, count } from "./format.js";
+import { load, may, store } from "./store.js";
 import { changesTable } from "./views/settings.js";
 
 const MAX_REPLICAS = 100000;
@@ -17,7 +17,8 @@ export function button(label, onclick, isPossible = true, action = "deploy") {
 }
 
 export async function perform(path, body, message) {
-  toast(message, (await request(path, body)).warnings);
+  const reply = await request(path, body);
+  toast(reply.message ?? message, reply.warnings);
 }
 
 function pausedNotice(service) {
@@ -57,59 +58,42 @@ function restart(service) {
 }
 
 function rollBack(service) {
-  let details, failure;
-  request(`services/${service.id}`)
-    .then(
-      (reply) => (details = reply),
-      (error) => (failure = error.message),
-    )
-    .then(refresh);
+  const details = load(`services/${service.id}`);
   const preview = () => {
-    const undone = details.changes.map((change) => ({ ...change, old: change.new, new: change.old }));
+    const undone = details.data.changes.map((change) => ({ ...change, old: change.new, new: change.old }));
     return undone.length ? changesTable(undone, "Now", "After") : h("p", "It is the same as the current one.");
   };
   openDialog({
     title: `Roll back ${service.name}?`,
     verb: "Roll back",
     danger: true,
-    body: () => [h("p", "This returns the service to its previous spec."), details ? preview() : loading(failure)],
+    body: () => [
+      h("p", "This returns the service to its previous spec."),
+      details.data ? preview() : loading(details.error),
+    ],
     submit() {
-      if (!details) throw new Error("The changes have not loaded yet.");
-      return perform(`services/${service.id}/rollback`, { revision: details.revision }, `Rolling back ${service.name}`);
+      if (!details.data) throw new Error("The changes have not loaded yet.");
+      return perform(
+        `services/${service.id}/rollback`,
+        { revision: details.data.revision },
+        `Rolling back ${service.name}`,
+      );
     },
   });
 }
 
-function drainImpact(node) {
-  const tasks = where("tasks", "node", node.id).filter((task) => task.desired === "running");
-  const services = [...new Set(tasks.map((task) => store.services.get(task.service)))].filter(Boolean).sort(byName);
-  const stateful = services.filter((service) => service.volumes.length && !service.mode.startsWith("global"));
-  const canTakeOver = (other) => other.id !== node.id && other.state === "ready" && other.availability === "active";
-  const effect = `This stops its ${count(tasks.length, "task")}. Replicated tasks move to other nodes if they fit there.`;
-  return [
-    h("p", tasks.length ? effect : "It has no tasks.", " It gets no new tasks until it is activated."),
-    services.length > 0 &&
-      inline(
-        services.map((service) => tag(service.name)),
-        12,
-      ),
-    stateful.length > 0 &&
-      notice(
-        "warn",
-        `Local volumes of ${stateful.map((service) => service.name).join(", ")} stay on this node. To move the data too, use `,
-        h("code", "swarmpy node update --availability drain --move-volumes"),
-        ".",
-      ),
-    !sorted("nodes").some(canTakeOver) && notice("warn", "No other node is ready and active."),
-  ];
-}
-
 function drain(node) {
+  const preview = load(`nodes/${node.id}/drain`);
+  const impact = ({ tasks, warnings }) => [
+    h("p", `${count(tasks.length, "task")} must leave it, and it gets no new ones until it is activated.`),
+    tasks.length > 0 && inline(tasks.map(tag), 12),
+    warnings.map((warning) => notice("warn", capitalize(warning))),
+  ];
   openDialog({
     title: `Drain ${node.name}?`,
     verb: "Drain",
     danger: true,
-    body: () => drainImpact(node),
+    body: () => (preview.data ? impact(preview.data) : loading(preview.error)),
     submit: () => perform(`nodes/${node.id}/drain`, {}, `Draining ${node.name}`),
   });
 }

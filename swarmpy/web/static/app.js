@@ -7,8 +7,7 @@ import { adoptToken } from "./api.js";
 import { empty, loading, tag } from "./components.js";
 import { overlays } from "./dialog.js";
 import { h, patch } from "./dom.js";
-import { capitalize, clock, number } from "./format.js";
-import { problems } from "./health.js";
+import { capitalize, dayAndTime, number, toDate } from "./format.js";
 import { icon } from "./icons.js";
 import { listenForKeys, showShortcuts } from "./keyboard.js";
 import { connect, may, onRefresh, refresh, store } from "./store.js";
@@ -16,7 +15,7 @@ import { doctorView } from "./views/doctor.js";
 import { eventsView } from "./views/events.js";
 import { networksView } from "./views/networks.js";
 import { nodesView, nodeView } from "./views/nodes.js";
-import { overviewView } from "./views/overview.js";
+import { overview, overviewView } from "./views/overview.js";
 import { pastLogsView } from "./views/past-logs.js";
 import { routesView } from "./views/routes.js";
 import { secretsView } from "./views/secrets.js";
@@ -44,8 +43,6 @@ const SECTIONS = [
 const PROBLEMS = {
   token: ["Access token needed", "Open the full URL that “swarmpy dashboard” printed. It changes at every start."],
   server: ["Disconnected from the dashboard", "Check that “swarmpy dashboard” is still running."],
-  daemon: ["Disconnected from the manager"],
-  cluster: ["The cluster is unavailable"],
 };
 const THEME_KEY = "swarmpy.theme";
 
@@ -87,9 +84,12 @@ function applyTheme() {
   document.documentElement.style.colorScheme = localStorage.getItem(THEME_KEY) ?? "";
 }
 
+const openProblems = () =>
+  (store.loaded && overview().data?.problems.filter((problem) => problem.category === "open")) || [];
+
 function sidebar() {
   const entry = (section) => {
-    const total = section.path ? store[section.path]?.size : problems().length;
+    const total = section.path ? store[section.path]?.size : openProblems().length;
     return h(
       "a",
       { href: `#/${section.path}`, "aria-current": section === route.section && "page" },
@@ -116,13 +116,26 @@ function sidebar() {
   );
 }
 
+/** Return the title and the text that say why the page is not live. */
+function outage({ kind, message, manager, at }) {
+  if (kind in PROBLEMS) return PROBLEMS[kind];
+  const since = at ? ` since ${dayAndTime(toDate(at))}` : "";
+  const sentence = (text) => `${capitalize(text).replace(/\.$/, "")}.`;
+  if (kind === "daemon")
+    return [`${manager ? `Manager ${manager}` : "The manager"} is away${since}`, sentence(message)];
+  const found = openProblems().find((problem) => problem.kind === "lost-quorum");
+  return [
+    `The cluster is unavailable${manager ? ` through ${manager}` : ""}${since}`,
+    sentence(found?.detail || message),
+  ];
+}
+
 function content() {
-  const [title, advice] = PROBLEMS[store.problem?.kind] ?? [];
-  const detail = advice ?? `${capitalize(store.problem?.message ?? "").replace(/\.$/, "")}.`;
+  const [title, detail] = store.problem ? outage(store.problem) : [];
   const retrying = store.problem?.kind === "token" ? "" : " Reconnecting…";
   if (!store.loaded)
     return title ? h("div.blocked", { role: "alert" }, empty("alert", title, detail, retrying)) : loading();
-  const stale = ` Showing the state at ${clock(new Date(store.confirmedAt))}.`;
+  const stale = ` Showing the state at ${dayAndTime(toDate(store.at))}.`;
   return [
     title &&
       h("div.banner", { role: "alert" }, icon("alert"), h("p", h("strong", `${title}. `), detail, stale, retrying)),

@@ -11,7 +11,7 @@ export const badge = ({ tone, label }) => h("span.badge", { class: tone }, label
 export const tag = (text) => h("span.tag", text);
 export const muted = (...text) => h("span.muted", text);
 export const mono = (...text) => h("span.mono", text);
-export const none = () => muted("—");
+export const none = () => h("span.none.muted", "—");
 export const errorLine = (text) => text && h("div.error-text.breakable", text);
 export const stackLink = (name) => (name ? h("a", { href: `#/stacks/${encodeURIComponent(name)}` }, name) : none());
 
@@ -78,15 +78,18 @@ export function meter(total, ...parts) {
   );
 }
 
-export function stat(label, value, unit, ...rest) {
+export function stat(label, value, ...rest) {
   return h(
     "section.card.stat",
     { key: label, "aria-label": label },
     h("h2", label),
-    h("p.figure", h("strong", value), unit && muted(` ${unit}`)),
-    rest,
+    h("p.figure", h("strong", value)),
+    h("p", rest),
   );
 }
+
+/** A command to copy. A click selects all of it. */
+export const command = (text) => h("code.command", text);
 
 /** A list of [term, description] pairs. */
 export const facts = (pairs) =>
@@ -94,6 +97,13 @@ export const facts = (pairs) =>
     "dl.facts",
     pairs.map(([term, value]) => h("div", { key: term }, h("dt", term), h("dd", value))),
   );
+
+/** A table whose rows wrap on a narrow screen. Each row is a list of cells. */
+export function table(titles, rows, { heading = (title) => h("th", { scope: "col" }, title), attributes } = {}) {
+  const cell = (content, index) => h("td", { "data-label": titles[index] }, [content]);
+  const body = rows.map((cells, index) => h("tr", attributes?.(index) ?? {}, cells.map(cell)));
+  return h("div.scroll", h("table.listing", h("thead", h("tr", titles.map(heading))), h("tbody", body)));
+}
 
 /** The filter text, sort order and page of a list. It lives as long as its view. */
 export class Listing {
@@ -161,35 +171,19 @@ export class Listing {
   }
 
   /**
-   * Render a filtered, sorted and paginated table. A column has a `title`, a `cell` function, optionally a `sort`
-   * function that returns a number or string, and `wide` if narrow screens leave it out.
+   * Render a filtered, sorted and paginated table. A column has a `title`, a `cell` function, and optionally
+   * a `sort` function that returns a number or string.
    */
   table(rows, { columns, text, whenEmpty, key = (row) => row.id }) {
     if (!rows.length) return whenEmpty;
     const matching = this.filter(rows, text);
     if (!matching.length) return this.noMatch();
     const [shown, pager] = this.paginate(this.#sort(matching, columns));
-    const cells = (row) => columns.map((column) => h("td", { class: column.wide && "wide" }, [column.cell(row)]));
-    return [
-      h(
-        "div.scroll",
-        h(
-          "table",
-          h(
-            "thead",
-            h(
-              "tr",
-              columns.map((column) => this.#heading(column)),
-            ),
-          ),
-          h(
-            "tbody",
-            shown.map((row) => h("tr", { key: key(row), "data-item": true, tabindex: -1 }, cells(row))),
-          ),
-        ),
-      ),
-      pager,
-    ];
+    const cells = (row) => columns.map(({ cell }) => cell(row));
+    const attributes = (index) => ({ key: key(shown[index]), "data-item": true, tabindex: -1 });
+    const heading = (_, index) => this.#heading(columns[index]);
+    const titles = columns.map(({ title }) => title);
+    return [table(titles, shown.map(cells), { heading, attributes }), pager];
   }
 
   #sort(rows, columns) {
@@ -200,14 +194,10 @@ export class Listing {
     return rows.toSorted((a, b) => compare(value(a), value(b)) * (this.descending ? -1 : 1));
   }
 
-  #heading({ title, sort, wide }) {
+  #heading({ title, sort }) {
     const isSorted = this.sortBy === title;
     const onclick = () => this.set({ sortBy: title, descending: isSorted && !this.descending });
     const order = isSorted && (this.descending ? "descending" : "ascending");
-    return h(
-      "th",
-      { scope: "col", class: wide && "wide", "aria-sort": order },
-      sort ? h("button", { onclick }, title) : title,
-    );
+    return h("th", { scope: "col", "aria-sort": order }, sort ? h("button", { onclick }, title) : title);
   }
 }

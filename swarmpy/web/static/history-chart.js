@@ -69,12 +69,14 @@ export function historyChart(points, metric, { start, end, step, marks, href }) 
   const intervals = [];
   for (let at = start; at < end; at += step) {
     const tip = h("span.tip", h("strong", values.get(at) ?? "No data"), ` · ${dayAndTime(new Date(at)).slice(0, -3)}`);
-    intervals.push(h("a.interval", { href: href(at, at + step), tabindex: -1 }, tip));
+    const tabindex = at + step < end ? -1 : 0;
+    intervals.push(h("a.interval", { href: href(at, at + step), tabindex }, tip));
   }
   const mark = ({ at, tone, text }) =>
     h("a.mark", {
       class: tone,
       style: left(at),
+      tabindex: -1, // the timeline below has the same links
       href: href(at - MINUTE, at + MINUTE),
       title: `${dayAndTime(new Date(at))}  ${text}`,
     });
@@ -94,7 +96,7 @@ export function historyChart(points, metric, { start, end, step, marks, href }) 
         metric.hasBars ? points.map(bar) : segments(points, step).map(curve),
         segments(limited, step).map(limitLine),
       ),
-      h("div.intervals", { "aria-hidden": "true" }, intervals),
+      h("div.intervals", { "data-arrows": true }, intervals),
       marks.filter(({ at }) => at >= start).map(mark),
     ),
     h(

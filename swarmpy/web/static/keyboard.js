@@ -4,6 +4,8 @@ import { facts } from "./components.js";
 import { openDialog } from "./dialog.js";
 import { h } from "./dom.js";
 
+const SIBLINGS = { ArrowLeft: "previousElementSibling", ArrowRight: "nextElementSibling" };
+
 export function showShortcuts(sections) {
   const row = (text, ...keys) => [text, keys.map((key) => h("kbd", key))];
   openDialog({
@@ -13,6 +15,7 @@ export function showShortcuts(sections) {
         ...sections.map((section) => row(section.title, "g", section.key)),
         row("Filter", "/"),
         row("Next, previous row", "j", "k"),
+        row("Along a chart or tasks", "←", "→"),
         row("Open the row", "Enter"),
         row("Close, clear", "Esc"),
       ]),
@@ -53,6 +56,8 @@ export function listenForKeys(sections) {
       location.hash = `#/${section.path}`;
     } else if (event.key === "Enter" && event.target.matches("[data-item]")) {
       event.target.querySelector("a")?.click();
+    } else if (event.key in SIBLINGS && event.target.parentElement?.matches("[data-arrows]")) {
+      event.target[SIBLINGS[event.key]]?.focus();
     } else if (Object.hasOwn(commands, event.key)) {
       event.preventDefault();
       commands[event.key]();

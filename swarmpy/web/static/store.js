@@ -16,8 +16,8 @@ export const store = {
   loaded: false,
   /** Why the data is not live, or null. Its `kind` is token, server, daemon or cluster. */
   problem: null,
-  /** When the data was last known to be current, by this browser's clock. */
-  confirmedAt: 0,
+  /** When the data was last known to be current, in ns by the cluster's clock. */
+  at: 0,
   /** The cluster's clock minus this browser's, in ms. */
   clockOffset: 0,
 };
@@ -40,7 +40,7 @@ export function refresh() {
   });
 }
 
-function cached(table, name, compute) {
+export function cached(table, name, compute) {
   if (!derived[table].has(name)) derived[table].set(name, compute());
   return derived[table].get(name);
 }
@@ -85,10 +85,8 @@ function apply(message) {
   }
   if (message.permissions) store.permissions = message.permissions;
   if ("problem" in message) store.problem = message.problem;
-  if (message.at && !store.problem) {
-    store.confirmedAt = Date.now();
-    store.clockOffset = message.at / 1e6 - Date.now();
-  }
+  store.at = message.at ?? store.at;
+  if (message.at && !store.problem) store.clockOffset = message.at / 1e6 - Date.now();
   refresh();
 }
 
@@ -122,9 +120,9 @@ export function load(path) {
 /**
  * Load `path` until `signal` aborts, into the `data` and `error` of the object that is returned: every
  * `interval` ms, and whenever `version()` changes. Slow replies slow it down, and it waits while the page is
- * hidden or disconnected.
+ * hidden or disconnected. With `withoutLeader` it goes on while the manager answers.
  */
-export function poll(path, signal, { interval, version = () => 0, onData }) {
+export function poll(path, signal, { interval, version = () => 0, onData, withoutLeader }) {
   const result = { data: null, error: null };
   (async () => {
     while (!signal.aborted) {
@@ -138,7 +136,8 @@ export function poll(path, signal, { interval, version = () => 0, onData }) {
       refresh();
       await sleep(Math.min(Math.max(250, performance.now() - started), interval));
       const isDue = () => performance.now() - started >= interval || version() !== seen;
-      while (!signal.aborted && (document.hidden || store.problem || !isDue())) await sleep(100);
+      const isBlocked = () => store.problem && !(withoutLeader && store.problem.kind === "cluster");
+      while (!signal.aborted && (document.hidden || isBlocked() || !isDue())) await sleep(100);
     }
   })();
   return result;

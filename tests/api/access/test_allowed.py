@@ -120,6 +120,7 @@ ROUTES = {
         "POST /swarmpy/v1/stacks/{name}/rollback",
     },
     ("deploy", Target.STACK_OR_PREVIEW): {
+        "GET /swarmpy/v1/stacks/{name}/snapshots",
         "POST /swarmpy/v1/stacks/{name}/env",
         "POST /swarmpy/v1/stacks/{name}/follow",  # only without options: see test_followed.py
     },

@@ -196,6 +196,23 @@ async def test_the_dashboard_draws_gaps_and_marks_and_keeps_text_as_text(past):
         assert page.url.endswith(f"shop_web,{past.start // 10**9},{past.start // 10**9 + 120}")
 
 
+@pytest.mark.browser
+@pytest.mark.slow
+async def test_the_disk_card_shows_the_peak_and_the_keyboard_reads_a_chart(past):
+    node = past.nodes[0]
+    for tick, size in enumerate((1, 9, 2), 24):
+        sample = Sample(past.start + tick * TICK, Use(disk=size * MIB, disk_limit=10 * MIB))
+        past.writer.add_samples(past.rig.clock.time, past.rig.control.current, [(node, sample)])
+    async with serve(past.rig) as url, browser_page() as page:
+        await page.goto(url)
+        await go(page, "Nodes", node.hostname)
+        disk = region(page, "Disk")
+        await expect(disk.locator(".figure")).to_have_text("9 MiB at most, of 10 MiB")
+        await disk.locator(".interval[tabindex='0']").press("ArrowLeft")
+        await expect(disk.locator(".tip:visible")).to_have_count(1)
+        await expect(disk.locator(".interval").nth(-2)).to_be_focused()
+
+
 async def test_a_kill_at_the_limit_is_the_peak_even_if_no_sample_saw_the_task(past):
     at = past.start + 4 * MINUTE
     sample = Sample(at, kills=(MemoryKill(at, "web", "t1", 4 * MIB),))

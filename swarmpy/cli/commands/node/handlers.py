@@ -162,8 +162,7 @@ def ps(parsed: ParsedArgs) -> int:
 def _update_node(client: Client, edit: Callable[[], Any]) -> Any:
     """Write the node that `edit` reads and changes, and return it. Warnings go to stderr.
 
-    The write is conditional on the version that was read. A node's own reports change that version too, so
-    a conflict is retried with a fresh read.
+    The write is conditional on the version that was read. A conflict is retried with a fresh read.
     """
 
     def read_and_write() -> Any:

@@ -104,6 +104,7 @@ def _accumulate(total: Series | Total, part: Use | Series) -> None:
     total.cpu += part.cpu
     total.memory += part.memory
     total.disk += part.disk
+    total.disk_peak = max(total.disk_peak, part.disk if isinstance(part, Use) else part.disk_peak)
     total.cpu_peak = max(total.cpu_peak, part.cpu_peak)
     total.disk_limit = max(total.disk_limit, part.disk_limit)
     if part.memory_peak >= total.memory_peak:  # a peak is shown against the limit that applied to it
@@ -137,6 +138,7 @@ class Total:
     memory_peak: int = 0
     memory_limit: int = 0
     disk: float = 0.0
+    disk_peak: int = 0
     disk_limit: int = 0
     requests: int = 0
     errors: int = 0
@@ -146,6 +148,8 @@ class Total:
         """Include another period."""
         _accumulate(self, series)
         sampled = series.sampled.count(1)
+        if sampled:  # a service's volumes may be on several nodes, each of which sends a sample
+            self.disk_peak = max(self.disk_peak, round(series.disk / sampled))
         self.sampled_ticks += sampled
         self.known_ticks += max(sampled, len(series.requests) - series.requests.count(0))
         self.requests += sum(series.requests)
@@ -162,6 +166,7 @@ class Total:
             "memory_peak_bytes": self.memory_peak,
             "memory_limit_bytes": self.memory_limit or None,
             "disk_bytes": round(self.disk / ticks) or None,
+            "disk_peak_bytes": self.disk_peak or None,
             "disk_limit_bytes": self.disk_limit or None,
         }
         if not self.sampled_ticks:

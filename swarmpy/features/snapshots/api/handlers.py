@@ -11,7 +11,7 @@ from swarmpy.api import request as body
 from swarmpy.api.audit import audit
 from swarmpy.api.context import ApiContext, restricted_user
 from swarmpy.api.errors import HttpError, plain_errors
-from swarmpy.api.router import Route
+from swarmpy.api.router import Route, Target
 from swarmpy.features.snapshots.port.restic import IncompleteListingError, Restic, ResticError
 from swarmpy.model.commands import StartSnapshot
 from swarmpy.model.objects import Snapshot, SnapshotScope
@@ -33,6 +33,13 @@ class SnapshotsApi:
         """Declare the routes."""
         return [
             Route("GET", "/swarmpy/v1/snapshots", self.list_snapshots, DEPLOY),
+            Route(
+                "GET",
+                "/swarmpy/v1/stacks/{name}/snapshots",
+                self.list_snapshots,
+                DEPLOY,
+                Target.STACK_OR_PREVIEW,
+            ),
             Route("POST", "/swarmpy/v1/snapshots", self.create, DEPLOY, audit="snapshot requested"),
             Route("GET", "/swarmpy/v1/snapshots/{id}", self.inspect, DEPLOY),
             Route("DELETE", "/swarmpy/v1/volumes/{id}/snapshots", self.erase, audit="snapshots erased"),
@@ -127,7 +134,7 @@ class SnapshotsApi:
             )
         return render.json_response(snapshots.snapshot(item))
 
-    async def list_snapshots(self, _request: web.Request) -> web.Response:
+    async def list_snapshots(self, request: web.Request) -> web.Response:
         """List the snapshots in the repository and the recent attempts. `error` says if it is unreachable."""
         from swarmpy.features.snapshots.api import render as snapshots
         from swarmpy.features.snapshots.plan.admission import NOT_CONFIGURED
@@ -149,8 +156,9 @@ class SnapshotsApi:
                 problem = str(error)
                 is_readable = False
         now = self._context.clock.now()
+        stack = request.match_info.get("name", "")
         reply = {
-            "snapshots": snapshots.listing(state, found if found or is_readable else None),
+            "snapshots": snapshots.listing(state, found if found or is_readable else None, stack),
             "volumes": list(snapshots.volumes(now, state).values()),
             "settings": await self._settings(),
             "error": problem,

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from functools import cache, partial
 
 from swarmpy.api.render import Json, timestamp
-from swarmpy.features.snapshots.plan import schedule, status
+from swarmpy.features.snapshots.plan import schedule, status, ways_back
 from swarmpy.model.objects import Snapshot, SnapshotScope, SnapshotSettings, User
 from swarmpy.model.restic import DEFAULT_VERIFY_WEEKS
 from swarmpy.model.snapshots import ResticSnapshot
@@ -82,8 +82,9 @@ def _scope(scope: SnapshotScope) -> Json:
     return {"reason": scope.reason, "stack": scope.stack, "release": scope.release or None, "volumes": names}
 
 
-def listing(state: ClusterState, manifests: Iterable[ResticSnapshot] | None) -> list[Json]:
-    """Render the recent runs and the manifests in the repository, oldest first.
+def listing(state: ClusterState, manifests: Iterable[ResticSnapshot] | None, stack: str = "") -> list[Json]:
+    """Render the recent runs and the manifests in the repository, oldest first. With `stack`, render only
+    those with its data, and the `commands` that return to each.
 
     `manifests` is None if the repository could not be read. Otherwise, runs whose manifest is gone are left
     out.
@@ -93,9 +94,11 @@ def listing(state: ClusterState, manifests: Iterable[ResticSnapshot] | None) -> 
         stored = {"".join(item.values("snapshot")): item for item in manifests}
         runs = {key: item for key, item in runs.items() if not item.restic_id or key in stored}
         runs |= {key: _from_tags(key, item) for key, item in stored.items() if key not in runs}
-    return [
-        snapshot(item) for item in sorted(runs.values(), key=lambda one: one.started_at or one.requested_at)
-    ]
+    ordered = sorted(runs.values(), key=lambda one: one.started_at or one.requested_at)
+    if not stack:
+        return list(map(snapshot, ordered))
+    commands = ways_back.of_stack(state, stack, ordered)
+    return [snapshot(item) | {"commands": commands[item.id]} for item in ordered if item.id in commands]
 
 
 def _from_tags(key: str, manifest: ResticSnapshot) -> Snapshot:
@@ -120,6 +123,7 @@ def volumes(now: int, state: ClusterState) -> dict[Key, Json]:
         | {"state": item.health, "last_good_at": _time(item.entry.taken_at), "error": item.error}
         | {"restic_id": item.entry.restic_id, "directory": item.entry.directory}
         | {"left_out": item.entry.left_out, "space": item.entry.space}
+        | {"command": ways_back.restore_command(state, key) if item.entry.taken_at else ""}
         for key, item in status.protections(now, state).items()
     }
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import shlex
 from collections.abc import Iterator
 from functools import partial
 from typing import Annotated, Any
@@ -88,6 +89,11 @@ class ReleasesApi:
             listed[-1]["awaits_promotion"] = bool(running) and all(
                 service and awaits_promotion(now, state, service) for service in running
             )
+        for release, item in zip(releases[:-1], listed, strict=False):
+            if release.state == "succeeded" and release.specs:
+                item["command"] = shlex.join(
+                    ("swarmpy", "stack", "rollback", "--to", str(release.number), stack)
+                )
         for restored in (item for item in releases if item.number == releases[-1].restores):
             listed[-1]["left_out"] = route_verdict.kept_services(state, restored)
         target = await self._default_target(state, stack) if releases else None

@@ -71,15 +71,10 @@ def _facts(cluster: Json) -> Iterator[tuple[str, str]]:
         yield "Services", overview.services(cluster["services"])
     if snapshot := cluster["snapshot"]:
         if snapshot["last_complete_at"]:
-            advice = (
-                "; keep its password elsewhere: swarmpy snapshot password"
-                if snapshot.get("password_at_risk")
-                else ""
-            )
-            yield "Snapshot", _age(cluster, snapshot["last_complete_at"]) + advice
+            age = _age(cluster, snapshot["last_complete_at"])
+            yield "Snapshot", "; ".join(filter(None, (age, overview.snapshot_advice(snapshot))))
         elif cluster["current"]:
-            command = "create" if snapshot["configured"] else "configure --help"
-            yield "Snapshot", f"none: swarmpy snapshot {command}"
+            yield "Snapshot", f"none: {overview.snapshot_advice(snapshot)}"
     if cluster["current"] and cluster["admin"]:
         yield "Risks", f"{overview.risks(cluster['risks'])}: swarmpy doctor --cluster"
         leaks = {risk["kind"]: risk for risk in cluster["risks"] or () if risk["kind"] in _LEAKS}

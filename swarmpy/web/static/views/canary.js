@@ -1,7 +1,7 @@
 // A service's running or last canary: its step, both versions' figures, the decisions, and the buttons that steer it.
 
 import { button, perform } from "../actions.js";
-import { badge, card, meter, mono, muted, none, time } from "../components.js";
+import { badge, card, meter, mono, muted, none, table, time } from "../components.js";
 import { openDialog } from "../dialog.js";
 import { h } from "../dom.js";
 import { capitalize, count, number, withoutDigest } from "../format.js";
@@ -43,13 +43,6 @@ export function updateAction(service) {
   if (state.endsWith("paused")) return control(service, "resume", "Resume", "The remaining tasks are replaced.");
   const effect = "Tasks that are being replaced finish, and no further one starts.";
   return ["updating", "rollback_started"].includes(state) && control(service, "pause", "Pause", effect);
-}
-
-function table(titles, rows) {
-  const heading = (title) => h("th", { scope: "col" }, title);
-  const cell = (value) => h("td", value);
-  const row = (cells) => h("tr", cells.map(cell));
-  return h("div.scroll", h("table", h("thead", h("tr", titles.map(heading))), h("tbody", rows.map(row))));
 }
 
 function figuresTable(canary) {

@@ -41,7 +41,7 @@ const COLUMNS = [
   { title: "Time", cell: eventTime },
   { title: "Object", cell: eventSubject },
   { title: "Event", cell: (event) => tag(eventTitle(event)) },
-  { title: "Details", cell: (event) => eventDetails(event) || none(), wide: true },
+  { title: "Details", cell: (event) => eventDetails(event) || none() },
 ];
 
 export function eventsView() {

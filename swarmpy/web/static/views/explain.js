@@ -1,38 +1,18 @@
 // The output of `swarmpy explain` for a service.
 
-import { badge, card, link, muted, none } from "../components.js";
+import { badge, card, link, muted, none, table } from "../components.js";
 import { h } from "../dom.js";
 import { capitalize, number } from "../format.js";
 
 const MAX_ROWS = 100;
 
-function table(titles, rows, cells) {
-  return [
-    h(
-      "div.scroll",
-      h(
-        "table",
-        h(
-          "thead",
-          h(
-            "tr",
-            titles.map((title) => h("th", { scope: "col" }, title)),
-          ),
-        ),
-        h(
-          "tbody",
-          rows.slice(0, MAX_ROWS).map((row) =>
-            h(
-              "tr",
-              cells(row).map((cell) => h("td", [cell || none()])),
-            ),
-          ),
-        ),
-      ),
-    ),
-    rows.length > MAX_ROWS && h("footer", muted(`${number(rows.length - MAX_ROWS)} more`)),
-  ];
-}
+const firstRows = (titles, rows, cells) => [
+  table(
+    titles,
+    rows.slice(0, MAX_ROWS).map((row) => cells(row).map((cell) => cell || none())),
+  ),
+  rows.length > MAX_ROWS && h("footer", muted(`${number(rows.length - MAX_ROWS)} more`)),
+];
 
 export function explainPanel({ summary, smallest_change: change, notes, nodes, tasks, at }) {
   const waiting = tasks.filter((task) => task.waits.length || task.err);
@@ -60,8 +40,12 @@ export function explainPanel({ summary, smallest_change: change, notes, nodes, t
         notes.map((note) => h("p.muted", capitalize(note))),
       ),
     ),
-    waiting.length > 0 && card("Tasks", null, table(["Task", "State", "Node", "Details"], waiting, taskCells)),
+    waiting.length > 0 && card("Tasks", null, firstRows(["Task", "State", "Node", "Details"], waiting, taskCells)),
     nodes.length > 0 &&
-      card("Where another task fits", null, table(["Node", "Fits", "Reason", "Suggested change"], nodes, nodeCells)),
+      card(
+        "Where another task fits",
+        null,
+        firstRows(["Node", "Fits", "Reason", "Suggested change"], nodes, nodeCells),
+      ),
   ];
 }

@@ -12,7 +12,7 @@ const MIN_INTERVALS = 5;
 const SIZE = { format: bytes, minimum: 2 ** 20, isBinary: true, summary: "at most" };
 const CPU = { label: "CPU", field: "cpu_percent", format: percent, minimum: 2, summary: "on average" };
 const MEMORY = { ...SIZE, label: "Memory", field: "memory_peak_bytes", limit: "memory_limit_bytes" };
-const DISK = { ...SIZE, label: "Disk", field: "disk_bytes", limit: "disk_limit_bytes" };
+const DISK = { ...SIZE, label: "Disk", field: "disk_peak_bytes", limit: "disk_limit_bytes" };
 const USAGE = {
   services: [
     { ...CPU, about: "All tasks" },
@@ -80,7 +80,7 @@ export function recorded(table, id, signal) {
     const { series } = data;
     const frame = frameOf(data, (from, to) => logsHref(table, table === "nodes" ? id : series.name, from, to));
     const [cpu, memory, disk] = USAGE[table];
-    const disks = series.total.disk_bytes ? [disk] : [];
+    const disks = series.total.disk_peak_bytes ? [disk] : [];
     const traffic = series.total.requests ? TRAFFIC : [];
     const others = table === "nodes" ? [...disks, ...traffic] : [...traffic, ...disks];
     return [cpu, memory, ...others].map((metric) => metricCard(metric, series, frame));

@@ -1,14 +1,26 @@
 // The merged logs of a service's tasks.
 
 import { sleep, stream } from "../api.js";
-import { card, empty, Listing, loading, notice } from "../components.js";
+import { card, empty, Listing, loading, muted, notice } from "../components.js";
 import { h } from "../dom.js";
-import { clock, toDate } from "../format.js";
-import { refresh, store, where } from "../store.js";
+import { capitalize, clock, dayAndTime, toDate } from "../format.js";
+import { load, refresh, store, where } from "../store.js";
 
 const MAX_LINES = 1000;
 const RETRY_DELAY = 2000;
-export const COLOUR_CODES = /\x1b\[[0-9;]*m/g;
+const TYPING_DELAY = 400;
+const COLOUR_CODES = /\x1b\[[0-9;]*m/g;
+
+/** Render a line from the history. */
+export const keptLine = (line) =>
+  (line.element ??= h(
+    "div.line",
+    { class: line.stderr && "stderr" },
+    h("time", { title: line.time }, dayAndTime(toDate(line.time))),
+    h("span.source", line.node),
+    h("span.source.task", line.task),
+    h("span.text", line.text.replace(COLOUR_CODES, "")),
+  ));
 
 export class LogPanel {
   #lines = [];
@@ -19,6 +31,8 @@ export class LogPanel {
   #isConnected = false;
   #controller = null;
   #listing = new Listing("lines");
+  /** The history's answer for the filter's `query`. */
+  #search = { query: "" };
 
   constructor(id, signal) {
     this.id = id;
@@ -69,9 +83,22 @@ export class LogPanel {
     refresh();
   }
 
-  #output(tasks) {
+  /** Search the history once the user has stopped typing. Returns the search, or null without a filter. */
+  #searchHistory() {
+    const query = this.#listing.query.trim();
+    if (query !== this.#search.query) {
+      const search = (this.#search = { query, result: {} });
+      const hex = [...new TextEncoder().encode(query)].map((byte) => byte.toString(16).padStart(2, "0")).join("");
+      const start = () => (search.result = load(`services/${store.services.get(this.id)?.name}/search/${hex}`));
+      if (query) setTimeout(() => search === this.#search && start(), TYPING_DELAY);
+    }
+    return query ? this.#search.result : null;
+  }
+
+  #output(tasks, search) {
     if (!this.#isConnected) return loading();
-    if (!this.#lines.length) return empty("events", "No output yet", "New lines appear here as the tasks write them.");
+    if (!this.#lines.length && !search)
+      return empty("events", "No output yet", "New lines appear here as the tasks write them.");
     const slots = new Map(tasks.map((task) => [task.id, task.slot]));
     const name = store.services.get(this.id).name;
     const taskName = (line) => (slots.get(line.task) ? `${name}.${slots.get(line.task)}` : line.task.slice(0, 12));
@@ -81,7 +108,10 @@ export class LogPanel {
       nodeName(line),
       taskName(line),
     ]);
-    if (!lines.length) return this.#listing.noMatch();
+    const identity = (line) => `${line.time} ${line.text.replace(COLOUR_CODES, "")}`;
+    const shown = new Set(search && lines.map(identity));
+    const older = search?.data?.lines.filter((line) => !shown.has(identity(line))) ?? [];
+    if (!lines.length && !older.length) return search.data || search.error ? this.#listing.noMatch() : loading();
     const row = (line) => {
       const task = taskName(line);
       if (line.taskName === task) return line.element;
@@ -104,6 +134,7 @@ export class LogPanel {
     return h(
       "div.log",
       { role: "log", "aria-live": "off", "aria-label": "Log lines", tabindex: 0, onscroll, after },
+      older.map(keptLine),
       lines.map(row),
     );
   }
@@ -116,14 +147,23 @@ export class LogPanel {
       { onclick: () => this.#setFollowing(Boolean(this.#frozen)) },
       this.#frozen ? "Follow" : "Pause",
     );
+    const search = this.#searchHistory();
+    const scope = "The history is searched for this exact text, and gives each task’s last 200 matches.";
     return [
+      search?.error && notice("warn", `Only the latest lines were searched: ${search.error}`),
+      search?.data?.notices.map((text) => notice("warn", capitalize(text))),
       this.#error && notice("warn", `${this.#error}. Reconnecting…`),
       silent.length > 0 &&
         notice(
           "warn",
           `Lines may be missing from ${silent.map((node) => `${node.name} (${node.status.label.toLowerCase()})`).join(", ")}.`,
         ),
-      card("Logs", h("div.actions", this.#listing.filterBox(), toggle), this.#output(tasks)),
+      card(
+        "Logs",
+        h("div.actions", this.#listing.filterBox(), toggle),
+        this.#output(tasks, search),
+        search && h("footer", muted(scope)),
+      ),
     ];
   }
 }

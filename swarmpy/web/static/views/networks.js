@@ -22,9 +22,9 @@ const COLUMNS = [
   { title: "Network", cell: (network) => h("strong", network.name), sort: (network) => network.name },
   { title: "Subnets", cell: (network) => inline(network.subnets.map((subnet) => mono(subnet))) },
   { title: "Tasks", cell: (network) => number(taskCount(network)), sort: taskCount },
-  { title: "Options", cell: (network) => inline(network.flags.map(tag)), wide: true },
-  { title: "Stack", cell: (network) => stackLink(network.stack), sort: (network) => network.stack, wide: true },
-  { title: "Services", cell: memberLinks, wide: true },
+  { title: "Options", cell: (network) => inline(network.flags.map(tag)) },
+  { title: "Stack", cell: (network) => stackLink(network.stack), sort: (network) => network.stack },
+  { title: "Services", cell: memberLinks },
 ];
 
 export function networksView() {

@@ -125,15 +125,13 @@ const TASK_COLUMNS = [
     title: "CPUs reserved",
     cell: (task) => cpus(task.nano_cpus ?? 0),
     sort: (task) => task.nano_cpus ?? 0,
-    wide: true,
   },
   {
     title: "Memory reserved",
     cell: (task) => bytes(task.memory_bytes ?? 0),
     sort: (task) => task.memory_bytes ?? 0,
-    wide: true,
   },
-  { title: "ID", cell: (task) => muted(mono(task.id.slice(0, 12))), wide: true },
+  { title: "ID", cell: (task) => muted(mono(task.id.slice(0, 12))) },
 ];
 
 export function nodeView({ id, signal }) {

@@ -1,10 +1,10 @@
-// The overview: quorum margin, totals, current problems, rollouts and where tasks run.
+// The overview: the report of `swarmpy status`, rollouts, and where tasks run.
 
-import { badge, card, empty, link, Listing, meter, muted, pageHeader, stat, time } from "../components.js";
+import { badge, card, command, empty, link, Listing, loading, muted, pageHeader, stat, time } from "../components.js";
 import { h } from "../dom.js";
-import { bytes, capitalize, count, number, rounded, sum } from "../format.js";
-import { isProblem, isRollingOut, problems, quorum, severity } from "../health.js";
-import { may, sorted, store, where } from "../store.js";
+import { capitalize, number, sum } from "../format.js";
+import { isRollingOut, problemStatus, severity } from "../health.js";
+import { cached, may, poll, sorted, store, where } from "../store.js";
 import { eventDetails, eventSubject, eventTitle } from "./events.js";
 import { roleOf } from "./nodes.js";
 import { rolloutMeter } from "./services.js";
@@ -12,85 +12,78 @@ import { legend, tiles } from "./tiles.js";
 
 const MAX_ROWS = 6;
 const MAX_NODES = 8;
+const INTERVAL = 10_000;
+const BACKGROUND_INTERVAL = 60_000;
+const VERDICTS = { ok: "ok", problems: "bad", unknown: "warn" };
+const UNKNOWN = { verdict: "unknown", headline: "Cannot tell whether all is well." };
 
 const more = (path, text) => h("a.more", { href: `#/${path}` }, text);
+const labels = (table) =>
+  cached(table, "labels", () =>
+    sorted(table)
+      .map((row) => row.id + (row.status ?? row).label)
+      .join(),
+  );
 
-function quorumStat() {
-  const { managers, reachable, needed, margin, lost } = quorum();
-  const tone = (node) => (lost ? "idle" : node.manager === "unreachable" ? "bad" : margin ? "ok" : "warn");
-  const members = h(
-    "span.members",
-    managers.map((node) => h("span", { class: tone(node), title: `${node.name}: ${node.manager}` })),
-  );
-  if (lost)
-    return stat(
-      "Quorum margin",
-      "Lost",
-      "",
-      members,
-      h("p", `${needed} of ${count(managers.length, "manager")} needed`),
-    );
-  return stat(
-    "Quorum margin",
-    String(margin),
-    `${margin === 1 ? "manager" : "managers"} can fail`,
-    members,
-    h("p", `${reachable} of ${managers.length} reachable, ${needed} needed`),
-  );
+let report = null;
+let viewers = 0;
+
+/** Return the polled report. Each asks all nodes, so other pages get one only when the problems change, or rarely. */
+export function overview() {
+  const shown = () => [Math.floor(performance.now() / INTERVAL), labels("nodes"), labels("services")];
+  const version = () => [store.problem?.kind, labels("problems"), viewers && shown()].join();
+  const { signal } = new AbortController();
+  return (report ??= poll("overview", signal, { interval: BACKGROUND_INTERVAL, version, withoutLeader: true }));
 }
 
-function totals() {
-  const nodes = sorted("nodes");
-  const ready = nodes.filter((node) => node.state === "ready");
-  const statuses = sorted("services").map((service) => service.status);
-  const failing = statuses.filter(isProblem).length;
-  const busy = statuses.filter((status) => status.tone === "busy").length;
-  const healthy = statuses.length - failing - busy;
+function totals({ counts, snapshot }) {
+  const counted = ([name, text]) => {
+    const [, figure, rest] = /^(\d+ of \d+|\S+) ?(.*)/.exec(text);
+    return stat(capitalize(name), figure, " ", rest);
+  };
   const services = sorted("services").filter((service) => !service.job);
   const desired = sum(services, (service) => service.total - service.finished);
   const running = sum(services, (service) => Math.min(service.running, service.total));
-  const capacity = `${rounded(sum(ready, (node) => node.nano_cpus) / 1e9)} CPUs, ${bytes(sum(ready, (node) => node.memory_bytes))} of memory`;
-  const attention = [failing && `${number(failing)} with problems`, busy && `${number(busy)} in progress`].filter(
-    Boolean,
-  );
+  const last = snapshot?.last_complete_at;
   return h(
     "div.stats",
-    quorumStat(),
-    stat(
-      "Nodes",
-      number(ready.length),
-      `of ${number(nodes.length)} ready`,
-      meter(nodes.length, ["ok", ready.length], ["bad", nodes.length - ready.length]),
-      h("p", capacity),
-    ),
-    stat(
-      "Services",
-      number(healthy),
-      `of ${number(statuses.length)} healthy`,
-      meter(statuses.length, ["ok", healthy], ["busy", busy], ["bad", failing]),
-      h("p", attention.join(", ") || "None in progress"),
-    ),
-    stat(
-      "Tasks",
-      number(running),
-      `of ${number(desired)} running`,
-      meter(desired, ["ok", running]),
-      h("p", running < desired ? `${number(desired - running)} missing` : "None missing"),
+    Object.entries(counts).map(counted),
+    stat("Tasks", `${number(running)} of ${number(desired)}`, " running"),
+    snapshot && stat("Snapshot", last ? time(last) : "None", snapshot.advice),
+  );
+}
+
+/** Render a problem of the overview, or a finding of the doctor, which has no `category` and no `next`. */
+export function problemRow({ category = "open", next, ...found }) {
+  const problem = problemStatus(found);
+  return h(
+    "li",
+    { "data-item": true, tabindex: -1 },
+    h(
+      "div.grow",
+      h(
+        "div.toolbar",
+        h("span", h("a", { href: problem.href }, problem.name), category !== "open" && muted(` ${category}`)),
+        badge(category === "open" || category === "unknown" ? problem : { ...problem, tone: "idle" }),
+      ),
+      [problem.outage, problem.detail].map((text) => text && h("p", capitalize(text))),
+      problem.fix && h("p", h("strong", "Fix: "), problem.fix),
+      next && h("p", h("strong", next.node ? `Next, on ${next.node}: ` : "Next: "), command(next.command)),
     ),
   );
 }
 
-function problemsCard(listing) {
-  const [shown, pager] = listing.paginate(problems());
-  const row = (problem) =>
-    h(
-      "li",
-      { key: problem.id, "data-item": true, tabindex: -1 },
-      h("div.grow", h("a", { href: problem.href }, problem.name), problem.detail && h("p", capitalize(problem.detail))),
-      badge(problem),
-    );
-  const allClear = h("div.ok", empty("check", "No problems", "Failing services and unreachable nodes appear here."));
-  return card("Problems", may("admin") && more("doctor", "Check for risks"), shown.length ? h("ul.rows", shown.map(row)) : allClear, pager);
+function problemsCard(listing, problems) {
+  const [shown, pager] = listing.paginate(problems);
+  const allClear = h("div.ok", empty("check", "No problems"));
+  return card("Problems", null, shown.length ? h("ul.rows", shown.map(problemRow)) : allClear, pager);
+}
+
+function risksCard(listing, risks) {
+  const [shown, pager] = listing.paginate(risks ?? []);
+  const row = (risk) =>
+    h("li", h("div.grow", h("strong", `${risk.name}: `), h("span.label", risk.label), h("p", capitalize(risk.fix))));
+  return may("admin") && card("Risks", more("doctor", "Check for risks"), h("ul.rows", shown.map(row)), pager);
 }
 
 function rolloutsCard() {
@@ -118,8 +111,7 @@ function rolloutsCard() {
 function nodesCard() {
   let nodes = sorted("nodes");
   const hidden = nodes.length - MAX_NODES;
-  if (hidden > 0)
-    nodes = nodes.toSorted((a, b) => severity(a.status) - severity(b.status)).slice(0, MAX_NODES);
+  if (hidden > 0) nodes = nodes.toSorted((a, b) => severity(a.status) - severity(b.status)).slice(0, MAX_NODES);
   const row = (node) =>
     h(
       "li.placement",
@@ -152,12 +144,28 @@ function eventsCard() {
   );
 }
 
-export function overviewView() {
-  const listing = new Listing("problems", MAX_ROWS);
-  return () => [
-    pageHeader({ title: "Overview" }),
-    totals(),
-    h("div.columns.overview", h("div.column", problemsCard(listing), rolloutsCard()), nodesCard()),
-    eventsCard(),
-  ];
+export function overviewView({ signal }) {
+  const [problems, risks] = [new Listing("problems", MAX_ROWS), new Listing("risks", MAX_ROWS)];
+  viewers += 1;
+  signal.addEventListener("abort", () => (viewers -= 1));
+  return () => {
+    const { data, error } = overview();
+    if (!data) return [pageHeader({ title: "Overview" }), loading(error)];
+    const isOutdated = error || (store.problem && data.verdict === "ok");
+    const { verdict, headline } = isOutdated ? UNKNOWN : data;
+    return [
+      pageHeader({ title: "Overview" }),
+      h(
+        "p.notice.verdict",
+        { class: VERDICTS[verdict] },
+        h("span", h("strong", headline), error && !store.problem && ` ${capitalize(error)}`),
+      ),
+      totals(data),
+      h(
+        "div.columns",
+        h("div.column", problemsCard(problems, data.problems), risksCard(risks, data.risks)),
+        h("div.column", rolloutsCard(), nodesCard(), eventsCard()),
+      ),
+    ];
+  };
 }

@@ -2,23 +2,13 @@
 
 import { card, empty, Listing, loading, notice, pageHeader } from "../components.js";
 import { h } from "../dom.js";
-import { capitalize, clock, dayAndTime, toDate } from "../format.js";
+import { capitalize, dayAndTime, toDate } from "../format.js";
 import { load, store } from "../store.js";
-import { COLOUR_CODES } from "./logs.js";
+import { keptLine } from "./logs.js";
 
 /** Return the address of this view. `table` is services, stacks or nodes, and the times are in ms. */
 export const logsHref = (table, name, from, to) =>
   `#/timeline/${[table, encodeURIComponent(name), Math.floor(from / 1000), Math.ceil(to / 1000)].join(",")}`;
-
-const lineRow = (line) =>
-  h(
-    "div.line",
-    { class: line.stderr && "stderr" },
-    h("time", { title: line.time }, clock(toDate(line.time))),
-    h("span.source", line.node),
-    h("span.source.task", line.task),
-    h("span.text", line.text.replace(COLOUR_CODES, "")),
-  );
 
 export function pastLogsView({ id }) {
   const found = /^(services|stacks|nodes),(\w[\w.-]*),(\d{1,10}),(\d{1,10})$/.exec(id);
@@ -34,11 +24,7 @@ export function pastLogsView({ id }) {
     if (!lines.length) return empty("events", "No lines from this time");
     const shown = listing.filter(lines, (line) => [line.text, line.node, line.task]);
     if (!shown.length) return listing.noMatch();
-    return h(
-      "div.log",
-      { role: "log", "aria-label": "Log lines", tabindex: 0 },
-      shown.map((line) => (line.element ??= lineRow(line))),
-    );
+    return h("div.log", { role: "log", "aria-label": "Log lines", tabindex: 0 }, shown.map(keptLine));
   }
 
   return () => {

@@ -1,13 +1,17 @@
-// A stack's release history: what each release changed, and the rollback to one.
+// A stack's releases and snapshots on one line of time, with the way back to each. The page restores no data itself.
 
 import { button, perform } from "../actions.js";
-import { badge, card, empty, errorLine, Listing, loading, mono, muted, none, notice, time } from "../components.js";
+import { badge, card, command, empty, errorLine, Listing, loading, mono, muted, none, notice } from "../components.js";
 import { openDialog } from "../dialog.js";
 import { h } from "../dom.js";
-import { capitalize, count, number, sum } from "../format.js";
-import { load, poll, where } from "../store.js";
+import { capitalize, count, dayAndTime, number, sum, toDate } from "../format.js";
+import { load, may, poll, where } from "../store.js";
 import { changesTable } from "./settings.js";
+import { status } from "./snapshots.js";
 
+const INTERVAL = 3000;
+const PAGE_SIZE = 20;
+const REASONS = { request: "On request", replaced: "Data that was replaced", removed: "Data that was removed" };
 const TONES = { running: "busy", succeeded: "ok", failed: "bad", superseded: "idle" };
 const ACTIONS = { create: "added", update: "changed", remove: "removed", keep: "unchanged", leave: "stays" };
 
@@ -26,16 +30,43 @@ function showChanges(path, release) {
   openDialog({ title: `Release ${release.number}`, body: () => changeList(changes, "Before", "After") });
 }
 
+const output = (lines) =>
+  h(
+    "div.output.mono",
+    { tabindex: 0 },
+    lines.map((line) => h("div", line)),
+  );
+
+function showLastLines(path, release) {
+  const result = load(`${path}/releases/${release.number}/logs`);
+  const task = ({ service, task: id, lines, problem }) => [
+    h("p", h("strong", service), " ", muted(mono(id.slice(0, 12)))),
+    lines.length ? output(lines) : h("p", muted(capitalize(problem || "it printed nothing"))),
+  ];
+  const tasks = (found) => (found.length ? found.map(task) : h("p", "No lines of a failed task were kept."));
+  const body = () => (result.data ? tasks(result.data.tasks) : loading(result.error));
+  openDialog({ title: `Last lines of release ${release.number}`, body });
+}
+
+function showBuildLog(path, build) {
+  const result = load(`${path}/builds/${build.number}`);
+  const body = () => (result.data ? output(result.data.log.split("\n")) : loading(result.error));
+  openDialog({ title: `Log of build ${build.number}`, body });
+}
+
 function rollBack(path, stack, to) {
   const preview = load(`${path}/releases/${to}/rollback`);
   openDialog({
     title: `Roll back ${stack} to release ${to}?`,
     verb: "Roll back",
     danger: true,
-    body: () => [h("p", "The data in volumes stays as it is."), changeList(preview, "Now", "After")],
+    body: () => [
+      h("p", "The data in volumes stays as it is."),
+      preview.data?.objects.length === 0 ? h("p", "Nothing would change.") : changeList(preview, "Now", "After"),
+    ],
     submit() {
       if (!preview.data) throw new Error(preview.error ?? "The changes have not loaded yet.");
-      return perform(`${path}/rollback`, { to, current: preview.data.current }, `Rolling back ${stack}`);
+      return perform(`${path}/rollback`, { to, current: preview.data.current });
     },
   });
 }
@@ -43,44 +74,100 @@ function rollBack(path, stack, to) {
 function description(release) {
   const changed = !release.message && release.changed.length > 0 && `Changed ${release.changed.join(", ")}`;
   const origin = release.restores ? `Rollback to ${release.restores}` : changed;
-  const text = [origin, release.message].filter(Boolean).join(": ");
-  const { failed_requests: failed, requests } = release;
+  const { failed_requests: failed, requests, commit, author } = release;
   return [
-    h("div", text || none()),
+    h("div", [origin, release.message].filter(Boolean).join(": ")),
+    h("div.muted", commit && mono(commit.slice(0, 7), release.dirty && "-dirty", " "), author && `by ${author}`),
     errorLine(release.reason && capitalize(release.reason)),
     failed > 0 && errorLine(`${number(failed)} of ${count(requests, "request")} failed meanwhile`),
   ];
 }
 
+const releaseRow = (release, actions) => ({
+  id: release.number,
+  at: release.created_at,
+  name: h("strong", `Release ${release.number}`),
+  state: badge({ tone: TONES[release.state], label: capitalize(release.state) }),
+  about: [description(release), actions],
+  commands: release.command ? [release.command] : [],
+});
+
+const snapshotRow = ({ scope, ...snapshot }) => ({
+  id: snapshot.id,
+  at: snapshot.started_at,
+  name: ["Snapshot ", muted(mono(snapshot.id.slice(0, 12)))],
+  state: status(snapshot),
+  about: [
+    scope?.release ? `The data before release ${scope.release}` : (REASONS[scope?.reason] ?? "All data"),
+    snapshot.errors.map(errorLine),
+  ],
+  precedes: scope?.release,
+  commands: snapshot.commands,
+});
+
+/** Return the rows of both, newest first. The snapshot before a release is taken once that has been requested. */
+function lineOfTime(releases, snapshots) {
+  const timeOf = (row) => {
+    const release = releases.find(({ id }) => id === row.precedes);
+    return release ? Date.parse(release.at) - 0.5 : Date.parse(row.at);
+  };
+  return [...snapshots, ...releases].sort((a, b) => timeOf(a) - timeOf(b)).reverse();
+}
+
+const COLUMNS = [
+  { title: "What", cell: (row) => h("span.task", row.name) },
+  { title: "When", cell: (row) => muted(h("time", { datetime: row.at }, dayAndTime(toDate(row.at)))) },
+  { title: "State", cell: (row) => row.state },
+  { title: "Description", cell: (row) => row.about },
+  {
+    title: "Return to it with",
+    cell: ({ commands }) => (commands.length ? commands.map((text) => h("div", command(text))) : none()),
+  },
+];
+
 /** Return functions that render the stack's rollback button, the repository that it follows, and its history. */
 export function stackReleases(stack, signal) {
   const path = `stacks/${encodeURIComponent(stack)}`;
   const version = () => sum(where("services", "stack", stack), (service) => service.version);
-  const history = poll(`${path}/releases`, signal, { interval: 3000, version });
-  const listing = new Listing("releases");
-  const commit = (release) => (release.commit ? mono(release.commit.slice(0, 7), release.dirty && "-dirty") : none());
-  const actions = (release) => [
-    h("button", { onclick: () => showChanges(path, release) }, "Changes"),
-    " ",
-    release.state === "succeeded" &&
-      release !== history.data.releases.at(-1) &&
-      button("Restore", () => rollBack(path, stack, release.number)),
-  ];
-  const columns = [
-    { title: "Release", cell: (release) => String(release.number) },
-    { title: "State", cell: (release) => badge({ tone: TONES[release.state], label: capitalize(release.state) }) },
-    { title: "Description", cell: description },
-    { title: "Author", cell: (release) => release.author || none(), wide: true },
-    { title: "Commit", cell: commit, wide: true },
-    { title: "Created", cell: (release) => muted(time(release.created_at)), wide: true },
-    { title: "Actions", cell: actions },
-  ];
-  const table = ({ releases, notice: why }) =>
-    listing.table(releases.map((release) => Object.assign(release, { id: release.number })).toReversed(), {
-      columns,
-      text: (release) => release.message,
-      whenEmpty: empty("stacks", "No releases", capitalize(why || "the next change is recorded here")),
-    });
+  const history = poll(`${path}/releases`, signal, { interval: INTERVAL, version });
+  const listing = new Listing("releases", PAGE_SIZE);
+  let stored = null;
+
+  /** Listing them makes the manager read the repository, so that is rare unless something is under way. */
+  function snapshots() {
+    const isRunning = () => stored?.data?.snapshots.some(({ state }) => state === "queued" || state === "running");
+    const latest = () => history.data.releases.at(-1);
+    const changes = () => [latest()?.number, latest()?.state, isRunning() && Math.floor(Date.now() / INTERVAL)].join();
+    if (may("deploy")) stored ??= poll(`${path}/snapshots`, signal, { interval: 60_000, version: changes });
+    return stored?.data?.snapshots ?? [];
+  }
+
+  const buildLog = (build) =>
+    build && may("logs") && h("button", { onclick: () => showBuildLog(path, build) }, "Build log");
+  const actions = (release) =>
+    h(
+      "div.actions",
+      h("button", { onclick: () => showChanges(path, release) }, "Changes"),
+      release.state === "failed" &&
+        may("logs") &&
+        h("button", { onclick: () => showLastLines(path, release) }, "Last lines"),
+      buildLog(history.data.follow?.builds.find((build) => build.release === release.number)),
+      release.command && button("Roll back to it", () => rollBack(path, stack, release.number)),
+    );
+  const table = ({ releases }) => {
+    const rows = lineOfTime(
+      releases.map((release) => releaseRow(release, actions(release))),
+      snapshots().map(snapshotRow),
+    );
+    const problem = stored?.error ?? stored?.data?.error;
+    return [
+      listing.table(rows, {
+        columns: COLUMNS,
+        whenEmpty: empty("stacks", "No releases", "The next change is recorded here."),
+      }),
+      problem && h("footer", errorLine(`Snapshots may be missing: ${problem}`)),
+    ];
+  };
   return {
     button() {
       const target = history.data?.rollback_target;
@@ -89,8 +176,9 @@ export function stackReleases(stack, signal) {
     follow() {
       const follow = history.data?.follow;
       const isWrong = ["failed", "unreachable"].includes(follow?.state);
-      return follow && (isWrong ? notice("warn", follow.summary) : h("p", muted(follow.summary)));
+      const summary = follow && (isWrong ? notice("warn", follow.summary) : h("p", muted(follow.summary)));
+      return follow && h("div.toolbar", h("div.grow", summary), buildLog(follow.builds.at(-1)));
     },
-    card: () => card("Releases", null, history.data ? table(history.data) : loading(history.error)),
+    card: () => card("Releases and snapshots", null, history.data ? table(history.data) : loading(history.error)),
   };
 }

@@ -48,7 +48,6 @@ const ROUTE_COLUMNS = [
     title: "Certificate",
     cell: (route) => badge(status(route.certificate)),
     sort: (route) => route.certificate.state,
-    wide: true,
   },
 ];
 
@@ -64,14 +63,11 @@ const CERTIFICATE_COLUMNS = [
   },
   {
     title: "Status",
-    cell: (item) => [
-      badge(status(item)),
-      item.not_after && h("div.narrow.muted", `Until ${item.not_after.slice(0, 10)}`),
-    ],
+    cell: (item) => badge(status(item)),
     sort: (item) => item.state,
   },
-  { title: "Issuer", cell: issuer, sort: issuer, wide: true },
-  { title: "Expires", cell: (item) => muted(utc(item.not_after)), sort: (item) => item.not_after ?? "", wide: true },
+  { title: "Issuer", cell: issuer, sort: issuer },
+  { title: "Expires", cell: (item) => muted(utc(item.not_after)), sort: (item) => item.not_after ?? "" },
 ];
 
 /** Return one row for each host with TLS. Its routes share a certificate. */

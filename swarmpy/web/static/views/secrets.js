@@ -13,9 +13,9 @@ const COLUMNS = [
       file.users.length ? inline(file.users.map((service) => link("services", service.id))) : muted("Unused"),
     sort: (file) => file.users.length,
   },
-  { title: "Stack", cell: (file) => stackLink(file.stack), sort: (file) => file.stack, wide: true },
-  { title: "Revision", cell: (file) => String(file.revision), wide: true },
-  { title: "Changed", cell: (file) => muted(time(file.created_at)), sort: (file) => -file.created_at, wide: true },
+  { title: "Stack", cell: (file) => stackLink(file.stack), sort: (file) => file.stack },
+  { title: "Revision", cell: (file) => String(file.revision) },
+  { title: "Changed", cell: (file) => muted(time(file.created_at)), sort: (file) => -file.created_at },
 ];
 
 const files = (table, kind) =>

@@ -35,13 +35,12 @@ const COLUMNS = [
       h("span.replicas", h("span", `${number(done(service))}/${number(service.total)}`), rolloutMeter(service)),
     sort: (service) => service.total,
   },
-  { title: "Stack", cell: (service) => stackLink(service.stack), sort: (service) => service.stack, wide: true },
-  { title: "Mode", cell: (service) => muted(service.mode), sort: (service) => service.mode, wide: true },
+  { title: "Stack", cell: (service) => stackLink(service.stack), sort: (service) => service.stack },
+  { title: "Mode", cell: (service) => muted(service.mode), sort: (service) => service.mode },
   {
     title: "Image",
     cell: (service) => mono(withoutDigest(service.image)),
     sort: (service) => service.image,
-    wide: true,
   },
   {
     title: "Ports",
@@ -50,13 +49,11 @@ const COLUMNS = [
         portsOf(service).map((port) => mono(port)),
         2,
       ),
-    wide: true,
   },
   {
     title: "Updated",
     cell: (service) => muted(time(service.updated_at)),
     sort: (service) => -service.updated_at,
-    wide: true,
   },
 ];
 

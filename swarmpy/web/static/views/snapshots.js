@@ -39,7 +39,8 @@ const TONES = {
   failed: "bad",
 };
 
-const status = ({ state }) => badge({ tone: TONES[state] ?? "idle", label: state === "ok" ? "OK" : capitalize(state) });
+export const status = ({ state }) =>
+  badge({ tone: TONES[state] ?? "idle", label: state === "ok" ? "OK" : capitalize(state) });
 const resticId = (item) => (item.restic_id ? mono(item.restic_id.slice(0, 8)) : none());
 const duration = (nanoseconds) =>
   nanoseconds % MINUTE ? `${number(nanoseconds / 1e9)} s` : `${number(nanoseconds / MINUTE)} min`;
@@ -49,7 +50,6 @@ const SNAPSHOT_COLUMNS = [
     title: "Started",
     cell: (item) => [
       h("strong", utc(item.started_at)),
-      item.type !== "snapshot" && h("div.narrow.muted", capitalize(item.type)),
       !item.ended_at && item.progress && h("div.muted.breakable", capitalize(item.progress)),
       item.errors.map(errorLine),
       errorLine(item.retention_error && `Expired snapshots were not removed: ${item.retention_error}`),
@@ -57,28 +57,23 @@ const SNAPSHOT_COLUMNS = [
     sort: (item) => item.started_at ?? "",
   },
   { title: "Status", cell: status, sort: (item) => item.state },
-  { title: "Type", cell: (item) => muted(capitalize(item.type)), sort: (item) => item.type, wide: true },
-  { title: "Volumes", cell: (item) => (item.restic_id ? number(item.stored) : none()), wide: true },
+  { title: "Type", cell: (item) => muted(capitalize(item.type)), sort: (item) => item.type },
+  { title: "Volumes", cell: (item) => (item.restic_id ? number(item.stored) : none()) },
   {
     title: "Size",
     cell: (item) => (item.restic_id ? bytes(item.size) : none()),
     sort: (item) => item.size,
-    wide: true,
   },
-  { title: "ID", cell: (item) => mono(item.id.slice(0, 12)), wide: true },
+  { title: "ID", cell: (item) => mono(item.id.slice(0, 12)) },
 ];
 
 const VOLUME_COLUMNS = [
   {
     title: "Volume",
-    cell: (volume) => [
-      h("strong.breakable", volume.name),
-      h("div.narrow.muted", volume.node.name),
-      errorLine(volume.error),
-    ],
+    cell: (volume) => [h("strong.breakable", volume.name), errorLine(volume.error)],
     sort: (volume) => volume.name,
   },
-  { title: "Node", cell: ({ node }) => link("nodes", node.id, node.name), sort: ({ node }) => node.name, wide: true },
+  { title: "Node", cell: ({ node }) => link("nodes", node.id, node.name), sort: ({ node }) => node.name },
   { title: "Status", cell: status, sort: (volume) => volume.state },
   {
     title: "Last good",
@@ -89,9 +84,8 @@ const VOLUME_COLUMNS = [
     title: "Size",
     cell: (volume) => (volume.last_good_at ? bytes(volume.size) : none()),
     sort: (volume) => volume.size,
-    wide: true,
   },
-  { title: "Restic ID", cell: resticId, wide: true },
+  { title: "Restic ID", cell: resticId },
 ];
 
 function settingsCard(settings) {

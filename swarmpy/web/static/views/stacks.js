@@ -38,7 +38,6 @@ const COLUMNS = [
   {
     title: "Services",
     cell: (stack) => inline(stack.services.map((service) => link("services", service.id))),
-    wide: true,
   },
 ];
 

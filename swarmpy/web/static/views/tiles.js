@@ -13,15 +13,21 @@ export function tiles(tasks, { limit = 120, named = tasks.length <= MAX_NAMED } 
   if (!tasks.length) return h("div.tiles", muted("No tasks"));
   let shown = tasks.map((task) => ({ task, ...taskStatus(task) }));
   if (shown.length > limit) shown = shown.sort((a, b) => severity(a) - severity(b)).slice(0, limit);
-  const tile = ({ task, tone, label }) => {
+  const tile = ({ task, tone, label }, index) => {
     const title = `${task.name}: ${label.toLowerCase()}${task.outdated ? ", previous spec" : ""}`;
     const style = task.outdated && tone === "ok" ? "ok outdated" : tone;
-    const attributes = { key: task.id, href: `#/services/${task.service}`, title, "aria-label": title, tabindex: -1 };
+    const attributes = {
+      key: task.id,
+      href: `#/services/${task.service}`,
+      title,
+      "aria-label": title,
+      tabindex: index ? -1 : 0,
+    };
     return h("a.tile", { ...attributes, class: style }, named && task.name);
   };
   return h(
     "div.tiles",
-    { class: !named && "compact" },
+    { class: !named && "compact", "data-arrows": true },
     shown.sort((a, b) => byName(a.task, b.task)).map(tile),
     tasks.length > limit && muted(`+${number(tasks.length - limit)}`),
   );

@@ -72,7 +72,7 @@ function entryRow(entry) {
       entry.lines.map((line) => h("div.quoted.mono", line)),
     ),
     entry.failed_requests > 0 && badge({ tone: "bad", label: cost }),
-    logsLink(entry),
+    entry.scope !== "cluster" && logsLink(entry),
   );
 }
 

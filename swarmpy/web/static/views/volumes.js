@@ -1,12 +1,26 @@
 // The volumes of all nodes. Listing them asks every node, so it happens only while this view is open.
 
-import { badge, empty, inline, link, Listing, loading, muted, notice, pageHeader, time } from "../components.js";
+import {
+  badge,
+  command,
+  empty,
+  inline,
+  link,
+  Listing,
+  loading,
+  muted,
+  none,
+  notice,
+  pageHeader,
+  time,
+} from "../components.js";
 import { h } from "../dom.js";
-import { capitalize } from "../format.js";
+import { bytes, capitalize } from "../format.js";
 import { poll, where } from "../store.js";
 
-const TONES = { "in use": "ok", held: "busy", "left behind": "warn" };
+const TONES = { "in use": "ok", held: "busy", "left behind": "warn", "out of reach": "bad" };
 
+const keyOf = (volume) => `${volume.node.id}/${volume.name}`;
 const serviceLink = (name) => link("services", where("services", "name", name)[0]?.id, name);
 
 const SNAPSHOT_BADGES = {
@@ -18,11 +32,14 @@ function lastSnapshot(snapshot) {
   if (!snapshot || snapshot.state === "excluded") return muted(snapshot ? "Excluded" : "None");
   const problem = SNAPSHOT_BADGES[snapshot.state];
   const lastGood = snapshot.last_good_at ? time(snapshot.last_good_at) : "None";
-  return inline([muted(lastGood), ...(problem ? [badge(problem)] : [])]);
+  return [
+    inline([muted(lastGood), ...(problem ? [badge(problem)] : [])]),
+    snapshot.command && h("div", command(snapshot.command)),
+  ];
 }
 
 const SNAPSHOT_COLUMN = {
-  title: "Last snapshot",
+  title: "Last snapshot, and the way back",
   cell: (volume) => lastSnapshot(volume.snapshot),
   sort: (volume) => volume.snapshot?.last_good_at ?? "",
 };
@@ -36,7 +53,11 @@ function statusCell({ move, replica, status }) {
 }
 
 const COLUMNS = [
-  { title: "Volume", cell: (volume) => h("strong", volume.name), sort: (volume) => volume.name },
+  {
+    title: "Volume",
+    cell: (volume) => [h("strong.breakable", volume.name), volume.driver !== "local" && h("div.muted", volume.driver)],
+    sort: (volume) => volume.name,
+  },
   {
     title: "Node",
     cell: (volume) => link("nodes", volume.node.id, volume.node.name),
@@ -51,19 +72,25 @@ const COLUMNS = [
     title: "Used by",
     cell: (volume) =>
       inline([...volume.services.map(serviceLink), ...volume.containers.map((name) => h("span", name))]),
-    wide: true,
   },
-  { title: "Driver", cell: (volume) => muted(volume.driver), wide: true },
-  { title: "Created", cell: (volume) => muted(time(volume.created_at)), wide: true },
+  { title: "Size", cell: ({ size }) => (size === null ? none() : bytes(size)), sort: ({ size }) => size ?? -1 },
 ];
 
 export function volumesView({ signal }) {
   const listing = new Listing("volumes");
-  const result = poll("volumes", signal, { interval: 10_000 });
+  const result = poll("volumes", signal, { interval: 10_000, version: () => where("nodes", "state", "ready").length });
+  // Measuring reads every directory, so it is done apart from the list, and rarely.
+  const version = () => result.data.volumes.map((volume) => keyOf(volume) + volume.status).join();
+  let measured = null;
+  const withSizes = (volumes) => {
+    measured ??= poll("volumes/sizes", signal, { interval: 300_000, version });
+    const sizes = new Map(measured.data?.volumes.map((volume) => [keyOf(volume), volume.size]));
+    return volumes.map((volume) => ({ ...volume, size: sizes.get(keyOf(volume)) ?? null }));
+  };
   const table = (volumes) =>
-    listing.table(volumes, {
+    listing.table(withSizes(volumes), {
       columns: volumes.some((volume) => volume.snapshot) ? [...COLUMNS, SNAPSHOT_COLUMN] : COLUMNS,
-      key: (volume) => `${volume.node.id}/${volume.name}`,
+      key: keyOf,
       text: (volume) => [
         volume.name,
         volume.node.name,
@@ -79,11 +106,9 @@ export function volumesView({ signal }) {
     return [
       pageHeader({ title: "Volumes", actions: listing.filterBox() }),
       data && error && notice("warn", `This list may be out of date: ${error}`),
-      data?.unreachable.length > 0 &&
-        notice("warn", `Not listed: the volumes of ${data.unreachable.map((node) => node.name).join(", ")}.`),
-      ...(data?.unreachable ?? [])
-        .flatMap((node) => node.snapshots ?? [])
-        .map((saved) => notice("warn", inline([`Last snapshot of ${saved.name}:`, lastSnapshot(saved)]))),
+      data?.unreachable.map(({ name, error: why }) =>
+        notice("warn", `Only the volumes on record are listed for ${name}: ${why}`),
+      ),
       h("div.card", data ? table(data.volumes) : loading(error)),
     ];
   };
