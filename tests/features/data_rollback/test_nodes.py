@@ -315,7 +315,7 @@ def test_the_timeline_says_who_has_removed_a_stack_and_its_volume(shop):
         await shop.call(request)
         found = sorted(action_events(before, await shop.state()), key=lambda event: event.at)
         assert [(one.subject.name, one.text, *one.details) for one in found] == [
-            ("shop", "volume data on w1 was to be restored as of 1970-01-01T00:00:00Z", "by ada"),
+            ("shop", "volume data on w1 had a restore requested, as of 1970-01-01T00:00:00Z", "by ada"),
             ("shop", "stack was removed", "by ada"),
             ("w1", "volume data on w1 was removed", "by ada"),
         ]

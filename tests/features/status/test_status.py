@@ -40,7 +40,7 @@ async def test_a_healthy_cluster(site):
         "Nodes     3 of 3 ready",
         "Quorum    host1 is the only manager",
         "Services  1 of 1 up",
-        "Snapshot  none: swarmpy snapshot create",
+        "Snapshot  none: the first is taken soon after a volume has data",
         "Risks     failover needs the registry; no notifications: swarmpy doctor --cluster",
         "",
         "STACK     URL               RELEASE                   CERTIFICATE  FAILED IN 1H",

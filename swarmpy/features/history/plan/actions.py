@@ -55,7 +55,7 @@ def _described(state: ClusterState, command: c.AnyCommand) -> Iterator[tuple[str
         case c.RestoreVolumes(node_id=node_id, restores=restores):
             for name, restore in restores.items():
                 taken = datetime.fromtimestamp(restore.taken_at // SECOND, UTC)
-                yield _of_volume(state, name, node_id, f"was to be restored as of {taken:%FT%TZ}")
+                yield _of_volume(state, name, node_id, f"had a restore requested, as of {taken:%FT%TZ}")
 
 
 def _of_volume(state: ClusterState, name: str, node_id: str, deed: str) -> tuple[str, str, str]:

@@ -142,7 +142,8 @@ def rollback(parsed: ParsedArgs) -> int:
         raise CommandError(f"{escape_control(error.text)}\n{advice}") from None
     steps = [*reply["steps"], *reply["leftovers"]]
     target = reply["target"]
-    _warn_of_target(target, releases)
+    if "data" not in reply:  # with its data, any release is as it was
+        _warn_of_target(target, releases)
     report.print_warnings(None, steps, WarningLog())
     if plan or reply["release"]:
         message = f" ({target['message']})" if target["message"] else ""

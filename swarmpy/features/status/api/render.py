@@ -9,7 +9,7 @@ from swarmpy.api.render import Json, timestamp
 from swarmpy.api.summary import problem_row
 from swarmpy.features.routes.api.render import routes
 from swarmpy.features.snapshots.plan.schedule import settings_of
-from swarmpy.features.snapshots.plan.status import last_complete
+from swarmpy.features.snapshots.plan.status import last_complete, latest
 from swarmpy.features.snapshots.plan.store_problems import is_password_at_risk
 from swarmpy.features.status.plan.findings import Finding, is_selected, parent_of, verdict
 from swarmpy.plan.lookup.routes import cluster_routes
@@ -115,8 +115,12 @@ def sites(wall: int, state: ClusterState, selected: str, requests: Mapping[str, 
 def snapshot(state: ClusterState) -> Json:
     """Render when the last complete snapshot began."""
     last = last_complete(state)
+    settings = settings_of(state)
     return {
-        "configured": settings_of(state) is not None,
+        "configured": settings is not None,
+        "first_is_pending": bool(
+            settings and settings.schedule and not (settings.suspended or latest(state))
+        ),
         "password_at_risk": is_password_at_risk(state),
         "last_complete_at": timestamp(last.started_at) if last else None,
     }
