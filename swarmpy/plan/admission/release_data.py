@@ -43,6 +43,10 @@ def need(state: ClusterState, commands: Iterable[AnyCommand], *, rollback: bool 
     stack = specs[0].labels.get(NAMESPACE_LABEL, "")
     members = history.service_names(state, stack) if stack else set()
     data = data_of(state, members.union(spec.name for spec in specs))
+    for spec in specs:  # an import or a restore may have filled a volume that it has yet to use
+        sources = (mount.source for mount in spec.task_template.container.mounts)
+        for volume in (one for name in sources for one in state.volumes_named(name) if one.unclaimed):
+            data.setdefault((volume.name, volume.node_id), set()).add(spec.name)
     required: dict[Key, set[str]] = {}
     for spec in specs:
         if rollback or spec.labels.get(RELEASE_LABEL) == "optional":

@@ -425,3 +425,16 @@ def test_a_move_keeps_the_data_that_it_overwrites(shop):
         )
 
     run(shop, scenario)
+
+
+def test_a_release_keeps_an_imported_volume_that_no_task_has_used_yet(shop):
+    async def scenario():
+        shop.box("w1").volumes.content["dump"] = b"rows"
+        shop.box("w1").volumes.labels["dump"], shop.box("w1").volumes.options["dump"] = {}, {}
+        await shop.submit(c.RecordVolume(name="dump", node_id=shop.nodes["w1"].id))
+        await shop.release("wiki_db", volume="dump")
+        await asyncio.sleep(15)
+        (snapshot,) = await shop.scoped()
+        assert [shop.restic.files[one.restic_id] for one in snapshot.volumes] == [b"rows"]
+
+    run(shop, scenario)
