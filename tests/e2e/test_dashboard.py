@@ -218,6 +218,7 @@ async def agrees_with_status(cluster: Cluster, page: Page) -> None:
 @pytest.mark.restic
 @pytest.mark.destructive
 async def test_the_pages_tell_the_truth_about_data(cluster: Cluster, tmp_path: Path) -> None:
+    cluster.swarmpy("snapshot", "configure", "--repo", "built-in")  # another test may have turned them off
     file = tmp_path / "compose.yaml"
     for version in ((WEB_1, "exec /bin/serve"), (WEB_2, "echo no such table; exit 3")):
         file.write_text(BLOG % version)

@@ -126,7 +126,7 @@ function outage({ kind, message, manager, at }) {
   const found = openProblems().find((problem) => problem.kind === "lost-quorum");
   return [
     `The cluster is unavailable${manager ? ` through ${manager}` : ""}${since}`,
-    sentence(found?.detail || message),
+    sentence(found ? `${found.label}: ${found.detail}` : message),
   ];
 }
 
