@@ -155,6 +155,8 @@ def test_any_request(house: SharedServer, data: st.DataObject) -> None:
     assert b"internal error" not in text
     if status == 500:
         assert any(words in text.decode() for words in DOCKER_500_ERRORS), text
+    elif status == 401:
+        assert route.endswith("/hooks/{name}"), text  # a webhook without its signature
     else:
         assert status in KNOWN_STATUSES, (status, text)
     if status >= 400:

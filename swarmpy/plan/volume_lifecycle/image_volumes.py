@@ -36,8 +36,8 @@ def _unused(task: Task) -> set[str]:
 def describe_kept(paths: Iterable[str]) -> str:
     """Say what becomes of a service's data at these paths."""
     return (
-        f"only its image declares a volume at {', '.join(sorted(paths))}, which is kept while the service "
-        "has one replica and stops it first"
+        f"only its image declares a volume at {', '.join(sorted(paths))}, which is kept through updates and "
+        "drains, but not with more replicas or start-first"
     )
 
 
