@@ -75,7 +75,7 @@ def test_a_bad_migration_is_undone_and_that_is_undone_too(site, tmp_path):
     cluster.engine("tag", "python:3.11", "registry:5000/library/python:3.11", node="m1")
     cluster.engine("push", "-q", "registry:5000/library/python:3.11", node="m1", seconds=120)
     shutil.copytree(catalog.PROJECTS / "django", work, dirs_exist_ok=True)
-    compose = (work / "compose.yaml").read_text().replace("python manage.py migrate && ", "")
+    compose = (work / "compose.yaml").read_text().replace("python manage.py migrate && ", "exec ")
     site.project.push("First", {"compose.yaml": compose.replace("  worker:\n", MIGRATE)})
     (tmp_path / "prod.env").write_text("POSTGRES_PASSWORD=production-password\n")
     site.run("grant", "add", STACK, "host=shop.test")
