@@ -96,7 +96,6 @@ nav:
           - docs/reference/volumes.md
           - docs/reference/snapshots.md
           - docs/reference/routes.md
-          - docs/reference/certificates.md
           - docs/reference/dns-records.md
           - docs/reference/update-traffic.md
           - docs/reference/health-checks.md
