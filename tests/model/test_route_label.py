@@ -77,3 +77,8 @@ def test_settings():
     assert settings.url(Route("a.test", tls="off")) == "http://a.test"
     with pytest.raises(ValueError, match="both HTTP and HTTPS"):
         parse_settings({"io.swarmpy.route-https-port": "80"})
+
+
+def test_a_label_is_parsed_once():
+    """Planners ask for the routes of every service whenever a task changes."""
+    assert parse("once.test,port=80") is parse("once.test,port=80")

@@ -432,12 +432,12 @@ def edit(route: Route, text: str) -> Route | None:
     return route._replace(**{name: getattr(given, name) for name in fields})
 
 
-@lru_cache(maxsize=2048)
 def split_routes(text: str) -> list[str]:
     """Return the text of each route in the label's value."""
     return [part for part in re.split(r"[;\n]", text) if part.strip()]
 
 
+@lru_cache(maxsize=2048)
 def parse(text: str) -> tuple[Route, ...]:
     """Parse the label's value. Raises ValueError."""
     parts = split_routes(text)
