@@ -241,4 +241,4 @@ def derive_mac(*parts: str) -> str:
     Never derive it from an IP address: a reallocated address must not match stale neighbor entries.
     """
     raw = hashlib.blake2b("\x00".join(parts).encode(), digest_size=5).digest()
-    return "02:" + ":".join(f"{byte:02x}" for byte in raw)
+    return "02:" + raw.hex(":")

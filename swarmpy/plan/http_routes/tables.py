@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from functools import lru_cache
 
 from msgspec.structs import replace
 
@@ -34,9 +35,8 @@ def with_routes(state: ClusterState, table: NetworkTable) -> NetworkTable:
     entries = {entry.id: entry for entry in table.services}
     for key, own in routes.items():
         entry = entries.get(key) or ServiceEntry(id=key, name=state.services[key].name)
-        entries[key] = replace(
-            _with_labels(entry, own), pages=tuple(pages_of(state, state.services[key].view).items())
-        )
+        pages = tuple(pages_of(state, state.services[key].view).items())
+        entries[key] = replace(_with_labels(entry, tuple(own)), pages=pages)
     draining = (one.id for one in state.nodes if is_draining(one))
     return replace(
         table,
@@ -50,7 +50,8 @@ def with_routes(state: ClusterState, table: NetworkTable) -> NetworkTable:
     )
 
 
-def _with_labels(entry: ServiceEntry, routes: list[Route]) -> ServiceEntry:
+@lru_cache(maxsize=2048)  # the table is built again whenever a task changes
+def _with_labels(entry: ServiceEntry, routes: tuple[Route, ...]) -> ServiceEntry:
     """Return the entry with the routes in its fields. A proxy reads the most complete field that is set.
 
     One field would do, but a manager of the previous release must derive a table with the same digest.

@@ -153,7 +153,7 @@ def _same_family(address: str, others: Iterable[str]) -> tuple[str, ...]:
     return tuple(other for other in others if (":" in other) == (":" in address))
 
 
-@lru_cache(maxsize=16)  # each version of a table is planned several times
+@lru_cache(maxsize=64)  # each version of a table is planned several times
 def _services(
     services: tuple[ServiceEntry, ...], endpoints: tuple[Endpoint, ...]
 ) -> tuple[VirtualService, ...]:
@@ -233,7 +233,10 @@ def backend_ids(tables: Mapping[str, NetworkTable]) -> set[str]:
 
 def _first_address(version: int, addresses: Iterable[str]) -> str:
     """Return the first address of IP version `version`, or ""."""
-    return next((address for address in addresses if (":" in address) == (version == 6)), "")
+    for address in addresses:
+        if (":" in address) == (version == 6):
+            return address
+    return ""
 
 
 def _return_routes(table: NetworkTable, *, ipv6: bool) -> tuple[Return, ...]:
@@ -261,6 +264,7 @@ class SandboxTables:
     def __init__(self, tables: Mapping[str, NetworkTable]) -> None:
         self._tables = tables
         self._services: dict[tuple[str, ...], tuple[VirtualService, ...]] = {}
+        self._by_network: dict[str, tuple[VirtualService, ...]] = {}
         self._routes_cache: dict[tuple[str, bool], tuple[Return, ...]] = {}
         self._attachments: dict[str, list[tuple[NetworkTable, Endpoint]]] | None = None
         self._differences: dict[tuple[int, int], Difference] = {}
@@ -302,7 +306,11 @@ class SandboxTables:
     def _cached_services(self, tables: Sequence[NetworkTable]) -> tuple[VirtualService, ...]:
         network_ids = tuple(table.id for table in tables)
         if network_ids not in self._services:
-            found = (service for table in tables for service in _services(table.services, table.endpoints))
+            found: list[VirtualService] = []
+            for table in tables:
+                if table.id not in self._by_network:  # `_services` hashes the whole table
+                    self._by_network[table.id] = _services(table.services, table.endpoints)
+                found += self._by_network[table.id]
             self._services[network_ids] = tuple(sorted(found, key=lambda service: service.vip))
         return self._services[network_ids]
 
