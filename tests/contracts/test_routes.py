@@ -11,7 +11,9 @@ from pathlib import Path
 import pytest
 import yarl
 
+from swarmpy.adapters.linux import priority
 from swarmpy.features.routes.adapter.proxy import runtime
+from swarmpy.features.routes.adapter.proxy.config import SHARES_FILE
 from swarmpy.features.routes.adapter.proxy.proxy import HAProxy
 from swarmpy.features.routes.port.proxy import ProxyError
 from swarmpy.model.labels.routes import HEALTH_PATH
@@ -142,6 +144,19 @@ async def test_an_aborted_canary_is_busy_until_its_last_request_ends(site):
     assert (await site.proxy.busy_tasks(), await site.answers(1)) == ({"t3"}, ["t1"])
     site.release.set()
     assert ((await slow).task, await site.proxy.busy_tasks()) == ("t3", set())
+
+
+@root
+async def test_a_change_of_tasks_reads_no_unchanged_map_and_searches_no_processes(site, monkeypatch):
+    """Every node pays for this whenever a routed task starts or stops."""
+    await site.apply({A: "t1"})
+    commands, ask = [], runtime.ask
+    monkeypatch.setattr(runtime, "ask", lambda socket, line: commands.append(line) or ask(socket, line))
+    monkeypatch.setattr(priority, "protect_running", lambda *_: commands.append("search"))
+    await site.apply({A: "t2"})
+    assert [line.rpartition("/")[2] for line in commands if "show map" in line] == [SHARES_FILE]
+    assert "search" not in commands
+    assert await site.answers(1) == ["t2"]
 
 
 @root

@@ -80,6 +80,8 @@ class HAProxy:
         """What the files hold, with its generation."""
         self._synced: tuple[ProxyConfig, int] | None = None
         """The configuration whose servers the current worker has, and that worker's PID."""
+        self._maps: dict[str, tuple[int, Mapping[str, str]]] = {}
+        """By map, the worker in which it was last set, and its entries there."""
         self._retired: dict[int, set[runtime.ServerKey]] = {}
         """By worker, the servers that are no longer wanted but still have connections."""
         self._sessions = Sessions(self._process.socket)
@@ -106,6 +108,8 @@ class HAProxy:
             if self._refusal.needs_update(config.refused_ports):
                 await _in_thread(lambda: self._refusal.update(namespace, config.refused_ports))
             running = self._process.runs_in(namespace)
+            if not running or self._written is None:
+                await _in_thread(self._process.prepare)
             if not running or self._written is None or self._written[0] != config:
                 self._epoch = time.time() - asyncio.get_running_loop().time()
                 self._written = await _in_thread(lambda: self._write(config))
@@ -168,7 +172,6 @@ class HAProxy:
 
     def _write(self, config: ProxyConfig) -> tuple[ProxyConfig, str, certificates.StoredCertificates]:
         process = self._process
-        process.prepare()
         stored = certificates.store(process, config.certificates) if config.certificates else None
         stored = stored or certificates.load(process)
         ipv6 = os.path.exists("/proc/net/if_inet6")
@@ -200,6 +203,7 @@ class HAProxy:
     async def _start(self, namespace: str, generation: str) -> None:
         await _in_thread(self._process.kill)  # a leftover would keep its ports or its namespace
         self._synced = None
+        self._maps = {}
         self._retired = {}
         self._silent_since = None
         await _in_thread(lambda: self._process.start(namespace))
@@ -357,9 +361,13 @@ class HAProxy:
 
     async def _set_map(self, pid: int, name: str, entries: Mapping[str, str]) -> None:
         path = str(self._process.directory / name)
+        if self._maps.get(name) == (pid, entries):
+            return
+        self._maps.pop(name, None)
         present = runtime.parse_map(await runtime.ask_worker(self._process.socket, pid, [f"show map {path}"]))
         for command in versions.commands(path, present, entries):
             await runtime.ask_worker(self._process.socket, pid, [command])  # one may fill a line
+        self._maps[name] = pid, entries
 
     async def _set_servers(
         self, pid: int, wanted: Mapping[runtime.ServerKey, tuple[Backend, Server]], config: ProxyConfig
@@ -392,7 +400,8 @@ class HAProxy:
         replies = await run(*additions)
         await self._set_map(pid, versions.MAP_FILE, versions.entries(config))
         commands = _weight_commands(weights, wanted)
-        commands += await self._share_commands(pid, shares)
+        share_commands = await self._share_commands(pid, shares)
+        commands += share_commands
         for key in sorted(present.keys() - wanted.keys()):
             commands += [f"{verb} server {'/'.join(map(word, key))}" for verb in ("disable", "del")]
         if additions or commands:
@@ -402,7 +411,8 @@ class HAProxy:
             present = runtime.parse_servers(listing)
             unweighted = _weight_commands(runtime.parse_weights(listing), wanted)
             in_use = {key for key, enabled in present.items() if enabled}
-            if in_use != wanted.keys() or unweighted or await self._share_commands(pid, shares):
+            unshared = share_commands and await self._share_commands(pid, shares)
+            if in_use != wanted.keys() or unweighted or unshared:
                 raise ProxyError(f"HAProxy did not accept a change of servers: {' '.join(replies)[:300]}")
         return present.keys() - wanted.keys()
 
