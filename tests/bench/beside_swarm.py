@@ -133,7 +133,7 @@ def _record_scale_up(notes: Samples, who: str, started: list[float]) -> None:
 
 
 @contextmanager
-def plain(lab: Lab, count: int) -> Iterator[None]:
+def plain(lab: Lab, count: int, *, without: str = "") -> Iterator[None]:
     """Run `count` standalone containers during the block, then stop and remove them concurrently."""
     image, label = image_of(lab), {"com.docker.swarm.service.name": "plain"}
 
@@ -153,7 +153,7 @@ def plain(lab: Lab, count: int) -> Iterator[None]:
         engine_client.request(engine, "DELETE", f"{container}?force=1", timeout=WAIT_TIMEOUT)
 
     with ExitStack() as stack:
-        pools = [(node, ThreadPoolExecutor(IN_FLIGHT)) for node in lab.members]
+        pools = [(node, ThreadPoolExecutor(IN_FLIGHT)) for node in lab.members if node.name != without]
         for _, pool in pools:  # on interrupt, cancel the jobs that have not started
             stack.callback(pool.shutdown, cancel_futures=True)
         jobs = [pool.submit(start, node) for _ in range(count // len(pools)) for node, pool in pools]

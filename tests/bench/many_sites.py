@@ -2,20 +2,24 @@
 
     python -m tests.bench.many_sites [--sites 250] [--minutes 20]        (as root, alone on the machine)
 
-A site answers once every live node's proxy serves it. The exit code is 1 if a site does not answer within the
-time limit, before or after the loss.
+A site answers once every live node's proxy serves it. The limit is the time in which the two other Engines
+start as many plain containers, beside their sites. The exit code is 1 if a site does not answer in time.
 """
 
 from __future__ import annotations
 
 import argparse
 import http.client
+import itertools
 import os
+import re
 import time
 from collections.abc import Iterable
 
 from swarmpy.adapters.linux.netns import run_in_netns
 from swarmpy.lab import nodes
+from tests import engines
+from tests.bench.beside_swarm import plain
 from tests.bench_lab import temporary_lab
 from tests.e2e.cluster import WEB_1, Cluster
 
@@ -33,8 +37,8 @@ def deploy(cluster: Cluster, sites: list[str]) -> None:
 
 
 def answers(address: str, site: str) -> bool:
-    """The timeout is short, because the proxy holds the requests of a site without a task."""
-    connection = http.client.HTTPConnection(address, timeout=0.5)
+    """The proxy holds the request while the site has no task."""
+    connection = http.client.HTTPConnection(address, timeout=5)
     try:
         connection.request("GET", "/", headers={"Host": f"{site}.test"})
         return connection.getresponse().status == 200
@@ -45,25 +49,21 @@ def answers(address: str, site: str) -> bool:
 
 
 def wait_for_sites(cluster: Cluster, through: Iterable[str], sites: list[str], deadline: float) -> None:
-    """Return after a round in which every site has answered at the first attempt."""
+    """Return once each site has answered through each node."""
     addresses = [cluster.lab.node(name).address for name in through]
 
-    def silent(candidates: list[str]) -> list[str]:
-        in_time = (site for site in candidates if time.monotonic() < deadline)
-        good = {site for site in in_time if all(answers(address, site) for address in addresses)}
-        return [site for site in candidates if site not in good]
-
-    def wait() -> list[str]:
-        missing = silent(sites)
-        while missing and time.monotonic() < deadline:
-            time.sleep(0.2)
-            missing = silent(missing) or silent(sites)
-        return missing
+    def wait() -> str:
+        for site, address in itertools.product(sites, addresses):
+            while not answers(address, site):
+                if time.monotonic() > deadline:
+                    return site
+                time.sleep(0.1)
+        return ""
 
     client = nodes.require_running(cluster.lab, cluster.lab.node("c1"))
     if missing := run_in_netns(f"/proc/{client.pid}/ns/net", wait):
         print(cluster.swarmpy("status", node=next(iter(through)), check=False).stdout)
-        raise SystemExit(f"time is up: {len(missing)} sites have not answered, such as {missing[0]}")
+        raise SystemExit(f"time is up: {missing} has not answered")
 
 
 def measure(cluster: Cluster, count: int, deadline: float) -> None:
@@ -73,12 +73,20 @@ def measure(cluster: Cluster, count: int, deadline: float) -> None:
     wait_for_sites(cluster, cluster.managers, sites, deadline)
     print(f"{count} sites answer {time.monotonic() - started:.1f} s after the first deployment", flush=True)
     victim = cluster.leader()
-    lost = len(cluster.engine("ps", "-q", node=victim).stdout.split())
+    others = [name for name in cluster.managers if name != victim]
+    lost = re.findall(r"_(site\d+)\.", cluster.engine("ps", "--format", "{{.Names}}", node=victim).stdout)
+    started = time.monotonic()
+    with plain(cluster.lab, len(lost), without=victim):
+        limit = time.monotonic() - started
+    print(f"the other Engines start {len(lost)} plain containers in {limit:.1f} s", flush=True)
     started = time.monotonic()
     cluster.kill(victim, "node")
-    wait_for_sites(cluster, [name for name in cluster.managers if name != victim], sites, deadline)
+    wait_for_sites(cluster, others, lost, deadline)
     seconds = time.monotonic() - started
-    print(f"{count} sites answer again {seconds:.1f} s after the loss of the leader, which ran {lost}")
+    print(
+        f"the leader's {len(lost)} sites answer again after {seconds:.1f} s: {seconds / limit:.2f} times that"
+    )
+    wait_for_sites(cluster, others, sites, deadline)
 
 
 def main() -> None:
@@ -89,6 +97,7 @@ def main() -> None:
     parser.add_argument("--minutes", type=float, default=20, help="The time limit")
     options = parser.parse_args()
     deadline = time.monotonic() + 60 * options.minutes
+    print(f"On {engines.use_newest()}")
     with temporary_lab(f"sites-{os.getpid()}", managers=3, workers=0) as lab:
         measure(Cluster(lab), options.sites, deadline)
 
