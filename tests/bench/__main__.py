@@ -68,6 +68,7 @@ BENCHES = (
     Bench("idle", 5, "idle CPU with and without routes, compared with Docker Swarm",
           trial=("--containers", "1", "--seconds", "2", *ONCE)),
     Bench("stacks", 10, "deploying 50 services, compared with Docker Swarm", trial=("--services", "3", *ONCE)),
+    Bench("push", 6, "from a changed file or a commit to a live site", trial=("--files", "20", *ONCE)),
     Bench("releases", 1, "memory for the release history of 100 stacks", trial=("--stacks", "2")),
     Bench("doctor", 1, "doctor --cluster with 50 nodes and 2,000 tasks", trial=("--nodes", "5", "--tasks", "100", *ONCE)),
     Bench("update_judge", 2, "false and missed failures of updates, on simulated traffic", trial=("--updates", "3")),
