@@ -23,9 +23,10 @@ or `--context`, then `SWARMPY_HOST`, then the current context, and defaults to `
 | Exit code | Meaning |
 |---|---|
 | 0 | Success |
-| 0 | A service update failed and was rolled back, or Ctrl-C ended the wait for a service |
+| 0 | Ctrl-C ended the wait for a service |
 | 1 | Daemon error (`Error response from daemon: ...`), daemon not running, or invalid arguments |
-| 1 | A service did not converge, its update was paused, or `status` or `net doctor` found a problem |
+| 1 | A service did not converge, or its update was paused or rolled back |
+| 1 | `status` or `net doctor` found a problem |
 | 64 | Invalid `--format` template |
 | 125 | Invalid or unsupported flag or flag value |
 | 130 | Interrupted (Ctrl-C), except while waiting for a service |
@@ -34,7 +35,7 @@ A command that waits for work in the cluster outlasts 120 s without an answer, a
 restart of the daemon. After that it exits with 1, and says what becomes of the work. Commands that stream,
 such as `exec` and `volume move`, end when their connection breaks.
 
-To check an update's outcome in a script, run `swarmpy service inspect -f '{{.UpdateStatus.State}}' NAME`.
+To read an update's outcome in a script, run `swarmpy service inspect -f '{{.UpdateStatus.State}}' NAME`.
 It prints `completed`, `paused` or `rollback_completed`.
 
 `--format` takes `table`, `table TEMPLATE`, `json`, or a Go template, with Go's built-in functions and
