@@ -12,7 +12,7 @@ from swarmpy.model.commands import JoinNode, SetRole
 from swarmpy.model.lifecycle import NodeState, Role, TaskState
 from swarmpy.model.network.floating import STOPPED, FloatingMember
 from swarmpy.model.network.keys import KeyRing
-from swarmpy.model.objects import Address, Checkpoint, CheckpointPhase, Node, NodeStatus
+from swarmpy.model.objects import Address, Checkpoint, CheckpointPhase, Node, NodeStatus, Release
 from swarmpy.model.specs import SECOND, compact_json
 from swarmpy.plan import levels
 from swarmpy.plan.admission import node as nodes
@@ -65,6 +65,7 @@ def restore(
         *(Put(_suspended(address)) for address in state.addresses),
         *(Put(user.with_suspension(on=True)) for user in state.users if user.credentials),
         *_abandoned_snapshots(state),
+        *(Put(_abandoned_rollback(now, item)) for item in state.releases if item.awaits_data),
         *(Put(_outdated_checkpoint(item)) for item in state.checkpoints),
         *(Put(retire(task, now, TaskState.REMOVE)) for task in state.one_off_tasks()),
     ]
@@ -140,6 +141,12 @@ def _abandoned_snapshots(state: ClusterState) -> list[Change]:
     unfinished = [Delete("snapshot", item.id) for item in state.snapshots if not item.ended]
     pending = (item for item in state.snapshots if item.retention == "pending")
     return [*unfinished, *(Put(replace(item, retention="")) for item in pending)]
+
+
+def _abandoned_rollback(now: int, release: Release) -> Release:
+    """End a rollback with data, which would replace what has been written since the backup."""
+    reason = "the cluster was restored: if the rollback had not ended, run it again, or the data may be mixed"
+    return replace(release, state="failed", reason=reason, steps=b"", ended_at=now)
 
 
 def _outdated_checkpoint(checkpoint: Checkpoint) -> Checkpoint:

@@ -52,9 +52,10 @@ def after_error(state: ClusterState, data: ReleaseData, error: ClusterError) -> 
     written = [one for one in data.volumes if one.written]
     if not written:
         return replace(data, phase="failed")
-    if any(one.target not in state.nodes for one in data.volumes):
-        return replace(data, phase="undoing")
-    if isinstance(error, Unavailable) or data.skips_snapshot:
+    remaining = tuple(one for one in data.volumes if one.target in state.nodes)
+    if data.skips_snapshot:  # there is no way back
+        return replace(data, volumes=remaining)
+    if isinstance(error, Unavailable) and remaining == data.volumes:
         return data
     return replace(data, phase="undoing")
 
@@ -68,9 +69,7 @@ def _advance(
     ledger = Ledger(now, state)
     release = replace(stored, data=command.data)
     if command.data.phase == "failed":
-        is_mixed = command.data.skips_snapshot and any(one.written for one in command.data.volumes)
-        outcome = "the data is partly replaced" if is_mixed else "the data is as it was"
-        ledger.end(release, Verdict("failed", f"{outcome}: {command.data.error}"))
+        ledger.end(release, Verdict("failed", f"the data is as it was: {command.data.error}"))
     elif command.data.phase == "done":
         execution.apply_steps(ledger, replace(release, applied_at=now), admit, at_least=0)
     else:

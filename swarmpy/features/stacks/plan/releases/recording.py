@@ -8,10 +8,12 @@ from swarmpy.features.stacks.plan.releases.ledger import Ledger
 from swarmpy.features.stacks.plan.route_check import baseline
 from swarmpy.model import commands as c
 from swarmpy.model.audit import Caller
+from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.objects import Release, RouteCheck, Service
 from swarmpy.plan.diagnostics import release_outcome
 from swarmpy.plan.orchestrator.update_failures import ROLLBACK_STARTED
 from swarmpy.plan.releases import history, specs
+from swarmpy.plan.volumes.mounts import record_of
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.cluster_state import ClusterState
 
@@ -31,6 +33,7 @@ def record(now: int, state: ClusterState, changes: list[Change], caller: Caller 
     ledger.apply(changes)
     for stack, release in opened.items():
         if not any(history.stack_of(item) == stack for item in ledger.state.services.rows.values()):
+            _check_not_mixed(state, stack)
             ledger.apply(history.drop(ledger.state, stack, history.releases_of(ledger.state, stack), set()))
         elif release is not None:
             is_update = any(_is_update(state, ledger.state, name) for name in changed[stack])
@@ -107,7 +110,22 @@ def _store(ledger: Ledger, release: Release, names: set[str]) -> None:
 def cancel_steps(ledger: Ledger, service: Service) -> None:
     """Fail the release that is being applied to a removed service's stack, or it would undo `stack rm`."""
     if (last := history.latest(ledger.state, history.stack_of(service))) is not None and last.steps:
+        _check_not_mixed(ledger.state, last.stack)
         ledger.end(
             last,
             release_outcome.Verdict("failed", f"service {service.name} was removed while it was applied"),
+        )
+
+
+def _check_not_mixed(state: ClusterState, stack: str) -> None:
+    """Raise FailedPrecondition if the end of the stack's release would leave it with data of two times."""
+    last = history.latest(state, stack)
+    if last is None or last.data is None or not last.awaits_data:
+        return
+    if replaced := [
+        one.name for one in last.data.volumes if one.written and record_of(state, one.name, one.target)
+    ]:
+        raise FailedPrecondition(
+            f"a rollback has partly replaced the data of stack {stack}: try again when it has ended, or see "
+            f"'swarmpy status'. To give up, remove {', '.join(replaced)} with 'swarmpy volume rm --force'"
         )
