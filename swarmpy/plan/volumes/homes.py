@@ -17,8 +17,10 @@ from swarmpy.plan.volumes.affinity import (
     has_one_replica,
     is_automatic,
     owners,
+    protects_data,
+    stays_local,
 )
-from swarmpy.plan.volumes.mounts import NamedVolume, is_local, task_volumes, user_of, volume_mounts
+from swarmpy.plan.volumes.mounts import NamedVolume, has_data, is_local, task_volumes, user_of, volume_mounts
 from swarmpy.plan.volumes.shared import copies_for, followed_volumes
 from swarmpy.state.cluster_state import ClusterState
 
@@ -53,6 +55,9 @@ def find_home(state: ClusterState, task: Task, service: Service | None = None) -
         if name in followed or (name in sources and requested.writable):
             continue
         shared = _owners_copies(state, service, task, requested)
+        only = _only_data(state, service, requested)
+        if not shared and only and only.single_writers and allows(state, task, only.node_id):
+            shared = [only]  # its writer was removed
         if copies := shared or sources.get(name) or _inherited(state, service, task, name):
             sources[name] = copies
     optional = _take_scratch_volumes(state, task, service, sources)
@@ -114,9 +119,19 @@ def is_pinned(state: ClusterState, service: Service | None, task: Task) -> bool:
     if replicas.mounted_by(state, task):
         return True
     mounted = task_volumes(state, task, "", service).values()
-    return bool(exclusive_volumes(state, service, task)) or any(
-        owners(state, service, volume) for volume in mounted
-    )
+    if exclusive_volumes(state, service, task) or any(owners(state, service, volume) for volume in mounted):
+        return True
+    copies = [copy for volume in mounted if (copy := _only_data(state, service, volume))]
+    home = find_home(state, task, service) if copies else None
+    return home is not None and any(copy in copies for copy in (*home.volumes, *home.elsewhere))
+
+
+def _only_data(state: ClusterState, service: Service | None, requested: NamedVolume) -> Volume | None:
+    """Return the one copy with data of a volume that is only read. Any other node would give an empty one."""
+    if requested.writable or not protects_data(state, service) or not stays_local(state, requested):
+        return None
+    copies = [item for item in state.volumes_named(requested.name) if has_data(item)]
+    return copies[0] if len(copies) == 1 else None
 
 
 def keeps_data_of(state: ClusterState, task: Task, volume: Volume) -> bool:

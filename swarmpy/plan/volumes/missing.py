@@ -14,7 +14,7 @@ from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import Service, Task, Volume
 from swarmpy.plan.volumes.affinity import protects_data
 from swarmpy.plan.volumes.data import is_dispensable
-from swarmpy.plan.volumes.mounts import NamedVolume, is_plain, task_volumes, volume_mounts
+from swarmpy.plan.volumes.mounts import NamedVolume, has_data, is_plain, task_volumes, volume_mounts
 from swarmpy.state.changes import Change, Put
 from swarmpy.state.cluster_state import ClusterState
 
@@ -29,7 +29,7 @@ def is_needed(
         return False
     if volume.driver != "local" or "device" in volume.options:
         return is_plain(requested)
-    return (bool(volume.users) and not volume.unwritten) or volume.unclaimed or volume.found
+    return has_data(volume)
 
 
 def expected_volumes(state: ClusterState, service: Service | None, task: Task) -> tuple[str, ...]:

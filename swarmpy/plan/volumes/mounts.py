@@ -186,6 +186,11 @@ def record_of(state: ClusterState, name: str, node_id: str) -> Volume | None:
     return new_volume(state, name, node_id) if record is None and name.startswith("/") else record
 
 
+def has_data(volume: Volume) -> bool:
+    """Return whether the copy is a current one, and was not merely created for a reader."""
+    return (bool(volume.users) and not volume.unwritten) or volume.unclaimed or volume.found
+
+
 def is_moving(volume: Volume | None) -> bool:
     """Return whether the volume has a move that runs, is queued or will be tried again."""
     move = volume.move if volume is not None else None
