@@ -16,11 +16,11 @@ from swarmpy.plan.nodes.status import awaited_nodes, is_reachable, is_shutting_d
 from swarmpy.plan.orchestrator.modes.registry import mode_of
 from swarmpy.plan.orchestrator.restart_policy import exited_on_its_own
 from swarmpy.plan.orchestrator.slot_index import SlotIndex
-from swarmpy.plan.orchestrator.slots import Slot
+from swarmpy.plan.orchestrator.slots import Slot, new_task
 from swarmpy.plan.types import Plan, earliest
 from swarmpy.plan.volumes import data
 from swarmpy.plan.volumes.mounts import mounts_volume, task_volumes
-from swarmpy.state.changes import Change, Put
+from swarmpy.state.changes import Change, Delete, Put
 from swarmpy.state.cluster_state import ClusterState
 
 
@@ -49,7 +49,7 @@ def hand_over(now: int, state: ClusterState, service: Service | None, slot_index
         elif _serves(state, new):
             changes[old.id] = _release(old, f"task {new.name} is running")
         elif (new.desired, new.status.state) != (TaskState.READY, TaskState.READY):
-            continue
+            changes |= _prepared_first(now, state, service, slot_index.slots[old.slot_key])
         elif new.not_before > now:
             wake_times.append(new.not_before)
         elif _may_overlap(state, old, new):
@@ -59,6 +59,18 @@ def hand_over(now: int, state: ClusterState, service: Service | None, slot_index
             turns -= 1
             changes[old.id] = _release(old, f"task {new.name} is prepared")
     return Plan(tuple(changes.values()), earliest(wake_times))
+
+
+def _prepared_first(now: int, state: ClusterState, service: Service, slot: Slot) -> dict[str, Change]:
+    """Exchange an unassigned replacement that is meant to start at once for one that waits for the handover.
+    The scheduler would keep it from the kept task's volumes, so each would wait for the other.
+    """
+    new = slot.live[0]
+    if len(slot.live) > 1 or new.desired is not TaskState.RUNNING or new.node_id:
+        return {}
+    ready = new_task(now, state, service, slot, origin="kept", desired=TaskState.READY, replaces=new.replaces)
+    cause = "its slot has a kept task"
+    return {new.id: Delete("task", new.id, cause), ready.id: Put(ready, cause)}
 
 
 def _release(task: Task, reason: str) -> Put:

@@ -10,9 +10,12 @@ from swarmpy.features.stacks.plan import deploy as stacks
 from swarmpy.model import commands as c
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.lifecycle import NodeState, TaskState
+from swarmpy.model.objects import ADOPTED_LABEL, KEPT
 from swarmpy.plan.diagnostics.drain_progress import departures
+from swarmpy.plan.orchestrator.slots import new_task
 from swarmpy.plan.types import EMPTY_PLAN
 from swarmpy.plan.volumes.copies import is_superseded
+from swarmpy.state.changes import Put
 from tests.features.rules import ADMIT_STEP
 from tests.plan.harness import spec
 from tests.plan.volumes.harness import START_FIRST, VolumeHarness, drain, mount, other_than, stateful
@@ -305,17 +308,58 @@ def test_stack_does_not_leave_a_renamed_service_on_the_volume(cluster):
     assert deploy("app_pg", "pgvector", prune=True) == home != []
 
 
+@pytest.mark.parametrize("source", ["removed writer", "import"])
+@pytest.mark.parametrize("cause", ["down", "constraint"])
+def test_reader_waits_for_the_only_copy_with_data(cluster, source, cause):
+    if source == "import":
+        cluster.submit(c.RecordVolume(name="data", node_id="node-w1"))
+    else:
+        cluster.deploy(stateful(template=on("w1")))
+        cluster.remove(cluster.state.service_named("db").id)
+    cluster.deploy(stateful("web", image="web", mounts=[READ_ONLY]))
+    assert cluster.where("web") == ["w1"]
+    if cause == "down":
+        cluster.set_node("w1", state=NodeState.DOWN)
+        cluster.settle()
+    else:
+        cluster.deploy(stateful("web", image="web", mounts=[READ_ONLY], template=on("w2")))
+    assert cluster.where("web") == []
+    assert "volume data on node w1" in reason(cluster, "web")
+
+
+def test_more_readers_join_the_data_of_a_removed_writer(cluster):
+    home = cluster.start_crowded(stateful())
+    cluster.remove(cluster.state.service_named("db").id)
+    cluster.deploy(stateful("web", 3, image="web", mounts=[READ_ONLY]))
+    assert cluster.where("web") == [home] * 3
+
+
 def test_renamed_writer_ignores_the_empty_volume_that_its_reader_got_meanwhile(cluster):
     cluster.deploy(stateful())
-    cluster.deploy(stateful("web", image="web", mounts=[READ_ONLY]))
+    cluster.deploy(stateful("web", image="web", mounts=[READ_ONLY], affinity="preferred"))
     [home] = cluster.where()
     cluster.remove(cluster.state.service_named("db").id)
     for state in (NodeState.DOWN, NodeState.READY):
         cluster.set_node(home, state=state)
         cluster.settle()
     assert cluster.where("web") != [home]
+    cluster.deploy(stateful("web", image="web", mounts=[READ_ONLY]))
     cluster.deploy(stateful("postgres"))
     assert cluster.where("postgres") == cluster.where("web") == [home]
+
+
+def test_kept_task_hands_over_to_a_replacement_that_was_meant_to_start_at_once(cluster):
+    cluster.deploy(stateful())
+    [old] = cluster.slots()
+    kept = replace(old, desired=TaskState.SHUTDOWN, labels={ADOPTED_LABEL: KEPT})
+    new = new_task(cluster.now, cluster.state, cluster.state.service_named("db"), 1, origin="move")
+    cluster.put(Put(kept), Put(new))
+    cluster.plan()
+    [prepared] = cluster.slots()
+    assert (prepared.desired, prepared.node_id) == (TaskState.READY, old.node_id)
+    assert cluster.state.tasks[old.id].kept
+    cluster.settle()
+    assert cluster.where() == [old.node_id.removeprefix("node-")]
 
 
 def test_scaling_up_neither_ends_a_wait_nor_puts_a_second_writer_on_the_volume(cluster):
