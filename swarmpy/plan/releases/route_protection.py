@@ -59,8 +59,8 @@ def loosened(before: Sequence[Route], after: Sequence[Route], elsewhere: Iterabl
         if old is None or old.address != address:
             old = moved.get(address, old)
         if old is not None:
-            losses = [*_access_losses(old, new), *_other_losses(old, new)]
-        elif served and all(any(_access_losses(one, new)) for one in served):
+            losses = [*access_losses(old, new).values(), *_other_losses(old, new)]
+        elif served and all(access_losses(one, new) for one in served):
             losses = ["the service's other routes admit fewer clients"]
         else:
             continue
@@ -68,17 +68,20 @@ def loosened(before: Sequence[Route], after: Sequence[Route], elsewhere: Iterabl
             yield f"route {address} is less protected: {', '.join(losses)}"
 
 
-def _access_losses(old: Route, new: Route) -> Iterator[str]:
+def access_losses(old: Route, new: Route) -> dict[str, str]:
+    """Return how `new` admits more clients than `old`, by option."""
+    losses = {}
     if old.basic_auth and not new.basic_auth:
-        yield "basic-auth is dropped"
+        losses["basic-auth"] = "basic-auth is dropped"
     elif old.basic_auth and _users(new) - _users(old):
-        yield "basic-auth has a new user"
+        losses["basic-auth"] = "basic-auth has a new user"
     if old.allow and not new.allow:
-        yield "allow is dropped"
+        losses["allow"] = "allow is dropped"
     elif old.allow and not _covers(old.allow, new.allow):
-        yield "allow is wider"
+        losses["allow"] = "allow is wider"
     if not _covers(new.deny, old.deny):
-        yield "deny is narrower" if new.deny else "deny is dropped"
+        losses["deny"] = "deny is narrower" if new.deny else "deny is dropped"
+    return losses
 
 
 def _other_losses(old: Route, new: Route) -> Iterator[str]:

@@ -3,6 +3,7 @@
 import pytest
 
 from swarmpy.features.history.plan import events
+from swarmpy.features.stacks.plan.deploy import StackError
 from swarmpy.model.labels import ROUTES_LABEL, routes
 from swarmpy.plan.releases.route_protection import loosened
 from tests.features.stacks.harness import service
@@ -117,3 +118,49 @@ def test_an_automatic_rollback_names_the_loss_in_the_timeline():
     site.deploy(web(OPEN))
     site.deploy(web(LOCKED, image="app:crash"), atomic=True)
     assert site.timeline == [WARNING]
+
+
+BY_HAND = {
+    "basic-auth": LOCKED,
+    "allow": f"{OPEN},allow=10.0.0.0/8",
+    "deny": f"{OPEN},deny=10.0.0.0/8",
+    "basic-auth of a path": f"{OPEN};shop.test/admin,port=80,{ANN}",
+}
+
+
+@pytest.mark.parametrize("name", ["web", "renamed"])
+@pytest.mark.parametrize("case", BY_HAND)
+def test_a_deployment_does_not_drop_a_protection_that_was_set_by_hand(case, name):
+    site = Site()
+    site.deploy(web(OPEN))
+    site.change(web(BY_HAND[case]))
+    site.settle()
+    with pytest.raises(
+        StackError, match=f"would lose its {case.split()[0]}, .*--route-add shop.test"
+    ) as caught:
+        site.deploy(web(OPEN, name, "app:2"), prune=True)
+    assert "$6$" not in str(caught.value)
+    site.deploy(web(BY_HAND[case]))
+    assert any("is less protected" in text for text in warnings(site.deploy(web(OPEN))))
+
+
+def test_a_file_may_change_a_protection_that_was_set_by_hand_but_not_ignore_it():
+    site = Site()
+    site.deploy(web(f"{OPEN},allow=10.0.0.0/8"))
+    site.change(web(f"{OPEN},allow=10.1.0.0/16"))
+    site.settle()
+    with pytest.raises(StackError, match="would lose its allow"):
+        site.deploy(web(f"{OPEN},allow=10.0.0.0/8"))
+    site.deploy(web(f"{OPEN},allow=10.2.0.0/16"))
+
+
+def test_a_deployment_names_a_removed_route_and_how_to_bring_it_back():
+    site = Site()
+    site.deploy(web(OPEN))
+    site.change(web(f"{OPEN};blog.test,port=81,{ANN}"))
+    site.settle()
+    assert [note for step in site.deploy(web(OPEN)) for note in step.notes] == [
+        "route blog.test is removed, because the file does not have it: 'swarmpy service update --route-add "
+        "blog.test,port=81,basic-auth=... web' brings it back"
+    ]
+    assert not [note for step in site.deploy(web(""), web(OPEN, "other")) for note in step.notes]

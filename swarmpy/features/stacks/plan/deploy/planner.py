@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from swarmpy.features.stacks.plan.deploy import binds, files, inherited, networks, recreate, services
+from swarmpy.features.stacks.plan.deploy import binds, files, inherited, networks, recreate, routes, services
 from swarmpy.features.stacks.plan.deploy.draft import Draft
 from swarmpy.features.stacks.plan.deploy.model import Stack, StackError, Step, Survey
 from swarmpy.model import commands as c
@@ -55,6 +55,7 @@ def _plan(
     for file in stack.files:
         files.ensure(draft, file, names)
     services.deploy(draft, bound.placements)
+    routes.review(draft, state)
     files.prune(draft, state)
     networks.list_leftovers(draft)
     if not stack.prune:
