@@ -181,16 +181,41 @@ async def test_an_outdated_copy_is_better_than_none():
     assert {await save(rig), first} == await listed(rig)
 
 
-async def test_without_any_holder_snapshots_begin_elsewhere_after_a_while():
+@pytest.mark.parametrize("fate", ["return", "are removed"])
+async def test_without_any_holder_snapshots_begin_again_only_once_those_are_removed(fate):
     rig = Rig("m1", "w1", "w2", "w3", "w4")
-    await save(rig)
-    for name in rig.placed(OWN):
+    old = await save(rig)
+    for name in (holders := rig.placed(OWN)):
         rig.set_state(name, NodeState.DOWN)
-    for attempt in (save(rig), rig.store.repositories()):
-        with pytest.raises(ResticError, match="new ones begin elsewhere after 5 minutes"):
-            await attempt
+    with pytest.raises(ResticError, match="cannot be reached"):
+        await rig.store.repositories()
     rig.wait(placement.GRACE)
-    assert {await save(rig)} == await listed(rig)
+    await rig.tend()
+    assert await rig.store.repositories() == {}, "other volumes no longer wait"
+    with pytest.raises(ResticError, match="swarmpy node rm"):
+        await save(rig)
+    for name in holders:
+        if fate == "return":
+            rig.set_state(name, NodeState.READY)
+        else:
+            rig.remove(name)
+    new = await save(rig)
+    await rig.tend()
+    assert await listed(rig) == ({old, new} if fate == "return" else {new})
+
+
+async def test_an_outdated_copy_does_not_displace_holders_that_are_down():
+    rig = Rig("m1", "w1", "w2")
+    names = {await save(rig)}
+    rig.set_state("w2", NodeState.DOWN)
+    names.add(await save(rig))
+    rig.set_state("w2", NodeState.READY)
+    rig.set_state("m1", NodeState.DOWN)
+    rig.wait(placement.GRACE)
+    await rig.tend()
+    rig.set_state("m1", NodeState.READY)
+    await rig.tend()
+    assert await listed(rig) == names
 
 
 async def test_one_of_two_drained_holders_is_replaced():

@@ -96,12 +96,22 @@ def is_awaited(state: ClusterState, directory: str, holdings: Holdings) -> bool:
     return holdings.keys().isdisjoint(recorded) and any(_may_return(state, key, holdings) for key in recorded)
 
 
+def is_stranded(state: ClusterState, directory: str, holdings: Holdings) -> bool:
+    """Return whether no holder has answered, and no others may be recorded. Two histories cannot be merged,
+    so the holders' files would be erased on their return. After a restore, they may have other IDs.
+    """
+    recorded = holders_of(state, directory)
+    if is_restored(state):
+        return is_awaited(state, directory, holdings)
+    return holdings.keys().isdisjoint(recorded) and any(key in state.nodes for key in recorded)
+
+
 def describe_absence(state: ClusterState, directory: str) -> str:
-    """Return the error for a directory that `is_awaited`."""
+    """Return the error for a directory that `is_awaited` or `is_stranded`."""
     names = " and ".join(node_name(state, key) for key in holders_of(state, directory))
     return (
-        f"snapshots are stored on {names}, which cannot be reached: new ones begin elsewhere after "
-        f"{GRACE // (60 * SECOND)} minutes, or at once after 'swarmpy node rm'"
+        f"snapshots are stored on {names}, which cannot be reached: start one of them, or give up those "
+        "snapshots with 'swarmpy node rm'"
     )
 
 
@@ -151,7 +161,7 @@ def plan(state: ClusterState, holdings: Holdings) -> Layout:
     loads: dict[str, dict[str, int]] = {key: {} for key in holdings}
     live = {}
     for directory in directories(state, holdings):
-        if (found := sources(state, directory, holdings)) and not is_awaited(state, directory, holdings):
+        if (found := sources(state, directory, holdings)) and not is_stranded(state, directory, holdings):
             live[directory] = found
             for key in found:
                 loads[key][directory] = holdings[key].copies[directory].size

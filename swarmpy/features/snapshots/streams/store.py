@@ -90,7 +90,7 @@ class NodeStore:
             if holders or now - self._surveyed[0] > SURVEY_LIFETIME:
                 self._surveyed = now, await session.survey(list(state.nodes))
             holdings = self._surveyed[1]
-            if placement.is_awaited(state, directory, holdings):
+            if placement.is_stranded(state, directory, holdings):
                 raise ResticError(placement.describe_absence(state, directory))
             if not (chosen := placement.sources(state, directory, holdings)):
                 chosen = placement.first_holders(state, directory, holdings)
