@@ -9,6 +9,7 @@ import pytest
 
 from swarmpy.api.context import ApiContext
 from swarmpy.api.resources.services import ServicesApi
+from swarmpy.api.volumes.operations import VolumeOperations
 from swarmpy.features.data_rollback.api import Body, DataRollbackApi
 from swarmpy.features.history.plan.actions import action_events
 from swarmpy.features.snapshots.port.restic import ResticError
@@ -18,10 +19,13 @@ from swarmpy.model import commands as c
 from swarmpy.model.audit import Caller
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument
 from swarmpy.model.ids import derive_id
+from swarmpy.model.lifecycle import Role
 from swarmpy.model.objects import VolumeRestore
 from swarmpy.plan.access.admission import admit_step
+from swarmpy.plan.levels import FEATURE_LEVEL
 from swarmpy.plan.releases import history
 from swarmpy.plan.releases.data import changes_since, way_back
+from swarmpy.plan.restore import restore as restore_state
 from swarmpy.ports import VolumeError
 from swarmpy.ports.audit import current_caller
 from swarmpy.sim.fakes import volumes as fake_volumes
@@ -228,6 +232,81 @@ def test_a_volume_that_cannot_be_replaced_leaves_the_data_as_it_was(shop, monkey
     shop.after_two_releases(scenario)
 
 
+async def stall_halfway(shop, **fields):
+    """Lose the node of `files` once `data` has gone back."""
+    slow_commits(shop.monkeypatch)
+    await shop.roll_back(**fields)
+    while not MOMENTS["half"](shop, None):
+        await asyncio.sleep(0.02)
+    shop.box("w2").kill()
+    await asyncio.sleep(45)
+
+
+async def send(shop, command):
+    await shop.call(lambda context: context.submit(command))
+
+
+def test_no_service_is_removed_while_the_data_is_of_two_times(shop):
+    async def scenario():
+        await stall_halfway(shop)
+        for name in SERVICES:
+            with pytest.raises(FailedPrecondition, match="partly replaced"):
+                await send(shop, c.RemoveService(service=derive_id(name)))
+        with pytest.raises(FailedPrecondition, match="still being applied"):
+            await shop.roll_back(volumes=("data",))
+        shop.box("w2").start()
+        assert (await shop.ended()).state == "succeeded"
+        shop.assert_version(b"1")
+        await send(shop, c.RemoveService(service=derive_id("shop_front")))
+
+    shop.after_two_releases(scenario)
+
+
+def test_a_stack_can_be_removed_once_its_replaced_volumes_are(shop):
+    async def scenario():
+        await stall_halfway(shop)
+        shop.is_watching = False
+        node = next(one for one in (await shop.state()).nodes if one.hostname == "w1")
+        operations = VolumeOperations(shop.control(shop.server), lambda: derive_id("removal"), None)
+        await shop.call(lambda _: operations.remove("data", node, force=True))
+        lost = (await shop.state()).volumes_named("files")[0]
+        await send(shop, c.ForgetVolume(name="files", node_id=lost.node_id))
+        await send(shop, c.RemoveService(service=derive_id("shop_front")))
+        assert (await shop.latest()).data is None
+
+    shop.after_two_releases(scenario)
+
+
+@pytest.mark.parametrize("no_snapshot", [False, True])
+def test_after_a_node_is_removed_the_other_volumes_and_the_code_are_of_one_time(shop, no_snapshot):
+    async def scenario():
+        await stall_halfway(shop, no_snapshot=no_snapshot)
+        shop.is_watching = False
+        await send(shop, c.RemoveNode(node=(await shop.state()).volumes_named("files")[0].node_id))
+        await asyncio.sleep(90)
+        image = (await shop.state()).service_named("shop_db").view.task_template.container.image
+        assert (image, b"2" in shop.content()["data"]) == (
+            ("web:1", False) if no_snapshot else ("web:2", True)
+        )
+
+    shop.after_two_releases(scenario)
+
+
+def test_a_restored_cluster_does_not_repeat_the_rollback_that_ran_during_its_backup(shop):
+    async def scenario():
+        await shop.roll_back()
+        backup = await shop.state()
+        assert history.latest(backup, "shop").awaits_data
+        join = c.JoinNode(
+            id="new", role=Role.MANAGER, address="192.0.2.99", certificate="", feature_level=FEATURE_LEVEL
+        )
+        state = restore_state(backup.at, backup, join, "192.0.2.99:2377", 0, RULES)
+        release = history.latest(state, "shop")
+        assert (release.state, release.steps) == ("failed", b"")
+
+    shop.after_two_releases(scenario)
+
+
 def test_named_volumes_alone_go_back_and_one_with_another_writer_must_be_named(shop):
     async def scenario():
         shop.is_watching = False
@@ -316,6 +395,7 @@ def test_the_timeline_says_who_has_removed_a_stack_and_its_volume(shop):
         found = sorted(action_events(before, await shop.state()), key=lambda event: event.at)
         assert [(one.subject.name, one.text, *one.details) for one in found] == [
             ("shop", "volume data on w1 had a restore requested, as of 1970-01-01T00:00:00Z", "by ada"),
+            ("shop", "volume data on w1 was not restored: the request was refused, or has failed"),
             ("shop", "stack was removed", "by ada"),
             ("w1", "volume data on w1 was removed", "by ada"),
         ]

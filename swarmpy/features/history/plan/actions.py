@@ -29,10 +29,10 @@ def record(
     _now: int, state: ClusterState, command: c.AnyCommand, admitted: Admitted, caller: Caller | None
 ) -> Admitted:
     """Add an `Action` for each thing that a user's command does."""
-    found = list(_described(state, command)) if caller is not None else []
+    found = list(_described(state, command)) if caller or isinstance(command, c.ReportRestore) else []
     if not found or not gate_is_open(state):
         return admitted
-    author = history.author_of(state, caller)
+    author = history.author_of(state, caller) if caller else ""
     added = [
         Put(Action(id=derive_id(state.version, text), text=text, author=author, stack=stack, node_id=node_id))
         for text, stack, node_id in found
@@ -56,6 +56,9 @@ def _described(state: ClusterState, command: c.AnyCommand) -> Iterator[tuple[str
             for name, restore in restores.items():
                 taken = datetime.fromtimestamp(restore.taken_at // SECOND, UTC)
                 yield _of_volume(state, name, node_id, f"had a restore requested, as of {taken:%FT%TZ}")
+        case c.ReportRestore(volume=key, restore=restore) if restore.requested and restore.phase == "failed":
+            deed = "was not restored: the request was refused, or has failed"
+            yield _of_volume(state, state.volumes[key].name, state.volumes[key].node_id, deed)
 
 
 def _of_volume(state: ClusterState, name: str, node_id: str, deed: str) -> tuple[str, str, str]:
