@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import shlex
-from collections.abc import Iterable
+from collections.abc import Container, Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Literal, Protocol
 
@@ -132,6 +132,13 @@ def way_back(state: ClusterState, snapshot_id: str, keys: Iterable[Key]) -> list
         f"To get the earlier data back: {command} --from {node_name(state, node)} {shlex.quote(name)}"
         for name, node in keys
     ]
+
+
+def ways_back_since(before: ClusterState, state: ClusterState, names: Container[str]) -> Iterator[str]:
+    """Yield `way_back` for those of the named volumes whose data was replaced between the two states."""
+    for run in saved.history(state, scoped=True):
+        if run.is_of_replaced_data and run.restic_id and run.id not in before.snapshots:
+            yield from way_back(state, run.id, (key for key in run.keys if key[0] in names))
 
 
 async def copy_ahead(open_stream: OpenStream, state: ClusterState, stack: str) -> None:

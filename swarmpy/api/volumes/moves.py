@@ -12,6 +12,7 @@ from swarmpy.model.specs import SECOND
 from swarmpy.plan.levels import gate_is_open
 from swarmpy.plan.volume_lifecycle.moves import drain_moves, volumes_moving_with
 from swarmpy.ports import ControlPlane
+from swarmpy.streams.kept_data import ways_back_since
 from swarmpy.streams.volume_move import running_slots, wait_running
 
 POLL_INTERVAL = 2.0
@@ -47,6 +48,9 @@ class VolumeMoves:
             skips_snapshot=not snapshot and gate_is_open(state),
         )
         await self._follow((await self._control.submit(request)).id, name, source, display)
+        if overwrite:
+            for line in ways_back_since(state, await self._control.read_state(), names):
+                await self._emit({"message": line})
         if display.running:
             await self._emit({"message": f"Starting the tasks on {target.hostname}"})
             if not await wait_running(self._control, names, target.id, len(display.running)):

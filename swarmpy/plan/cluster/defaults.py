@@ -13,6 +13,8 @@ from swarmpy.model.objects import BuiltInRepository, Cluster, Repository, Snapsh
 from swarmpy.model.restic import BUILT_IN
 from swarmpy.model.specs import compact_json, swarm_view
 
+SNAPSHOT_SCHEDULE = "@hourly"
+
 
 def adopt(cluster: Cluster) -> Cluster:
     """Give each setting that nobody chose its default, in a new, an upgraded or a restored cluster."""
@@ -22,7 +24,9 @@ def adopt(cluster: Cluster) -> Cluster:
 def built_in_snapshots(now: int, repository: Repository) -> SnapshotSettings:
     """Return the settings with which the built-in repository starts."""
     keep = {"last": 5, "hourly": 24, "daily": 7}
-    return SnapshotSettings(repository=repository, schedule="@hourly", keep=keep, since=now, legacy_nodes=())
+    return SnapshotSettings(
+        repository=repository, schedule=SNAPSHOT_SCHEDULE, keep=keep, since=now, legacy_nodes=()
+    )
 
 
 def with_built_in_repository(now: int, cluster: Cluster) -> Cluster:

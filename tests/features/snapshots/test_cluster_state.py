@@ -19,7 +19,7 @@ from swarmpy.features.snapshots.streams.cluster import load_images, load_state, 
 from swarmpy.features.snapshots.streams.repository import write_manifest
 from swarmpy.model.errors import InvalidArgument, NotFound
 from swarmpy.model.objects import Cluster, ReleaseSpec
-from swarmpy.model.snapshots import CLUSTER, Manifest, SavedCluster, host_of, tags_of
+from swarmpy.model.snapshots import CLUSTER, Manifest, SavedCluster, SavedVolume, host_of, tags_of
 from swarmpy.model.specs import SECOND
 from swarmpy.plan.images import blob_sizes
 from swarmpy.state.changes import Put
@@ -31,6 +31,7 @@ from tests.restic_servers import path_repository
 pytestmark = [pytest.mark.restic, pytest.mark.full]
 
 DAY = 86400 * SECOND
+VOLUME = SavedVolume(name="db", node_id="n", node_name="n", restic_id="0" * 64, snapshot_id="", taken_at=0)
 
 
 async def ignore(_size):
@@ -61,6 +62,7 @@ async def test_state_and_images_in_use_return(tmp_path):
             taken_at=day * DAY,
             started_at=day * DAY - 60 * SECOND,
             cluster=saved,
+            volumes=(replace(VOLUME, snapshot_id=str(day), taken_at=day * DAY - 30 * SECOND),),
         )
         await write_manifest(restic, repository, manifest)
         return saved
@@ -76,6 +78,8 @@ async def test_state_and_images_in_use_return(tmp_path):
 
     assert (await find_manifest(restic, repository, "", 2 * DAY - SECOND)).id == "1"
     assert (await find_manifest(restic, repository, "", 2 * DAY - 60 * SECOND)).id == "2"
+    assert (await find_manifest(restic, repository, "", 2 * DAY - 30 * SECOND)).id == "2", "the volume's time"
+    assert (await find_manifest(restic, repository, "", 2 * DAY - SECOND, span=60)).id == "2"
     with pytest.raises(NotFound, match="the first ended at 1970-01-02T00:00:00Z"):
         await find_manifest(restic, repository, "c", SECOND)
     await save(3, "other")

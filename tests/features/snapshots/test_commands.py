@@ -144,3 +144,19 @@ def test_a_time_of_day_is_the_last_one_that_has_passed(hours):
     then = datetime.now(UTC).astimezone() - timedelta(hours=hours)
     assert _last_time_of_day(f"{then:%H:%M:%S}") == int(then.timestamp())
     assert not _last_time_of_day("24:00")
+
+
+@pytest.mark.parametrize(
+    ("text", "clock", "span"),
+    [
+        ("09:23Z", "09:23:59", "60"),
+        ("09:23:41Z", "09:23:41", None),
+        ("2027-01-05T09:23Z", "09:23:59", "60"),
+        ("2027-01-05T10:23+01:00", "09:23:59", "60"),
+        ("2027-01-05T10:23:00+01:00", "09:23:00", None),
+    ],
+)
+def test_a_time_without_seconds_means_the_whole_minute(text, clock, span):
+    parsed = SimpleNamespace(get_str={"at": text}.get, has=bool, get_bool=bool)
+    query = restore._snapshot_query(parsed)
+    assert (f"{datetime.fromtimestamp(int(query['at']), UTC):%T}", query.get("span")) == (clock, span)

@@ -423,6 +423,8 @@ def test_a_move_keeps_the_data_that_it_overwrites(shop):
             b"other data",
             shop.data,
         )
+        (printed,) = filter(None, (PRINTED.search(event.get("message", "")) for event in shop.events))
+        assert printed.groups() == (snapshot.id[:12], "w2", "data")
 
     run(shop, scenario)
 

@@ -12,6 +12,7 @@ from swarmpy.features.snapshots.plan import (
     selection,
     status,
     verification,
+    ways_back,
 )
 from swarmpy.features.snapshots.plan.problems import snapshot_problems
 from swarmpy.model.commands import ConfigureSnapshots, IsolateSnapshots, RecordSnapshot
@@ -19,17 +20,22 @@ from swarmpy.model.errors import InvalidArgument
 from swarmpy.model.objects import (
     Cluster,
     Repository,
+    Service,
     Snapshot,
     SnapshotSettings,
+    Volume,
     VolumeSnapshot,
+    VolumeUser,
 )
 from swarmpy.model.snapshots import ResticSnapshot
 from swarmpy.model.specs import SECOND
 from swarmpy.model.streams.volumes import LocalVolume, VolumeContainer
+from swarmpy.plan.cluster.defaults import built_in_snapshots
 from swarmpy.plan.problem_types import Facts
 from swarmpy.state.changes import Put
 from swarmpy.state.cluster_state import ClusterState
 from tests.features.rules import RULES
+from tests.features.snapshots.stack_specs import spec_of
 
 HOUR = 3600 * SECOND
 NOON = 500_004 * HOUR
@@ -195,3 +201,22 @@ def test_a_policy_keeps_the_latest_snapshots_unless_it_says_how_many():
     policies = {"hourly": 24}, {"hourly": 24, "last": 1}, {}
     kept = [updated(NOON, SETTINGS, Update(keep=policy)).keep for policy in policies]
     assert kept == [{"last": 5, "hourly": 24}, *policies[1:]]
+
+
+def test_configuring_a_repository_makes_snapshots_no_rarer():
+    update = Update(repository={"location": "/backups", "password": "secret"})
+    built_in = built_in_snapshots(NOON, Repository(location="built-in", password="secret"))
+    before = None, built_in, replace(built_in, schedule="*/15 * * * *"), replace(SETTINGS, schedule="@daily")
+    schedules = [updated(NOON, old, update).schedule for old in before]
+    assert schedules == ["@hourly", "@hourly", "*/15 * * * *", "@daily"]
+
+
+def test_no_command_restores_a_volume_from_a_snapshot_that_is_older_than_it():
+    def volume(name):
+        return Volume(id=name, name=name, node_id="n", node_name="n", users=(VolumeUser("shop_db", 1),))
+
+    state = state_with(Service(id="db", name="shop_db", spec=spec_of("shop_db")), volume("old"))
+    state = state.with_changes([Put(volume("new"))], state.version + 1, NOON + HOUR)
+    runs = [Snapshot(id=f"s{hours}", restic_id="r", started_at=NOON + hours * HOUR) for hours in (0, 2)]
+    found = ways_back.of_stack(state, "shop", runs)
+    assert [[text.split()[-1] for text in found[run.id]] for run in runs] == [["old"], ["new", "old"]]

@@ -107,6 +107,7 @@ class RestoresApi:
         query = request.query
         output = Output(request, EVENTS)
         at = _time(request)
+        span = natural_number(request, "span", "a number of seconds") or 1
         overwrite = body.strict_flag(request, "overwrite")
         new_name = query.get("as") or name
         if query.get("as") or not is_path(name):
@@ -122,7 +123,7 @@ class RestoresApi:
             target = lookup.node(state, query["node"]).id if query.get("node") else ""
             with restic_errors():
                 cluster_id = query.get("cluster") or cluster.id
-                manifest = await find_own_manifest(self._restic(), state, cluster_id, at)
+                manifest = await find_own_manifest(self._restic(), state, cluster_id, at, span)
             own = (one for one in manifest.volumes if owns_data(state, user, one.name))
             manifest = replace(manifest, volumes=tuple(own))
             existing = catalog.Listing()
@@ -143,7 +144,7 @@ class RestoresApi:
             commands = sources.with_remainder(state, manifest, command) if new_name == name else [command]
             if body.strict_flag(request, "no-snapshot") and gate_is_open(state):
                 commands = list(map(_without_snapshot, commands))
-            taken = short_time(entry.taken_at)
+            taken = short_time((entry.snapshot_id == manifest.id and manifest.started_at) or entry.taken_at)
             await output.emit(
                 {"message": f"Chose snapshot {entry.snapshot_id[:SHORT_ID_LENGTH]} of {taken} (UTC)"}
             )
@@ -176,6 +177,7 @@ class RestoresApi:
         dry_run = body.strict_flag(request, "dry_run")
         output = Output(request, EVENTS)
         at = _time(request)
+        span = natural_number(request, "span", "a number of seconds") or 1
         given = parse_repository(await body.read_required_object(request))
         # Built-in snapshots come from a worker that has survived, and so may others.
         grace = backup.grace_period(request, default=DEFAULT_GRACE if given.is_built_in else 0)
@@ -190,7 +192,7 @@ class RestoresApi:
             )
             with restic_errors():
                 manifest = await find_manifest(
-                    self._restic(), repository, request.query.get("cluster", ""), at
+                    self._restic(), repository, request.query.get("cluster", ""), at, span
                 )
                 if manifest.cluster is None:
                     raise FailedPrecondition(

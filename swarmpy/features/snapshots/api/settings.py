@@ -12,7 +12,7 @@ from swarmpy.api.context import ApiContext
 from swarmpy.api.errors import HttpError
 from swarmpy.features.snapshots.api.repository import parse_repository
 from swarmpy.features.snapshots.plan.admission import NOT_CONFIGURED, check_settings
-from swarmpy.features.snapshots.plan.schedule import DEFAULT_SCHEDULE, settings_of
+from swarmpy.features.snapshots.plan.schedule import settings_of
 from swarmpy.features.snapshots.port.restic import Restic, ResticError
 from swarmpy.features.snapshots.streams.nodes import probe_gateway, probe_repository, remove_copies
 from swarmpy.features.snapshots.streams.store import NodeStore
@@ -24,7 +24,7 @@ from swarmpy.model.restic import BUILT_IN
 from swarmpy.model.snapshots import host_of
 from swarmpy.model.streams.snapshots import ProbeParams
 from swarmpy.plan.admission.cluster import require_cluster
-from swarmpy.plan.cluster.defaults import built_in_snapshots
+from swarmpy.plan.cluster.defaults import SNAPSHOT_SCHEDULE, built_in_snapshots
 from swarmpy.plan.levels import require_gate
 from swarmpy.state.cluster_state import ClusterState
 from swarmpy.streams.fan_out import ask_each
@@ -70,7 +70,7 @@ def updated(
         given = asdict(built_in.repository)
     same = old is not None and location == old.repository.location
     repository = parse_repository((asdict(old.repository) if old and same else {}) | given)
-    initial = SnapshotSettings(repository=repository, schedule=DEFAULT_SCHEDULE)
+    initial = SnapshotSettings(repository=repository, schedule=old.schedule if old else SNAPSHOT_SCHEDULE)
     if repository.is_built_in:
         initial = built_in_snapshots(now, repository)
     base = old or initial

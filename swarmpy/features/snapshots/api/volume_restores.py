@@ -20,10 +20,10 @@ from swarmpy.plan.volume_lifecycle.moves import next_tasks
 from swarmpy.plan.volume_lifecycle.sources import idle_warning
 from swarmpy.plan.volumes.mounts import new_volume, node_name, user_of
 from swarmpy.plan.volumes.restores import restore_of
-from swarmpy.plan.volumes.saved import history, repositories
+from swarmpy.plan.volumes.saved import repositories
 from swarmpy.ports import ControlPlane
 from swarmpy.state.cluster_state import ClusterState
-from swarmpy.streams.kept_data import way_back
+from swarmpy.streams.kept_data import ways_back_since
 from swarmpy.streams.volume_move import wait_running
 
 
@@ -42,11 +42,11 @@ def short_time(at: int) -> str:
 
 
 async def find_manifest(
-    restic: Restic, repository: Repository, cluster_id: str, at: int | str | None
+    restic: Restic, repository: Repository, cluster_id: str, at: int | str | None, span: int = 1
 ) -> Manifest:
     """Return the latest snapshot of a cluster, or of the only one, that had ended by the time `at` (ns).
-    One that began in that very second counts too, because listings show that time. A text is the start of
-    a snapshot's ID, which alone finds one of replaced data.
+    A later one counts too if it began, read a volume or ended in the `span` seconds up to `at`, because
+    commands show those times. A text is the start of a snapshot's ID, which alone finds one of replaced data.
 
     Raises ClusterError or ResticError.
     """
@@ -70,12 +70,17 @@ async def find_manifest(
         raise InvalidArgument(
             f"the repository has snapshots of cluster {clusters}: choose one with --cluster"
         )
-    earlier = [
-        item for item in own if at is None or item.time <= at or f"started={at // SECOND}" in item.tags
-    ]
-    if not earlier:
-        raise NotFound(f"no snapshot is that old: the first ended at {short_time(own[0].time)}")
-    return (await read_manifest(restic, repository, earlier[-1].id)).without(erased_ids(listing))
+    for item in reversed([one for one in own if at is None or _started_at(one) <= at]):
+        manifest = await read_manifest(restic, repository, item.id)
+        read_at = (one.taken_at for one in manifest.volumes if one.snapshot_id == manifest.id)
+        shown = (_started_at(item), item.time, *read_at)
+        if at is None or item.time <= at or any(0 <= at // SECOND - time // SECOND < span for time in shown):
+            return manifest.without(erased_ids(listing))
+    raise NotFound(f"no snapshot is that old: the first ended at {short_time(own[0].time)}")
+
+
+def _started_at(item: ResticSnapshot) -> int:
+    return min([item.time, *(int(text) * SECOND for text in item.values("started") if text.isdecimal())])
 
 
 async def wait_until_stored(control: ControlPlane, key: str, emit: Emit) -> ClusterState:
@@ -93,14 +98,14 @@ async def wait_until_stored(control: ControlPlane, key: str, emit: Emit) -> Clus
 
 
 async def find_own_manifest(
-    restic: Restic, state: ClusterState, cluster_id: str, at: int | str | None
+    restic: Restic, state: ClusterState, cluster_id: str, at: int | str | None, span: int
 ) -> Manifest:
     """As `find_manifest`, in the repository in use and in the built-in one that it has replaced."""
     found = []
     errors: list[Exception] = []
     for repository in repositories(state):
         try:
-            found.append(await find_manifest(restic, repository, cluster_id, at))
+            found.append(await find_manifest(restic, repository, cluster_id, at, span))
         except (NotFound, InvalidArgument) as error:
             errors.append(error)
         except ResticError:
@@ -132,7 +137,7 @@ async def run_request(control: ControlPlane, commands: Sequence[RestoreVolumes],
     depend on this. Raises ClusterError.
     """
     restore_id = next(iter(commands[0].restores.values())).id
-    earlier = {run.id for run in (await control.read_state()).snapshots}
+    before = await control.read_state()
     expected = 0
     shown = set[tuple[str, str, int]]()
     for command in commands:
@@ -152,10 +157,8 @@ async def run_request(control: ControlPlane, commands: Sequence[RestoreVolumes],
     node_id = restored[0].node_id
     node = node_name(state, node_id)
     await emit({"message": f"Restored volume {', '.join(names)} on {node}"})
-    for run in history(state, scoped=True):
-        if run.is_of_replaced_data and run.restic_id and run.id not in earlier:
-            for line in way_back(state, run.id, (key for key in run.keys if key[0] in names)):
-                await emit({"message": line})
+    for line in ways_back_since(before, state, names):
+        await emit({"message": line})
     for volume in restored:
         if warning := idle_warning(state, volume):
             await emit({"warning": warning})

@@ -7,7 +7,7 @@ import re
 import shlex
 import time
 from collections.abc import Iterator
-from datetime import datetime, timedelta
+from datetime import UTC, datetime, timedelta
 from typing import Any
 
 from swarmpy.cli.commands.backup.report import SECOND, describe, next_steps, restore_query, taken
@@ -30,7 +30,8 @@ _NO_RESULT = "the daemon ended the restore without a result: check `swarmpy snap
 Json = dict[str, Any]
 _SNAPSHOT_ID = re.compile(r"(?!(\d+[hmnsu]+)+$)[0-9a-z]{12,25}")
 """An ID as listings show it, which is no duration."""
-_TIME_OF_DAY = re.compile(r"([01]?[0-9]|2[0-3]):([0-5][0-9])(?::([0-5][0-9]))?")
+_TIME_OF_DAY = re.compile(r"([01]?[0-9]|2[0-3]):([0-5][0-9])(?::([0-5][0-9]))?(Z?)")
+_WHOLE_MINUTE = re.compile(r"([0-9-]+[T ])?[0-9]+:[0-9]+(Z|[+-].*)?")
 
 
 def _snapshot_query(parsed: ParsedArgs) -> dict[str, str]:
@@ -40,6 +41,9 @@ def _snapshot_query(parsed: ParsedArgs) -> dict[str, str]:
     elif parsed.has("at"):
         seconds = _last_time_of_day(parsed.get_str("at"))
         seconds = seconds or parse_time("at", parsed.get_str("at"), time.time_ns()) // SECOND
+        if _WHOLE_MINUTE.fullmatch(parsed.get_str("at")):
+            seconds += 59
+            query["span"] = "60"
         query["at"] = str(seconds)
         if not parsed.get_bool("quiet"):
             limit = datetime.fromtimestamp(seconds).astimezone()
@@ -48,10 +52,12 @@ def _snapshot_query(parsed: ParsedArgs) -> dict[str, str]:
 
 
 def _last_time_of_day(text: str) -> int:
-    """Return the Unix time at which this machine's clock last showed HH:MM[:SS], or 0 for other text."""
+    """Return the Unix time at which this machine's clock last showed HH:MM[:SS][Z], or 0 for other text."""
     if not (found := _TIME_OF_DAY.fullmatch(text)):
         return 0
-    now = datetime.now()  # noqa: DTZ005  a fixed offset would be wrong across a change to summer time
+    now = datetime.now(
+        UTC if found[4] else None
+    )  # a fixed offset would be wrong across a change to summer time
     then = now.replace(hour=int(found[1]), minute=int(found[2]), second=int(found[3] or 0))
     if then > now:
         then -= timedelta(days=1)

@@ -60,7 +60,7 @@ GROUP = CommandGroup(
                     "Repository: s3:https://HOST/BUCKET, sftp:USER@HOST:/PATH, a mounted path, or built-in",
                 ),
                 Flag("resume", BOOL, "Take snapshots again after the cluster was restored"),
-                Flag("schedule", STRING, 'Cron schedule, such as @hourly, or "none" (default @daily)'),
+                Flag("schedule", STRING, 'Cron schedule, such as @daily, or "none" (default @hourly)'),
                 Flag("schedule-timezone", STRING, "IANA time zone of the schedule (default UTC)"),
                 Flag("test", BOOL, "Test the repository from every node, even if it is unchanged"),
                 Flag(

@@ -14,7 +14,6 @@ from swarmpy.plan.problem_types import HOUR, MINUTE
 from swarmpy.plan.volumes.saved import Key, history, latest_stored, volume_entries
 from swarmpy.state.cluster_state import ClusterState
 
-DEFAULT_SCHEDULE = "@daily"
 DEFAULT_FREEZE_TIMEOUT = 10 * SECOND
 UNASKED_FREEZE_TIMEOUT = 18 * SECOND // 10
 """It leaves the thaw some time within 2 s."""

@@ -29,7 +29,7 @@ def of_stack(state: ClusterState, stack: str, snapshots: Iterable[Snapshot]) -> 
     """Return by ID the snapshots with some of the stack's data, each with the commands that return to it.
 
     Only recent snapshots list their volumes. Any other of the whole cluster is taken to have those that are
-    not excluded, if the stack is older.
+    not excluded, if they are older.
     """
     names = history.service_names(state, stack)
     keys = list(data_of(state, names))
@@ -43,7 +43,10 @@ def of_stack(state: ClusterState, stack: str, snapshots: Iterable[Snapshot]) -> 
         elif snapshot.scope:
             stored = {name for name, _ in snapshot.scope.volumes}
         else:
-            stored = {name for name, _ in keys} - excluded
+            copies = (one for name, _ in keys for one in state.volumes_named(name))
+            stored = {one.name for one in copies if one.created_at <= snapshot.started_at}
+            stored |= {one.path for one in state.bind_sources if one.created_at <= snapshot.started_at}
+            stored -= excluded
         if own := [key for key in keys if key[0] in stored]:
             found[snapshot.id] = _commands(state, stack, snapshot, own) if snapshot.restic_id else []
     return found
