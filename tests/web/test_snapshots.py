@@ -77,7 +77,7 @@ async def test_snapshots_and_volumes_appear_as_they_are_stored(
     async with serve(rig) as url:
         await page.goto(url)
         await go(page, "Snapshots")
-        await expect(page.locator("main")).to_contain_text("No snapshots are configured")
+        await expect(page.locator("main")).to_contain_text("Snapshots are turned off")
         configure(rig, keep={"daily": 7})
         await expect(region(page, "History")).to_contain_text("No snapshots yet")
         await expect(region(page, "Settings")).to_contain_text("Repository/backupsScheduleNoneKeepdaily=7")

@@ -152,8 +152,8 @@ export function snapshotsView({ signal }) {
   return () => {
     const { data, error } = configured;
     if (!data?.settings) {
-      const advice = ["Choose a repository with ", h("code", "swarmpy snapshot configure"), "."];
-      const content = data ? empty("snapshots", "No snapshots are configured", advice) : loading(error);
+      const advice = ["Turn them on with ", h("code", "swarmpy snapshot configure --repo built-in"), "."];
+      const content = data ? empty("snapshots", "Snapshots are turned off", advice) : loading(error);
       return [pageHeader({ title: "Snapshots" }), h("div.card", content)];
     }
     listed ??= poll("snapshots", signal, { interval: LISTING_INTERVAL, version });
