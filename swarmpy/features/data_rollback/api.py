@@ -89,6 +89,7 @@ class DataRollbackApi:
             raise FailedPrecondition(f"the present data cannot be kept, because {NOT_CONFIGURED}")
         current = releases.latest(state, stack)
         target, following = choice.choose_releases(state, current, params.to)
+        target, notes = choice.without_failures(state, target)
         manifests = await self._manifests(state, following)
         chosen = choice.choose_volumes(state, following, manifests, params.volumes)
         if (user := restricted_user()) is not None:
@@ -112,7 +113,7 @@ class DataRollbackApi:
         return steps, {
             "release": None if dry_run else current.number + 1,
             "target": releases.summary(state, target),
-            "data": _render(state, chosen) | {"undo": "" if params.no_snapshot else undo},
+            "data": _render(state, chosen, notes) | {"undo": "" if params.no_snapshot else undo},
         }
 
     async def _after_uploads(self, stack: str) -> ClusterState:
@@ -144,7 +145,7 @@ class DataRollbackApi:
         )
 
 
-def _render(state: ClusterState, chosen: Choice) -> render.Json:
+def _render(state: ClusterState, chosen: Choice, notes: list[str]) -> render.Json:
     records = (record_of(state, one.name, one.target) for one in chosen.restores)
     services = {user.service for record in records if record for user in record.users}
     return {
@@ -158,5 +159,5 @@ def _render(state: ClusterState, chosen: Choice) -> render.Json:
             for one in chosen.restores
         ],
         "left": chosen.left,
-        "notes": list(data.changes_since(state, services, min(one.taken_at for one in chosen.restores))),
+        "notes": [*notes, *data.changes_since(state, services, min(one.taken_at for one in chosen.restores))],
     }

@@ -174,6 +174,23 @@ def test_code_and_data_go_back_together_and_forward_again_with_every_write(shop)
     shop.after_two_releases(scenario)
 
 
+@pytest.mark.parametrize("to", [None, 3])
+def test_a_service_that_failed_in_the_release_before_the_migration_gets_its_last_good_version(shop, to):
+    async def scenario():
+        shop.is_watching = False
+        await shop.submit("shop_front", 3, "crash:3")
+        while (await shop.latest()).state == "running":
+            await asyncio.sleep(0.5)
+        assert (await shop.latest()).failed == ("shop_front",)
+        await shop.deploy(4)
+        reply = await shop.roll_back(to=to)
+        assert (reply["target"]["number"], (await shop.ended()).state) == (3, "succeeded")
+        assert (await shop.state()).service_named("shop_front").view.task_template.container.image == "web:2"
+        assert "service shop_front failed in release 3, so it returns to release 2" in reply["data"]["notes"]
+
+    shop.after_two_releases(scenario)
+
+
 def slow_commits(monkeypatch, fails=lambda _name: False):
     commit = fake_volumes._Staging.commit
 

@@ -15,6 +15,7 @@ from swarmpy.model.commands import RemoveService
 from swarmpy.model.errors import FailedPrecondition, InvalidArgument
 from swarmpy.model.objects import Release, VolumeRestore
 from swarmpy.model.snapshots import Manifest, ResticSnapshot, SavedVolume, is_path
+from swarmpy.model.specs import service_view
 from swarmpy.plan.admission.release_data import MAX_LEAD, writers
 from swarmpy.plan.nodes.status import is_active, is_reachable
 from swarmpy.plan.orchestrator.slots import service_slots
@@ -54,6 +55,28 @@ def choose_releases(state: ClusterState, current: Release, number: int | None) -
             "volume to a time with 'swarmpy snapshot restore'"
         )
     return target, following
+
+
+def without_failures(state: ClusterState, target: Release) -> tuple[Release, list[str]]:
+    """Give each service that failed in the release its last spec that did not, and return a note on each.
+
+    A release records the spec that it asked for, even if the service then rolled back by itself.
+    """
+    kept = history.specs_of(state, target)
+    ids, notes = set(target.specs), []
+    for name in sorted(kept.keys() & set(target.failed)):
+        versions = reversed(history.versions_of(state, target.stack, name))
+        good = (
+            (one, spec) for one, spec in versions if one.number < target.number and name not in one.failed
+        )
+        release, spec = next(good, (target, kept[name]))
+        if spec.id != kept[name].id and not data.is_unscheduled_job(service_view(specs.text_of(spec))):
+            ids.remove(kept[name].id)
+            ids.add(spec.id)
+            notes.append(
+                f"service {name} failed in release {target.number}, so it returns to release {release.number}"
+            )
+    return replace(target, specs=tuple(sorted(ids))), notes
 
 
 def preceding(manifests: Sequence[ResticSnapshot], release: Release) -> list[ResticSnapshot]:
