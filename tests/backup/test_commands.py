@@ -116,4 +116,5 @@ async def test_restore_needs_an_intact_file_and_prints_the_next_commands(
     assert (code, request.advertise_address, request.grace, request.force) == (0, "eth1", 300 * SECOND, False)
     managers = sorted((node.hostname, node.id) for node in request.state.nodes if node.manager_address)
     assert "\n    swarmpy node reconnect 10.0.0.3:2377\n" in said
+    assert "'swarmpy join-token worker'" in said
     assert f"\n    swarmpy node rm {' '.join(key for _, key in managers)}\n" in said

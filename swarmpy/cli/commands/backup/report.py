@@ -71,7 +71,7 @@ def next_steps(reply: dict[str, Any], *, nodes_lost: bool = False) -> Iterator[s
         yield from (*unlock_instructions(unlock_key).splitlines(), "")
     if manager.get("receivers_removed"):
         yield from ("The receivers were left out: this cluster sends no notifications.", "")
-    yield from ("The join tokens are new: 'swarmpy join-token' prints them.", "")
+    yield from ("The join tokens are new: see 'swarmpy join-token worker' or 'manager'.", "")
     if users := manager.get("users_suspended"):
         yield "Users are suspended, since some may have lost their access after the backup. Remove those, and"
         yield "run 'swarmpy user rotate' for those whose token was replaced. For the others, run:"
