@@ -59,6 +59,8 @@ BENCHES = (
           trial=("--tasks", "20000", "--nodes", "100")),
     Bench("calls", 12, "API latency, compared with Docker Swarm", ("--docker",), ("--docker", "--calls", "5", *ONCE)),
     Bench("users", 2, "the API over TLS, compared with the socket", trial=("--calls", "5", *ONCE)),
+    Bench("interfaces", 8, "every command and request, with 10 and with 250 stacks",
+          trial=("--stacks", "12", "--only", "read", *ONCE)),
     Bench("overhead", 3, "CLI startup, log throughput and a worker's memory, compared with Docker Swarm",
           trial=("--lines", "1000", *ONCE)),
     Bench("cli_http", 1, "the CLI's HTTP client, compared with http.client"),
