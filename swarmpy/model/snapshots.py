@@ -11,7 +11,8 @@ from __future__ import annotations
 import hashlib
 import hmac
 import re
-from collections.abc import Iterable, Set
+from collections.abc import Iterable, Sequence, Set
+from functools import cached_property
 from typing import get_args
 
 import msgspec
@@ -95,7 +96,7 @@ def process_name(node_id: str, token: str) -> str:
     return f"swarmpy-{node_id}-{token}"
 
 
-class ResticSnapshot(msgspec.Struct, frozen=True, kw_only=True):
+class ResticSnapshot(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     """An entry of a repository's listing. `time` is in ns since the epoch."""
 
     id: str
@@ -105,9 +106,19 @@ class ResticSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     directory: str = ""
     """The directory of the snapshot's repository, or "" for the main one."""
 
-    def values(self, key: str) -> list[str]:
+    def values(self, key: str) -> Sequence[str]:
         """Return the values of its tags of the form KEY=VALUE."""
-        return [tag.removeprefix(f"{key}=") for tag in self.tags if tag.startswith(f"{key}=")]
+        return self._values.get(key, [])
+
+    @cached_property
+    def _values(self) -> dict[str, list[str]]:
+        """The tags are read only once, because a manifest has one for each volume of the cluster."""
+        found: dict[str, list[str]] = {}
+        for tag in self.tags:
+            key, separator, value = tag.partition("=")
+            if separator:
+                found.setdefault(key, []).append(value)
+        return found
 
     @property
     def scope(self) -> SnapshotScope | None:

@@ -35,9 +35,9 @@ class DirectoryFiles:
         """Store a file durably."""
         await asyncio.to_thread(self._write, Path(path), data)
 
-    async def remove(self, path: str) -> None:
-        """Remove a file, and the folders that this leaves empty."""
-        await asyncio.to_thread(self._remove, Path(path))
+    async def remove(self, path: str) -> int:
+        """Remove a file, and the folders that this leaves empty. Return its size."""
+        return await asyncio.to_thread(self._remove, Path(path))
 
     async def space(self) -> tuple[int, int]:
         """Return the size of the disk and its free bytes."""
@@ -57,13 +57,16 @@ class DirectoryFiles:
         for folder in path.parents:
             _flush(self._root / folder)
 
-    def _remove(self, path: Path) -> None:
+    def _remove(self, path: Path) -> int:
+        size = 0
         with suppress(FileNotFoundError):
+            size = (self._root / path).stat().st_size
             (self._root / path).unlink()
             _flush(self._root / path.parent)  # an index must not return after its packs are gone
         with suppress(OSError):
             for folder in path.parents[:-1]:
                 (self._root / folder).rmdir()
+        return size
 
 
 def _list(top: Path) -> dict[str, File]:
@@ -73,10 +76,10 @@ def _list(top: Path) -> dict[str, File]:
 
     found = {}
     for folder, _, names in os.walk(top, onerror=fail):
-        for path in (Path(folder, name) for name in names if name != _INCOMING):
+        for path in (f"{folder}/{name}" for name in names if name != _INCOMING):  # pathlib is too slow
             with suppress(FileNotFoundError):
-                status = path.stat()
-                found[str(path.relative_to(top))] = File(status.st_size, status.st_mtime_ns)
+                status = os.stat(path)
+                found[path.removeprefix(f"{top}/")] = File(status.st_size, status.st_mtime_ns)
     return found
 
 

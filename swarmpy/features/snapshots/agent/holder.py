@@ -56,15 +56,19 @@ class Holder:
             if request.action == "write":
                 await self._write(request, path, content)
             elif request.action == "remove":
-                self._used = None
-                await self._files.remove(path)
+                size = await self._files.remove(path)  # each restic command removes its lock
+                if self._used is not None:
+                    self._used -= size
             else:
                 await self._erase(request)
         return b""
 
     async def _directories(self) -> dict[str, dict[str, File]]:
+        """Return the files by directory, and count their bytes."""
+        files = await self._files.list(self._cluster_id)
+        self._used = sum(file.size for file in files.values())
         found: dict[str, dict[str, File]] = {}
-        for path, file in (await self._files.list(self._cluster_id)).items():
+        for path, file in files.items():
             if parts := PATH.fullmatch(path):
                 found.setdefault(parts["directory"] or "", {})[parts["name"]] = file
         return found
@@ -88,7 +92,6 @@ class Holder:
                 copy.size += 0 if kind == "locks" else file.size
                 if kind == "snapshots":
                     copy.snapshots[key] = file.time
-        self._used = None
         return await self._holding(request, copies)
 
     async def _remove_former_clusters(self) -> None:
@@ -116,7 +119,7 @@ class Holder:
         """Remove a directory's files. `config` goes first, so that the rest is never taken for a copy."""
         if request.version < self._newest_version:
             raise OSError(errno.EAGAIN, "it was written to meanwhile")
-        self._used = None
         names = (await self._directories()).get(request.directory, {})
+        self._used = None
         for name in sorted(names, key=lambda name: name != "config"):
             await self._files.remove("/".join(filter(None, (self._cluster_id, request.directory, name))))

@@ -112,8 +112,9 @@ def removable(
     """
     manifests = _manifests(stored)
     complete = [item for item in manifests if "complete" in item.tags and not item.values("reason")]
-    gone = [item for item in manifests if item.id in expired and item not in _newest(stored) + complete[-1:]]
-    kept = {key for item in manifests if item not in gone for key in item.values("uses")}
+    doomed = set(expired) - {item.id for item in _newest(stored) + complete[-1:]}
+    gone = [item for item in manifests if item.id in doomed]
+    kept = {key for item in manifests if item.id not in doomed for key in item.values("uses")}
     notes = [item for item in stored if ERASED in item.tags and kept.isdisjoint(item.values("erased"))]
     kept |= {key[:SHORT_ID_LENGTH] for key in in_use}
     unlisted = [item for item in stored if _short(item) not in kept]
@@ -182,12 +183,15 @@ def giving_way(
     Only from a share that is over its limit do the pushed images go, and then a volume's last one, the
     largest first. No upload takes a share there, so one volume never displaces another's last.
     """
+    crowded = [one for one in shares if sum(one.sizes.values()) > CROWDED * one.limit]
+    if not crowded:
+        return Step()
     by_rank = sorted(_manifests(stored), key=lambda item: not item.values("by"))  # a deployer's go first
     needed_until = {key: 0 if one.values("by") else one.time for one in by_rank for key in one.values("uses")}
     lasts = {key for item in _newest(stored) for key in item.values("uses")}
     removed = sorted(removed_volumes(state), key=lambda entry: entry.taken_at)
     names = {entry.directory: entry.name for entry in volume_entries(state).values()}
-    for share in (one for one in shares if sum(one.sizes.values()) > CROWDED * one.limit):
+    for share in crowded:
         listed = (item for item in stored if _short(item) in needed_until and item.id not in in_use)
         here = [item for item in listed if item.directory in share.sizes]
         for entry in removed:

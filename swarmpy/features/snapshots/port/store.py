@@ -42,8 +42,8 @@ class StoredFiles(Protocol):
     async def write(self, path: str, data: bytes) -> None:
         """Store a file durably. It gets its name only once all of it is there."""
 
-    async def remove(self, path: str) -> None:
-        """Remove a file, if it exists."""
+    async def remove(self, path: str) -> int:
+        """Remove a file, and return its size, or 0 if it does not exist."""
 
     async def space(self) -> tuple[int, int]:
         """Return the size of the disk and its free bytes, as `df` counts them."""

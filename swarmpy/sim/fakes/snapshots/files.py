@@ -48,9 +48,10 @@ class SimFiles:
         """See `StoredFiles.write`."""
         self.stored[path] = data, round(asyncio.get_running_loop().time() * SECOND)
 
-    async def remove(self, path: str) -> None:
+    async def remove(self, path: str) -> int:
         """See `StoredFiles.remove`."""
-        self.stored.pop(path, None)
+        content, _ = self.stored.pop(path, (b"", 0))
+        return len(content)
 
     async def space(self) -> tuple[int, int]:
         """See `StoredFiles.space`."""
