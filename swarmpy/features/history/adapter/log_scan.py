@@ -5,6 +5,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
+from functools import cache
 
 from swarmpy.features.history.adapter.chunks import unpack
 from swarmpy.features.history.adapter.log_store import LogStore, Row
@@ -24,6 +25,7 @@ class Scan:
     def __init__(self, store: LogStore, query: Query) -> None:
         self._store = store
         self._query = query
+        self._selects = cache(query.selects)
         self._sources: dict[str, Source] = {}
         self._starts: dict[str, int] = {}
         """By source, a time from which it has enough lines for `Query.tail`."""
@@ -90,9 +92,7 @@ class Scan:
 
     def _selected_rows(self, period: int) -> list[Row]:
         sources = self._store.sources(period)
-        return self._store.rows(
-            period, {key: one for key, one in sources.items() if self._query.selects(one)}
-        )
+        return self._store.rows(period, {key: one for key, one in sources.items() if self._selects(one)})
 
     def _rows(self, period: int) -> list[Row]:
         rows = (row for row in self._selected_rows(period) if not row.missing)

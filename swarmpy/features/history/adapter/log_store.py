@@ -6,6 +6,7 @@ import sqlite3
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
+from functools import lru_cache
 from itertools import groupby
 from pathlib import Path
 from typing import NamedTuple
@@ -136,11 +137,11 @@ class LogStore:
 
     def rows(self, period: int, sources: dict[int, Source]) -> list[Row]:
         """Return the period's chunks of these sources, in the order of their first lines."""
-        select = "SELECT id, first, last, count, missing, size FROM chunks WHERE source = ?"
+        keys = ",".join(map(str, sources))
+        select = f"SELECT source, id, first, last, count, missing, size FROM chunks WHERE source IN ({keys})"  # noqa: S608  numbers
         rows: list[Row] = []
         with suppress(DamagedError), self.files.open(period) as db:
-            for key, source in sources.items():
-                rows += (Row(period, source, *values) for values in db.execute(select, (key,)))
+            rows += (Row(period, sources[key], *values) for key, *values in db.execute(select))
         return sorted(rows, key=lambda row: row.first)
 
     def load(self, row: Row) -> Chunk | None:
@@ -320,6 +321,7 @@ def _holding(source: Source, lines: int, first: int, last: int) -> Holding:
     )
 
 
+@lru_cache(maxsize=4096)  # the files of most hours have the same sources
 def _source(data: bytes) -> Source:
     """Decode a stored source. SQLite has no checksums, so damage to one is reported in its name."""
     try:

@@ -58,9 +58,7 @@ def _series(query: RecordQuery, references: list[str], step: int) -> list[render
     selected = _select(query, references, spans)
     totals = defaultdict[tuple[str, str], figures.Total](figures.Total)
     points = defaultdict[tuple[tuple[str, str], int], figures.Total](figures.Total)
-    for start, series in query.series(spans):
-        if selected and not any(subjects.includes(one, series.subject) for one in selected):
-            continue
+    for start, series in query.series(spans, selected):
         key = (series.subject.scope, series.subject.name)
         totals[key].add(series)
         if step:

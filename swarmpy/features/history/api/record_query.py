@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import TypeVar
 
 from aiohttp import web
@@ -12,11 +12,11 @@ from msgspec.structs import replace
 from swarmpy.api import render
 from swarmpy.api.context import restricted_user
 from swarmpy.api.errors import HttpError, plain_errors
-from swarmpy.features.history.plan import records, settings
+from swarmpy.features.history.plan import records, settings, subjects
 from swarmpy.features.history.plan.rights import Rights
 from swarmpy.features.history.port.records import RecordStore
 from swarmpy.model.specs import SECOND
-from swarmpy.model.streams.records import DAY, HOUR, RETENTION, Event, Period, Series, Span, Subject
+from swarmpy.model.streams.records import DAY, HOUR, RETENTION, Event, Series, Span, Subject
 from swarmpy.state.cluster_state import ClusterState
 
 T = TypeVar("T")
@@ -73,16 +73,19 @@ class RecordQuery:
             "notices": notices,
         }
 
-    def series(self, spans: Iterable[Span]) -> Iterator[tuple[int, Series]]:
-        """Yield the series in the spans, each with the start of its period."""
+    def series(self, spans: Iterable[Span], selected: Sequence[Subject] = ()) -> Iterator[tuple[int, Series]]:
+        """Yield the series of the `selected` subjects, or of all, each with the start of its period."""
         for span in spans:
-            for period in records.unpack(self._store.read(span), Period):
-                for series in period.series.values():
-                    if series.subject.scope == "node" and self._rights.is_limited:
-                        # The requests through a node include those to other users' stacks.
-                        yield period.start, replace(series, requests=[], errors=[], latency=[])
-                    elif self._may_read(series.subject, period.start):
-                        yield period.start, series
+            for start, series in records.unpack_series(
+                self._store.read(span), [one.name for one in selected]
+            ):
+                if selected and not any(subjects.includes(one, series.subject) for one in selected):
+                    continue
+                if series.subject.scope == "node" and self._rights.is_limited:
+                    # The requests through a node include those to other users' stacks.
+                    yield start, replace(series, requests=[], errors=[], latency=[])
+                elif self._may_read(series.subject, start):
+                    yield start, series
             self._problems.update(dict.fromkeys(self._store.problems(span)))
 
     def events(self) -> Iterator[Event]:

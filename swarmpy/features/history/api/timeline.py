@@ -99,14 +99,10 @@ def _entries(query: RecordQuery, reference: str) -> list[timeline.Entry]:
     shown = selected
     if selected is not None and selected.stack and reference != selected.name and subjects.is_url(reference):
         shown = subjects.of_stack(selected.stack)
-    hours = (
-        (start, series)
-        for start, series in query.series([span])
-        if series.subject.scope == "service"
-        and (selected is None or selected.scope == "node" or subjects.includes(selected, series.subject))
-    )
-    entries = timeline.with_costs(found, hours, query.since, query.until)
     is_node = selected is not None and selected.scope == "node"
+    counted = query.series([span], [] if selected is None or is_node else [selected])
+    hours = ((start, series) for start, series in counted if series.subject.scope == "service")
+    entries = timeline.with_costs(found, hours, query.since, query.until)
     return timeline.fold(
         one for one in entries if timeline.concerns(shown, one.event) or (one.failed_requests and not is_node)
     )
@@ -117,8 +113,7 @@ def _releases(query: RecordQuery, stack: str) -> list[timeline.Entry]:
     found = [replace(event, end=query.now) if event.ongoing else event for event in found]
     hours = {hour for event in found for hour in range(event.at - event.at % HOUR, event.end + 1, HOUR)}
     spans = [Span("hours", hour, hour + 1) for hour in sorted(hours)]
-    own = ((start, series) for start, series in query.series(spans) if series.subject.stack == stack)
-    return timeline.with_costs(found, own, 0, query.now)
+    return timeline.with_costs(found, query.series(spans, [subjects.of_stack(stack)]), 0, query.now)
 
 
 def _render(entry: timeline.Entry, lines: list[str]) -> render.Json:

@@ -154,7 +154,8 @@ class Total:
         self.known_ticks += max(sampled, len(series.requests) - series.requests.count(0))
         self.requests += sum(series.requests)
         self.errors += sum(series.errors)
-        self.latency = _add_buckets(self.latency, series.latency)
+        if series.latency:
+            self.latency = _add_buckets(self.latency, series.latency)
 
     def figures(self) -> dict[str, float | None]:
         """Return the figures as the API names them. What was not measured is None, never 0."""

@@ -30,18 +30,21 @@ def keeps_copies(node: Node | None) -> bool:
 
 def by_node(holdings: Iterable[Holding]) -> list[Holding]:
     """Add up the holdings of each node."""
-    totals: dict[str, Holding] = {}
+    groups: dict[str, list[Holding]] = {}
     for holding in holdings:
-        total = totals.get(holding.node, replace(holding, lines=0))
-        totals[holding.node] = replace(
-            total,
-            lines=total.lines + holding.lines,
-            first=min(total.first, holding.first),
-            last=max(total.last, holding.last),
-            services=total.services | holding.services,
-            has_requests=total.has_requests or holding.has_requests,
-        )
-    return sorted(totals.values(), key=lambda total: total.node_name)
+        groups.setdefault(holding.node, []).append(holding)
+    return sorted(map(_total, groups.values()), key=lambda total: total.node_name)
+
+
+def _total(holdings: list[Holding]) -> Holding:
+    return replace(
+        holdings[0],
+        lines=sum(one.lines for one in holdings),
+        first=min(one.first for one in holdings),
+        last=max(one.last for one in holdings),
+        services=frozenset(name for one in holdings for name in one.services),
+        has_requests=any(one.has_requests for one in holdings),
+    )
 
 
 def without_copied(inventory: Inventory, node_id: str, replies: Iterable[Copied]) -> list[Holding]:

@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
+import re
 import zlib
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
+from contextlib import suppress
 from typing import TypeVar
 
 import msgspec
 
 from swarmpy.model import decoding
-from swarmpy.model.streams.records import HOUR, MINUTE, Digests, Event, Kind, Period, Record, Records
+from swarmpy.model.streams.records import HOUR, MINUTE, Digests, Event, Kind, Period, Record, Records, Series
 
-T = TypeVar("T", Period, Event)
+T = TypeVar("T", bound=msgspec.Struct)
 
 KIND_BY_LENGTH: dict[int, Kind] = {MINUTE: "minutes", HOUR: "hours"}
 BATCH_BYTES = 1 << 17
@@ -22,6 +24,13 @@ def pack(value: Period | Event) -> bytes:
     return zlib.compress(msgspec.msgpack.encode(value))
 
 
+class _PackedPeriod(msgspec.Struct):
+    """A `Period` whose series have yet to be decoded."""
+
+    start: int
+    series: dict[str, msgspec.Raw] = {}
+
+
 def unpack(records: Iterable[Record], kind: type[T]) -> Iterator[T]:
     """Yield the content of the records, skipping those that are damaged."""
     for record in records:
@@ -29,6 +38,18 @@ def unpack(records: Iterable[Record], kind: type[T]) -> Iterator[T]:
             yield decoding.from_msgpack(zlib.decompress(record.data), kind)
         except (zlib.error, msgspec.DecodeError):
             continue
+
+
+def unpack_series(records: Iterable[Record], names: Collection[str] = ()) -> Iterator[tuple[int, Series]]:
+    """Yield each series with the start of its period, skipping damaged records.
+
+    With `names`, only the series that contain one of them are decoded, as all of a stack's do.
+    """
+    wanted = re.compile(b"|".join(re.escape(msgspec.msgpack.encode(name)) for name in names))
+    for period in unpack(records, _PackedPeriod):
+        with suppress(msgspec.DecodeError):
+            for data in filter(wanted.search, period.series.values()):
+                yield period.start, decoding.from_msgpack(data, Series)
 
 
 def of_period(period: Period) -> Record:

@@ -103,8 +103,10 @@ def with_costs(
         for hour in range(first - first % HOUR, last + 1, HOUR):
             by_hour.setdefault(hour, []).append(entry)
     for hour, series in hours:
+        if not series.requests:
+            continue
         claimants = [one for one in by_hour.get(hour, ()) if _affects(one.event, series.subject)]
-        if not series.requests or not (claimants or series.errors):
+        if not (claimants or series.errors):
             continue
         errors = series.errors or [0] * len(series.requests)
         unclaimed = set(_ticks(hour, since, until))
