@@ -47,6 +47,12 @@ def json_response(value: Any, status: int = 200) -> web.Response:
     )
 
 
+def list_response(items: Iterable[Json]) -> web.Response:
+    """Return a JSON list. Each item is encoded when it is made, so the garbage collector never sees many."""
+    body = b",".join(map(msgspec.json.encode, items))
+    return web.Response(body=b"[%b]\n" % body, content_type="application/json")
+
+
 @lru_cache(maxsize=20_000)  # a list with more timestamps would evict each before its next use
 def timestamp(nanoseconds: int) -> str:
     """Format as Go's RFC3339Nano in UTC, without trailing zeros. 0 is Go's zero time."""

@@ -16,6 +16,7 @@ from swarmpy.api.router import Route
 from swarmpy.model.commands import CreateService, RemoveService, RestartService, UpdateService
 from swarmpy.model.errors import ClusterError
 from swarmpy.model.labels import NAMESPACE_LABEL
+from swarmpy.model.objects import Service
 from swarmpy.model.specs import ServiceSpec, compact_json, normalize_keys, service_view
 from swarmpy.plan.access.roles import DEPLOY, READ
 from swarmpy.plan.orchestrator.update_failures import failure_action
@@ -25,6 +26,16 @@ from swarmpy.streams import external_volumes, kept_data
 
 _FILTERS = ("name", "id", "label", "mode", "runtime")
 _SpecCommand = CreateService | UpdateService
+
+
+def _matches(selector: filters.Filters, item: Service) -> bool:
+    return (
+        selector.match_prefix("name", item.name)
+        and selector.match_prefix("id", item.id)
+        and selector.match_labels("label", item.view.labels)
+        and selector.match_exact("mode", item.view.mode.api_name)
+        and selector.match_exact("runtime", "container")
+    )
 
 
 class ServicesApi:
@@ -49,20 +60,10 @@ class ServicesApi:
         selector = filters.parse(request.query.get("filters", "")).restrict_to(_FILTERS)
         status = body.strict_flag(request, "status")
         state = await self._context.control().read_state()
-        matching = [
-            item
-            for item in state.services
-            if selector.match_prefix("name", item.name)
-            and selector.match_prefix("id", item.id)
-            and selector.match_labels("label", item.view.labels)
-            and selector.match_exact("mode", item.view.mode.api_name)
-            and selector.match_exact("runtime", "container")
-        ]
-        return render.json_response(
-            [
-                render.service(item, status=render.service_status(state, item) if status else None)
-                for item in matching
-            ]
+        matching = (item for item in state.services if not selector.by_key or _matches(selector, item))
+        return render.list_response(
+            render.service(item, status=render.service_status(state, item) if status else None)
+            for item in matching
         )
 
     async def inspect(self, request: web.Request) -> web.Response:
