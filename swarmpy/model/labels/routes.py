@@ -438,6 +438,7 @@ def split_routes(text: str) -> list[str]:
 
 
 @lru_cache(maxsize=2048)
+@lru_cache(maxsize=2048)
 def parse(text: str) -> tuple[Route, ...]:
     """Parse the label's value. Raises ValueError."""
     parts = split_routes(text)

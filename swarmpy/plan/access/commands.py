@@ -94,8 +94,11 @@ def check_volume(state: ClusterState, user: User, name: str) -> None:
     """Raise PermissionDenied unless the user's stacks could mount the volume."""
     needed = Grant("volume", name)
     for owner in owners(state, user):
-        ordinary = all(owner.has_grant(Grant("volume-driver", one.driver)) for one in owner.definitions(name))
-        if owner.has_grant(needed) or (ordinary and owner.owns_volume(name)):
+        if owner.has_grant(needed):
+            return
+        if not owner.owns_volume(name):  # before `definitions`, which visits every service
+            continue
+        if all(owner.has_grant(Grant("volume-driver", one.driver)) for one in owner.definitions(name)):
             return
     raise specs.refusal(_likely_stack(user, name), [Need(f"volume {name}", needed)])
 

@@ -24,6 +24,7 @@ from swarmpy.model.labels.volumes import (
     SHARED,
 )
 from swarmpy.model.objects import Service, Task, VolumeUser
+from swarmpy.model.specs import service_view
 from swarmpy.plan.volumes.mounts import (
     NamedVolume,
     is_local,
@@ -168,17 +169,19 @@ class _Key:
 def _sharers(key: _Key) -> Mapping[str, list[Sharer]]:
     found: dict[str, list[Sharer]] = {}
     for service in key.services:
-        spec = service.view
-        if spec.mode.api_name.startswith("global"):
-            continue
-        for mount in spec.task_template.container.mounts:
-            is_named = mount.type in ("", "volume") and mount.source and "{{" not in mount.source
-            if not is_named:
-                continue
-            volume = requested_volume(mount)
-            if is_local(volume):
-                found.setdefault(volume.name, []).append((service, volume))
+        for volume in _shareable_volumes(service.spec):
+            found.setdefault(volume.name, []).append((service, volume))
     return found
+
+
+@lru_cache(maxsize=20_000)  # a deployment asks for the sharers of many drafts
+def _shareable_volumes(text: str) -> tuple[NamedVolume, ...]:
+    spec = service_view(text)
+    if spec.mode.api_name.startswith("global"):
+        return ()
+    mounts = (one for one in spec.task_template.container.mounts if one.type in ("", "volume"))
+    volumes = (requested_volume(one) for one in mounts if one.source and "{{" not in one.source)
+    return tuple(filter(is_local, volumes))
 
 
 @lru_cache(maxsize=2)

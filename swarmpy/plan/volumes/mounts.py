@@ -147,7 +147,7 @@ def mounts_volume(state: ClusterState, task: Task, volume: Volume) -> bool:
 def mounts_name(state: ClusterState, task: Task, name: str, node_id: str) -> bool:
     """Return whether the task would mount `name` on the node. A restore names a bind source by its path."""
     if not name.startswith("/"):
-        return name in task_volumes(state, task, node_id)
+        return name in [mount.source for mount in task_mounts(state, task, node_id)]
     return storage.reaches((one.source for one in task.view.container.mounts if one.type == "bind"), name)
 
 

@@ -10,6 +10,7 @@ from collections.abc import Container, Iterator
 from swarmpy.features.stacks.plan.deploy.model import key_id
 from swarmpy.model.compose_terms import SHARED_NETWORK, UNSUPPORTED_KEYS
 from swarmpy.model.kinds import SERVICE
+from swarmpy.model.labels import NAMESPACE_LABEL
 from swarmpy.model.objects import Service
 from swarmpy.plan.lookup.stacks import owned
 from swarmpy.plan.problem_types import Facts, Problem
@@ -33,8 +34,9 @@ def differ(state: ClusterState, stack: str, keys: Container[str]) -> bool:
 
 def risks(facts: Facts) -> Iterator[Problem]:
     """Yield a risk for each of them."""
-    for stack in sorted({release.stack for release in facts.state.releases}):
-        for service in _asking(facts.state, stack, _recorded(facts.state, stack)):
+    for service in facts.state.services:
+        stack = service.view.labels.get(NAMESPACE_LABEL, "")
+        if key_id(service.name, SHARED_NETWORK) in _recorded(facts.state, stack):
             detail = f"`{SHARED_NETWORK}` has no effect, so its traffic does not go through that container"
             fix = UNSUPPORTED_KEYS[SHARED_NETWORK]
             yield of_service("network-mode", service, "Ignored network_mode", detail, fix)
