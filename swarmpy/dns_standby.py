@@ -21,6 +21,7 @@ import uvloop
 
 from swarmpy import __version__
 from swarmpy.adapters.disk import FileDisk
+from swarmpy.adapters.dns import packets
 from swarmpy.adapters.dns.standby import StandbyServer
 from swarmpy.agent import journal
 from swarmpy.plan.agent.network.dns import Resolver, upstreams
@@ -62,6 +63,7 @@ def make_spawner(state_dir: Path) -> Callable[[socket.socket], None]:
 
 def main(state_dir: Path) -> int:
     """Detach and serve DNS until no longer needed."""
+    packets.load()
     if os.fork():
         os._exit(0)  # the daemon waits only for this parent
     os.chdir("/")

@@ -22,6 +22,7 @@ ON_DEMAND = {
     "acme",
     "apprise",
     "botocore",
+    "dns",
     "docker",
     "lexicon",
     "prometheus_client",

@@ -75,3 +75,17 @@ async def test_frozen_garbage_is_collected_on_growth_or_interval(
                 await asyncio.sleep(0.01)
     watching.cancel()
     await asyncio.gather(watching, return_exceptions=True)
+
+
+async def test_freed_memory_returns_to_the_kernel(heap: GcTuner, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(module, "CHECK_INTERVAL", 0.01)
+    blocks = [b"x" * (1 << 16 | number) for number in range(512)]  # too small for mappings of their own
+    before = rss_bytes()
+    blocks = blocks[15::16]
+    assert rss_bytes() > before - (8 << 20), "malloc keeps the gaps"
+    watching = asyncio.create_task(heap.run())
+    async with asyncio.timeout(10):
+        while rss_bytes() > before - (16 << 20):
+            await asyncio.sleep(0.01)
+    watching.cancel()
+    await asyncio.gather(watching, return_exceptions=True)

@@ -169,3 +169,11 @@ async def test_falls_back_to_polling_without_notifications(lab: Lab, monkeypatch
     assert deaf.checkpoint(one) is None
     run_in_netns(one, libnftables.run, "flush table inet swarmpy\n")
     assert await balancer.observe(one) == ""
+
+
+def test_the_self_test_of_every_node_does_not_load_pyroute2() -> None:
+    script = (
+        "import sys; from swarmpy.adapters.nftables import monitor; "
+        "print(len(monitor._open_sockets()), 'pyroute2' in sys.modules)"
+    )
+    assert subprocess.check_output([sys.executable, "-c", script], text=True) == "2 False\n"

@@ -3,6 +3,8 @@
 dnspython does the parsing, because it handles pointer loops and false lengths. The header is checked first to
 bound the work. A reply echoes the question verbatim, and its records name their owner with a compression
 pointer to it.
+
+dnspython costs 3 MiB, so a process imports it with `load`, once it has a network to serve.
 """
 
 from __future__ import annotations
@@ -11,11 +13,11 @@ import socket
 import struct
 from collections.abc import Sequence
 from dataclasses import dataclass
+from importlib import import_module
+from typing import TYPE_CHECKING
 
-import dns.exception
-import dns.message
-import dns.name
-import dns.rdatatype
+if TYPE_CHECKING:
+    import dns.name
 
 A, PTR, SOA, AAAA, OPT, ANY = 1, 12, 6, 28, 41, 255
 NOERROR, FORMERR, SERVFAIL, NXDOMAIN, NOTIMP, REFUSED, BADVERS = 0, 1, 2, 3, 4, 5, 16
@@ -55,11 +57,18 @@ class Query:
     cacheable: bool = True
 
 
+def load() -> None:
+    """Import the parser, so that no query waits for that. This blocks."""
+    import_module("dns.message")
+
+
 def decode(packet: bytes) -> Query | bytes | None:
     """Return the parsed query, an error reply for an invalid one, or None if the packet must be ignored.
 
     Responses are ignored, because replying to one could start a loop.
     """
+    import dns.exception
+
     if len(packet) < HEADER.size:
         return None
     _, flags, questions, answer_count, authorities, additional = HEADER.unpack_from(packet)
@@ -77,6 +86,10 @@ def decode(packet: bytes) -> Query | bytes | None:
 
 
 def _parse_query(packet: bytes, flags: int) -> Query:
+    import dns.message
+    import dns.name
+    import dns.rdatatype
+
     message = dns.message.from_wire(packet)
     rrset = message.question[0]
     qname = _encode_name(rrset.name)
@@ -148,6 +161,8 @@ def address_records(query: Query, addresses: Sequence[str], ttl: int) -> list[by
 
 def ptr_record(name: str, ttl: int) -> bytes:
     """Return a PTR record. Raise `DNSException` for an invalid name."""
+    import dns.name
+
     data = _encode_name(dns.name.from_text(name))
     return QNAME_POINTER + RECORD.pack(PTR, 1, ttl, len(data)) + data
 
@@ -181,7 +196,7 @@ def _encode_name(name: dns.name.Name) -> bytes:
 
 def _soa_record() -> bytes:
     numbers = struct.pack("!IIIII", 1, 3600, 600, 86400, NEGATIVE_TTL)
-    data = _encode_name(dns.name.from_text("swarmpy.")) + _encode_name(dns.name.root) + numbers
+    data = b"\x07swarmpy\0" + b"\0" + numbers  # the server's name, and the root as the mailbox
     return b"\0" + RECORD.pack(SOA, 1, NEGATIVE_TTL, len(data)) + data
 
 

@@ -85,6 +85,7 @@ class NetworkDnsServers:
 
     async def _acquire_sockets(self, binding: Binding, namespace: str) -> list[ListenSockets]:
         """Take the sockets from the standby server, or bind new ones and have it hold copies."""
+        await asyncio.to_thread(packets.load)
         if self._supervisor is not None and (taken := await self._supervisor.take(binding)):
             return taken
         pairs = await bind_sockets(namespace, binding.addresses, self._port)

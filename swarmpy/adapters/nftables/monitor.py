@@ -8,7 +8,7 @@ Notifications cover nftables rules, links, addresses, routes, routing rules and 
 forwarding and rp_filter, but not route_localnet.
 
 Notifications and namespace IDs use raw netlink: only the head of each notification is read, and an ID is
-looked up for every container.
+looked up for every container. So does the self-test, which every node runs.
 """
 
 from __future__ import annotations
@@ -25,7 +25,6 @@ from functools import cache
 from typing import NamedTuple
 
 from swarmpy.adapters.linux import netlink
-from swarmpy.adapters.linux.iproute import iproute
 from swarmpy.adapters.linux.netlink import SOL_NETLINK, Message, Netlink, attribute
 from swarmpy.adapters.linux.netns import PROCESS_NETNS, run_in_netns, run_in_new_netns
 from swarmpy.adapters.nftables import libnftables
@@ -42,7 +41,8 @@ _NETNSA_NSID, _NETNSA_FD = 1, 3
 _NO_NSID = -1
 _READ_SIZE = 64
 """Bytes read per notification. The payload matters only when it reports a namespace ID change."""
-_LOOPBACK_INDEX = 1
+_LOOPBACK_UP = Message(16, 0, struct.pack("=BxHiII", 0, 0, 1, 1, 1))
+"""RTM_NEWLINK, which sets IFF_UP on link 1."""
 _MAX_CACHED = 4096
 _TRANSIENT_ERRNOS = (errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOBUFS)
 """Resource shortages that are worth retrying."""
@@ -266,6 +266,6 @@ def _trigger_test_events() -> int:
     """Trigger one nftables and one rtnetlink event in the thread's namespace, and return its ID."""
     _, [nsid] = _identify("/proc/thread-self/ns/net")
     libnftables.run("add table inet swarmpy_news\n")
-    with iproute("bring up the loopback link") as ip:
-        ip.link("set", index=_LOOPBACK_INDEX, state="up")
+    with Netlink(netlink.ROUTE) as nl:
+        nl.execute([_LOOPBACK_UP], "bring up the loopback link")
     return nsid
