@@ -11,9 +11,11 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
+from swarmpy.adapters.linux.inotify import DirectoryWatch
 from swarmpy.api.render import timestamp
 from swarmpy.features.history.adapter import output_recorder
 from swarmpy.features.history.adapter.chunks import pack
+from swarmpy.features.history.adapter.json_file import ContainerLog
 from swarmpy.features.history.adapter.log_scan import Scan
 from swarmpy.features.history.adapter.log_store import LogStore
 from swarmpy.features.history.adapter.logs import FileLogs
@@ -100,6 +102,29 @@ async def test_each_line_is_found_once_whatever_happens_to_files_clock_and_curso
     await node.record()
     assert sorted(await node.search()) == sorted(written)
     assert (node.survey.gaps, node.survey.complete) == ([], ["web"])
+
+
+@pytest.mark.parametrize("can_watch", [True, False])
+async def test_quiet_logs_are_polled_only_if_they_cannot_be_watched(node, monkeypatch, can_watch):
+    if not can_watch:
+        monkeypatch.setattr(DirectoryWatch, "add", lambda *_: False)
+    polled, refresh = [], ContainerLog.refresh
+    monkeypatch.setattr(ContainerLog, "refresh", lambda log: polled.append(log) or refresh(log))
+    written = []
+    for number, name in enumerate(["web", "web", "db", "web", "db"]):
+        if number == 3:
+            node.rotate(name)
+        if number == 4:  # the history is turned off and on
+            await node.logs.configure(0, ())
+            await node.logs.configure(1 << 30, ())
+        written.append(f"line {number}")
+        node.print(name, written[-1])
+        await node.record()
+        assert await node.search() == written
+        await node.record()
+        polled.clear()
+        await node.record()
+        assert bool(polled) is not can_watch
 
 
 async def test_a_container_is_read_after_its_removal(node):

@@ -79,7 +79,8 @@ class FileLogs:
 
     async def record_output(self, engine_root: str, containers: Containers) -> None:
         """See `KeptLogs.record_output`."""
-        await self._run(lambda logs: logs.output.record(engine_root, containers))
+        if self._open is None or not self._open.output.is_quiet(containers):
+            await self._run(lambda logs: logs.output.record(engine_root, containers))
 
     async def record_requests(self, routed: Routed) -> None:
         """See `KeptLogs.record_requests`."""

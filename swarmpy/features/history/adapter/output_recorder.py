@@ -12,6 +12,7 @@ from pathlib import Path
 
 import msgspec
 
+from swarmpy.adapters.linux.inotify import DirectoryWatch
 from swarmpy.features.history.adapter.json_file import MAX_BACKLOG_BYTES, ContainerLog, Cursor
 from swarmpy.features.history.adapter.log_store import LogStore
 from swarmpy.features.history.plan.log_retention import account_of, fold_gaps
@@ -39,6 +40,7 @@ class _Reader:
     log: ContainerLog
     read_until: int
     """The time of the last line that was read, where a gap would begin."""
+    is_watched: bool
 
 
 class OutputRecorder:
@@ -58,9 +60,19 @@ class OutputRecorder:
         self.gaps: list[Chunk] = []
         """The gaps that are not stored yet."""
         self._passes = 0
+        self._watch = DirectoryWatch()
+        self._quiet: Containers | None = None
+        """The containers of the last pass, if that found nothing to do and all their logs are watched."""
+
+    def is_quiet(self, containers: Containers) -> bool:
+        """Return whether a pass would do nothing. This does not block, so it needs no thread."""
+        if self._quiet != containers or self._watch.take_changes():
+            self._quiet = None
+        return self._quiet is not None
 
     def hold(self, engine_root: str, containers: Containers) -> None:
         """Begin to read the containers that are new, and open all files that they have by now."""
+        self._quiet = None
         for key, source in containers.items():
             if source is None:
                 self._exclude(key)
@@ -71,7 +83,9 @@ class OutputRecorder:
             if key not in self._readers:
                 path = Path(engine_root, "containers", key, f"{key}-json.log")
                 log = ContainerLog(path, saved.source.key, saved.cursor)
-                self._readers[key] = _Reader(saved.source, log, saved.read_until)
+                self._readers[key] = _Reader(
+                    saved.source, log, saved.read_until, self._watch.add(path.parent)
+                )
             if self._readers[key].log.refresh():
                 self._note_gap(self._readers[key], 0)
 
@@ -79,6 +93,8 @@ class OutputRecorder:
         """Do one pass over the containers, and over the removed ones that still have unread lines."""
         self.hold(engine_root, containers)
         if self._is_caught_up(containers):
+            if all(reader.is_watched for reader in self._readers.values()):
+                self._quiet = dict(containers)
             return
         can_store = self._store.files.has_room()
         self._limit_backlogs(containers, is_stalled=bool(self._unstored) or not can_store)
@@ -164,6 +180,7 @@ class OutputRecorder:
 
     def save(self) -> None:
         """Make the stored lines durable, and then write the cursors."""
+        self._quiet = None
         self._store.files.close()
         if not self._unstored and not self.gaps:
             for key, reader in self._readers.items():
@@ -180,5 +197,6 @@ class OutputRecorder:
         try:
             self.save()
         finally:
+            self._watch.close()
             for key in list(self._readers):
                 self._close_reader(key)
