@@ -285,6 +285,7 @@ def _listeners(settings: Settings, directory: str, *, ipv6: bool) -> Iterator[st
         yield f" tcp-request connection expect-proxy layer4 if {{ src {word(network)} }}"
     yield _INHERIT_PEER
     yield f"{_OWN_PEER} if {{ fc_src -m found }}"
+    yield " tcp-request session set-var(sess.source) src,lower"  # as text, which is costly to make
     yield from access_log.directives()
     yield _RESUME_STATE.format(hops=0)
 
@@ -292,7 +293,7 @@ def _listeners(settings: Settings, directory: str, *, ipv6: bool) -> Iterator[st
 def _forwarded_headers(settings: Settings) -> Iterator[str]:
     """Find the client's address and scheme, and replace whatever the request claims about them."""
     yield " http-request set-var(txn.start) date(0,ms)"
-    yield " http-request set-var(txn.client) src,lower"  # as text, which its three uses need
+    yield " http-request set-var(txn.client) var(sess.source)"
     yield " http-request set-var(txn.scheme) so_name"
     host = "req.fhdr(host)"
     if settings.trusted_proxies:
