@@ -38,7 +38,13 @@ from swarmpy.adapters.linux import descriptors, priority
 from swarmpy.adapters.linux.bind_sources import HostBindSources
 from swarmpy.adapters.linux.connections import KernelConnections
 from swarmpy.adapters.linux.devices import DeviceFiles
-from swarmpy.adapters.linux.interfaces import has_address, has_interface, interfaces, source_address_for
+from swarmpy.adapters.linux.interfaces import (
+    has_address,
+    has_interface,
+    interfaces,
+    source_address_for,
+    wait_for_change,
+)
 from swarmpy.adapters.linux.ipsec import KernelIpsec
 from swarmpy.adapters.linux.netns import mounts_are_slave
 from swarmpy.adapters.linux.sandboxes import MountWatcher
@@ -175,6 +181,7 @@ class SystemDependencies:
     ) -> None:
         self.devices = devices
         self.memory_counters = read_counters
+        self.wait_for_network = wait_for_change
         self._socket = socket
         self._state_dir = state_dir
         self._engine_url = engine_url

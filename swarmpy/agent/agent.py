@@ -127,6 +127,7 @@ class Agent:
             lost_peers=self._lost_peers,
             instance=self._started_at,
             running_tasks=state.running_tasks,
+            wait_for_network=self._ports.wait_for_network,
         )
 
     def _make_context(self, state: LocalState, trigger: Trigger) -> AgentContext:

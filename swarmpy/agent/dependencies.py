@@ -20,7 +20,7 @@ from swarmpy.ports import (
 )
 from swarmpy.ports.bind_sources import BindSources
 from swarmpy.ports.devices import HostDevices
-from swarmpy.ports.system import MemoryCounters
+from swarmpy.ports.system import MemoryCounters, NetworkWait
 from swarmpy.ports.task_access import TaskAccess
 
 
@@ -38,6 +38,7 @@ class AgentPorts:
     entropy: Entropy
     network: NetworkPorts
     memory_counters: Callable[[], MemoryCounters] = MemoryCounters
+    wait_for_network: NetworkWait | None = None
     task_access: TaskAccess | None = None
     devices: HostDevices | None = None
     bind_sources: BindSources | None = None

@@ -18,6 +18,7 @@ from swarmpy.model import messages as m
 from swarmpy.model.lifecycle import TaskState
 from swarmpy.model.objects import NodeDescription, TaskStatus
 from swarmpy.ports import Channel, Entropy, RemoteError, RpcTransport, TransportError
+from swarmpy.ports.system import NetworkWait
 from swarmpy.streams.lateness import slowdown
 from swarmpy.streams.timers import coalesced
 
@@ -87,7 +88,7 @@ class Session:
     `local_manager` returns the address of this node's own manager, or "" to use the advertised one.
     `lost_peers` returns the addresses of unreachable overlay peers, sent with each heartbeat.
     `instance` identifies this run of the agent; see `messages.Claim`. `running_tasks` answers a leader
-    that was restored from a backup.
+    that was restored from a backup. Without `wait_for_network`, the address is polled all the time.
     """
 
     def __init__(  # noqa: PLR0913  ports and callbacks
@@ -105,7 +106,9 @@ class Session:
         lost_peers: Callable[[], tuple[str, ...]] = tuple,
         instance: int = 0,
         running_tasks: Callable[[], list[m.RunningTask] | None] = list,
+        wait_for_network: NetworkWait | None = None,
     ) -> None:
+        self._wait_for_network = wait_for_network
         self._instance = instance
         self._running_tasks = running_tasks
         self._local_manager = local_manager
@@ -417,6 +420,8 @@ class Session:
         async with _close_on_exit(channel):
             while stable_polls < ADDRESS_STABLE_POLLS:
                 await asyncio.sleep(coalesced(ADDRESS_POLL_INTERVAL))
+                if self._wait_for_network and not stable_polls:
+                    await self._wait_for_network(lambda: self._address() != self._advertised)
                 current = self._address()
                 if current in ("", self._advertised):
                     stable_polls = 0

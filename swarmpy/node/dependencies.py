@@ -28,7 +28,7 @@ from swarmpy.ports import (
 from swarmpy.ports.bind_sources import BindSources
 from swarmpy.ports.devices import HostDevices
 from swarmpy.ports.doctor import HostDoctor
-from swarmpy.ports.system import MemoryCounters
+from swarmpy.ports.system import MemoryCounters, NetworkWait
 from swarmpy.ports.task_access import TaskAccess
 
 
@@ -74,6 +74,10 @@ class NodeDependencies(Protocol):
     @property
     def memory_counters(self) -> Callable[[], MemoryCounters]:
         """Reads the counters that show a past shortage of memory."""
+
+    @property
+    def wait_for_network(self) -> NetworkWait | None:
+        """Waits for a change of the host's addresses or routes; None in the simulator."""
 
     @property
     def bind_sources(self) -> BindSources | None:

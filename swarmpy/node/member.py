@@ -135,6 +135,7 @@ class ClusterMember:
             volumes=deps.volumes,
             devices=deps.devices,
             memory_counters=deps.memory_counters,
+            wait_for_network=deps.wait_for_network,
             bind_sources=deps.bind_sources,
             task_access=deps.task_access,
             transport=self._transport,

@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import NamedTuple, Protocol, TypeVar
 
 Instant = int
 """Nanoseconds since 1970-01-01T00:00:00Z."""
+NetworkWait = Callable[[Callable[[], bool]], Awaitable[None]]
+"""Waits until the host's links, addresses or routes change, unless its argument says that they have. It may
+return early.
+"""
 
 T = TypeVar("T")
 

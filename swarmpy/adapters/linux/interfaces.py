@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import asyncio
 import errno
 import socket
+from collections.abc import Callable
 from contextlib import suppress
 
-from swarmpy.adapters.linux import ip_config
+from swarmpy.adapters.linux import ip_config, netlink
 
 SCOPE_GLOBAL = 0
+_CHANGES = 0x1 | 0x10 | 0x40 | 0x80 | 0x100 | 0x400 | 0x40000
+"""rtnetlink groups, as a mask: links, and the addresses, routes and rules of IPv4 and IPv6."""
 
 
 def has_address(address: str) -> bool:
@@ -23,6 +27,14 @@ def has_address(address: str) -> bool:
     except OSError as error:
         return error.errno != errno.EADDRNOTAVAIL
     return True
+
+
+async def wait_for_change(has_changed: Callable[[], bool]) -> None:
+    """Implements `NetworkWait`. It returns at once if the kernel's notifications cannot be read."""
+    with suppress(OSError), netlink.open_socket(netlink.ROUTE, socket.SOCK_NONBLOCK) as notifications:
+        notifications.bind((0, _CHANGES))
+        if not has_changed():
+            await asyncio.get_running_loop().sock_recv(notifications, 1)
 
 
 def has_interface(name: str) -> bool:

@@ -184,6 +184,7 @@ class SimDependencies:
         self.task_access = self.devices = None
         self.bind_sources = SimBindSources(machine.volumes)
         self.memory_counters = MemoryCounters
+        self.wait_for_network = None
         self.restic = cast("Restic", machine.sim.restic)
         frozen = frozen_containers(machine.program_state)
         live = SimLiveVolumes(machine.name, machine.volumes, machine.dockerd, machine.sim.restic, frozen)

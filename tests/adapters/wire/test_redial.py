@@ -113,6 +113,30 @@ async def test_agent_reconnects_after_address_change_before_marked_down(town: No
     await asyncio.gather(running, return_exceptions=True)
 
 
+async def test_address_is_polled_only_after_a_change_of_the_network(town: NodeFactory) -> None:
+    started, waiting, changed = asyncio.Event(), asyncio.Event(), asyncio.Event()
+    session = session_of(town, [await start_leader(town, "m1", started)])
+    waits = []
+
+    async def wait_for_network(has_changed) -> None:
+        waits.append(has_changed())
+        waiting.set()
+        await changed.wait()
+        waits.append(has_changed())
+
+    session._wait_for_network = wait_for_network
+    running = asyncio.create_task(session.run())
+    await asyncio.wait_for(waiting.wait(), 10)
+    started.clear()
+    session._address = lambda: "10.0.0.33"
+    changed.set()
+    await asyncio.wait_for(started.wait(), 10)
+    assert waits[:2] == [False, True]
+    assert True not in waits[2:], "the polls that confirm a change do not wait for another"
+    running.cancel()
+    await asyncio.gather(running, return_exceptions=True)
+
+
 async def test_new_session_uses_new_leaders_heartbeat_interval(town: NodeFactory) -> None:
     """Using the previous leader's longer interval would get a reconnected node marked down."""
     beats: asyncio.Queue[float] = asyncio.Queue()
