@@ -59,8 +59,6 @@ HEARTBEAT_NOTE = (
 WRITE_TIMEOUT = 0.5
 """Timeout in seconds for a write after the leader is killed. A write stuck on the dead leader is retried."""
 IN_FLIGHT = 2
-IDLE_CONTAINERS = 20
-"""Sleeping containers per node in the idle case."""
 DAEMON_ARGS = {b"daemon", b"swarmpy.standin"}
 """Command-line arguments that identify swarmpy's processes on a node."""
 
@@ -272,28 +270,6 @@ def node_loss_equal_timeout(one: Contender, notes: Samples) -> None:
         node_loss(one, notes, f"{WORKER_LOST_LABEL}, {HEARTBEAT_TIMEOUT:g} s heartbeat timeout")
 
 
-def idle(one: Contender, notes: Samples) -> None:
-    """Measure the cost of 20 sleeping containers per node."""
-    one.create("idle", IDLE_CONTAINERS * len(one.lab.members))
-    _await_running(one, "idle", IDLE_CONTAINERS * len(one.lab.members))
-    _measure_idle(one.lab, notes, one.name)
-    one.remove("idle")
-
-
-def plain_idle(lab: Lab, notes: Samples) -> None:
-    """Baseline: measure the idle cost without a cluster."""
-    with plain(lab, IDLE_CONTAINERS * len(lab.members)):
-        _measure_idle(lab, notes, BASELINE)
-
-
-def _measure_idle(lab: Lab, notes: Samples, who: str, seconds: float = 35.0) -> None:
-    """Record the idle memory of the daemons and Engines. idle.py measures their CPU."""
-    time.sleep(seconds)  # let startup activity settle: health checks, status updates, Raft entries
-    for node in lab.members:
-        _, memory = node_cost(lab, node)
-        notes.add(f"idle {node.role}: memory (MiB)", who, memory)
-
-
 def node_cost(lab: Lab, node: Node) -> tuple[float, float]:
     """Return (CPU seconds, resident MiB) of the node's Engine, containerd, daemon and proxy."""
     init = nodes.require_running(lab, node)
@@ -325,7 +301,6 @@ CASES: dict[str, Callable[[Contender, Samples], None]] = {
     "create-200": lambda item, notes: create(item, notes, 200),
     "scale": scale,
     "rolling": rolling,
-    "idle": idle,
     "failover": lambda item, notes: failover(item, notes, "leader process killed", item.program),
     "leader-loss": lambda item, notes: failover(item, notes, "leader machine killed", "node"),
     "node-loss": node_loss,
@@ -335,7 +310,6 @@ BASELINES: dict[str, Callable[[Lab, Samples], None]] = {
     "create-100": lambda lab, notes: plain_starts(lab, notes, 100),
     "create-200": lambda lab, notes: plain_starts(lab, notes, 200),
     "scale": plain_scale,
-    "idle": plain_idle,
 }
 
 

@@ -1,4 +1,4 @@
-"""CPU of idle nodes, with and without routes, beside Docker Swarm and a release.
+"""CPU and memory of idle nodes, with and without routes, beside Docker Swarm and a release.
 
     python -m tests.bench.idle [--release VERSION] [--profile] [--write]      needs root
 
@@ -20,7 +20,7 @@ from pathlib import Path
 from swarmpy.lab.processes import wait_until
 from tests import engines
 from tests.bench import accounted
-from tests.bench.beside_swarm import IDLE_CONTAINERS, node_cost
+from tests.bench.beside_swarm import node_cost
 from tests.bench.contenders import WAIT_TIMEOUT, Contender, DockerSwarm, Swarmpy, without_live_restore
 from tests.bench.results import Samples, table
 from tests.bench_lab import temporary_lab
@@ -28,6 +28,8 @@ from tests.e2e.cluster import Cluster
 from tests.report import Report, add_write_option
 from tests.upgrade import release
 
+IDLE_CONTAINERS = 20
+"""Sleeping containers on each node."""
 ROUTES = 3
 SETTLE_TIME = 12.0
 """Seconds for status updates, the history's first sample, and throttled checks to return to their pace."""
@@ -59,8 +61,8 @@ def wait_for_tasks(one: Contender, count: int) -> None:
     wait_until(lambda: running() == count, WAIT_TIMEOUT, f"{one.name} runs {count} tasks")
 
 
-def measure_cpu(clusters: list[Contender], notes: Samples, case: str, seconds: float) -> None:
-    """Record each node's CPU use in one window."""
+def measure_cost(clusters: list[Contender], notes: Samples, case: str, seconds: float) -> None:
+    """Record each node's CPU use in one window, and its resident memory at the end."""
     before = [
         (one, node, node_cost(one.lab, node)[0], time.monotonic())
         for one in clusters
@@ -68,8 +70,10 @@ def measure_cpu(clusters: list[Contender], notes: Samples, case: str, seconds: f
     ]
     time.sleep(seconds)
     for one, node, spent, started in before:
-        share = (node_cost(one.lab, node)[0] - spent) / (time.monotonic() - started)
+        total, memory = node_cost(one.lab, node)
+        share = (total - spent) / (time.monotonic() - started)
         notes.add(f"{case.format(node.role)} (% of a core)", one.name, 100 * share)
+        notes.add(f"{case.format(node.role)}: memory (MiB)", one.name, memory)
 
 
 def print_profile(accounts: dict[str, accounted.Account]) -> None:
@@ -92,7 +96,7 @@ def measure(clusters: list[Contender], notes: Samples, options: argparse.Namespa
         if options.profile:
             accounted.collect(lab, folder)
         for _ in range(options.rounds):
-            measure_cpu(measured, notes, case, options.seconds)
+            measure_cost(measured, notes, case, options.seconds)
         if options.profile:
             print_profile(accounted.collect(lab, folder))
 
