@@ -28,17 +28,16 @@ services:
     volumes: ["posts:/data"]
 volumes: {posts: {}}
 """
+FILES = {"compose.yaml": COMPOSE, "Dockerfile": f"FROM {WEB_1}\nCOPY page /\n"}
 
 
 @contextmanager
-def blog(cluster: Cluster, *flags: str) -> Iterator[Site]:
+def blog(cluster: Cluster, *flags: str, files: dict[str, str] = FILES) -> Iterator[Site]:
     """Run a git server, and deploy `blog` and the preview of one branch from it. `flags` are for `stack follow`."""
     lab = cluster.lab
     server = lab.node(REGISTRY)
     project = Project(lab.folder / "git")
-    project.push(
-        "First", {"compose.yaml": COMPOSE, "Dockerfile": f"FROM {WEB_1}\nCOPY page /\n", "page": "1"}
-    )
+    project.push("First", files | {"page": "1"})
     commit = project.push("Cart", {"page": "cart"}, BRANCH)
     for name in ("production", "preview"):
         (project.folder / name).write_text(f"PASSWORD={name}-password\n")
