@@ -1,4 +1,4 @@
-"""Demo of a lab cluster: a site on HTTPS, a bad release, a pulled plug, and what the cluster says of them.
+"""Demo of a lab cluster: a site on HTTPS, a bad release, a pulled plug, and a bad migration.
 
 python -m swarmpy.lab.demo [--down]      needs root; takes about a minute
 """
@@ -42,6 +42,21 @@ COPY index.html /site/
 EXPOSE 80
 CMD ["httpd", "-f", "-h", "/site"]
 """
+ORDERS_FILE = """\
+volumes: {data: {}}
+services:
+  db:
+    image: registry:5000/sleeper
+    volumes: [data:/data]
+"""
+MIGRATION = """\
+  migrate:
+    image: registry:5000/busybox
+    command: sed -i s/,.*// /data/orders
+    volumes: [data:/data]
+    deploy: {mode: replicated-job}
+"""
+ORDER = "1,Ada Lovelace,teapot"
 VISIT_INTERVAL = 0.2
 """Seconds between the requests of the site's visitor."""
 _STARTED = time.monotonic()
@@ -114,7 +129,9 @@ def _run_demo(lab: Lab) -> None:
     _wait_for("all is well", lambda: _run_swarmpy(lab, manager, "status").returncode == 0)
     _run_and_print(lab, manager, "status")
 
-    _heading("5. Docker Swarm's commands work too")
+    _undo_a_migration(lab, manager, lab.folder / "orders")
+
+    _heading("6. Docker Swarm's commands work too")
     _run_and_print(lab, manager, "service", "create", "-d", "--name", "web", "-p", f"{PORT}:80", IMAGE)
     _run_and_print(lab, manager, "service", "scale", "-d", "web=3")
     _show_load_balancing(lab, replicas=3)
@@ -129,7 +146,7 @@ def _deploy_site(lab: Lab, project: Path) -> None:
     _print_indented(COMPOSE_FILE)
     use_pebble(lab)
     _run_and_print(lab, "m1", "swarm", "update", "--acme-agree")
-    _run_and_print(lab, "m1", "address", "add", lab.floating_address)
+    _run_and_print(lab, "m1", "address", "add", "--detach", lab.floating_address)
     _run_and_print(lab, "m1", "stack", "deploy", "--build", "--quiet", "shop", folder=project)
     ca = pebble.of_lab(lab)
     _root_certificate(lab).write_text(_curl(lab, "--cacert", str(ca.ca_file), ca.root_url))
@@ -164,6 +181,33 @@ def _pull_a_plug(lab: Lab) -> tuple[str, str]:
         _wait_for("the site answers at the same address", lambda: bool(_visit(lab)))
         _wait_for("all replicas run on the other nodes", is_replaced)
     return holder, manager
+
+
+def _undo_a_migration(lab: Lab, node: str, project: Path) -> None:
+    read = ("exec", "orders_db", "cat", "/data/orders")
+
+    def is_stored(line: str) -> bool:
+        return _run_swarmpy(lab, node, *read).stdout.strip() == line
+
+    _heading("5. A bad migration damages data, and one command undoes it")
+    project.mkdir()
+    (project / "compose.yaml").write_text(ORDERS_FILE)
+    _print_indented(ORDERS_FILE)
+    _run_and_print(lab, node, "stack", "deploy", "--detach", "orders", folder=project)
+    _wait_for("it runs", lambda: _run_swarmpy(lab, node, "exec", "orders_db", "true").returncode == 0)
+    _run_and_print(lab, node, "exec", "orders_db", "sh", "-c", f"echo {ORDER} >/data/orders")
+    _run_and_print(lab, node, *read)
+
+    _log("the next release adds a job:")
+    (project / "compose.yaml").write_text(ORDERS_FILE + MIGRATION)
+    _print_indented(MIGRATION)
+    _run_and_print(lab, node, "stack", "deploy", "--detach", "orders", folder=project)
+    _wait_for("the job has run", lambda: is_stored("1"))
+    _run_and_print(lab, node, *read)
+
+    _run_and_print(lab, node, "stack", "rollback", "--data", "--detach", "orders")
+    _wait_for("the order is back", lambda: is_stored(ORDER))
+    _run_and_print(lab, node, *read)
 
 
 def _show_load_balancing(lab: Lab, replicas: int) -> None:
