@@ -123,10 +123,11 @@ def main() -> None:
         report.add(f"On {engines.use_newest()}.")
         with temporary_lab(f"push-{os.getpid()}", managers=3, workers=0) as lab:
             server = lab.node(REGISTRY)
-            for files in (10, options.files):
+            enter = labs.node_command(lab, server, [])
+            for port, files in enumerate((10, options.files), 2222):
                 with tempfile.TemporaryDirectory() as directory:
                     site = Site(Cluster(lab), Project(Path(directory)), files)
-                    with site.project.served(server.address, 22, labs.node_command(lab, server, [])) as url:
+                    with site.project.served(server.address, port, enter) as url:
                         site.run_by_hand()
                         site.deploy()
                         site.follow(url)
