@@ -127,8 +127,9 @@ async def test_a_stack_has_its_releases_and_snapshots_on_one_line(
     configure(rig)
     state = rig.control.current
     node = next(iter(state.nodes))
-    volume = replace(new_volume(state, "shop_data", node.id), users=(VolumeUser("shop_web", 1),))
     began = history.latest(state, "shop").created_at + SECOND
+    users = (VolumeUser("shop_web", 1),)
+    volume = replace(new_volume(state, "shop_data", node.id), users=users, created_at=began - SECOND)
     ours, theirs = (((name, node.id),) for name in ("shop_data", "bank_data"))
     scopes = {
         "wholecluster": None,
