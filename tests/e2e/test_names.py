@@ -116,15 +116,17 @@ def check_api_shows_cluster_networks(pair: Cluster) -> None:
 
 
 def test_server_on_its_hostname_is_reached_whichever_address_comes_first(pair: Cluster) -> None:
+    """The addresses are chosen by subnet, because Engine 28 may name the outbound interface eth0."""
     services = {}
-    for link in ("eth0", "ing0"):
-        own = f"$$(ip -4 -o address show {link} | awk -F'[ /]+' '{{print $$4}}')"
-        route = {"x-routes": [f"{link}.test,port=3000,tls=off"]}
-        services[link] = service("w1", command=["sh", "-c", f"PORT={own}:3000 exec serve"], **route)
+    for name, subnet in {"overlay": "10.0.0.0/16", "mesh": "10.255.0.0/16"}.items():
+        own = f"$$(ip -4 -o address show to {subnet} | awk -F'[ /]+' '{{print $$4}}')"
+        route = {"x-routes": [f"{name}.test,port=3000,tls=off"]}
+        services[name] = service("w1", command=["sh", "-c", f"PORT={own}:3000 exec serve"], **route)
     deploy(pair, "site", {**services, "client": service("m1")})
-    for link in services:
-        wait_served(pair, host=f"{link}.test")
-        assert "version=1" in inside(pair, "site_client", "m1", f"timeout 5 wget -qO- http://{link}:3000/")
+    for name in services:
+        wait_served(pair, host=f"{name}.test")
+        assert re.search(r" 10\.[\d.]+:3000 ", inside(pair, f"site_{name}", "w1", "netstat -ltn"))
+        assert "version=1" in inside(pair, "site_client", "m1", f"timeout 5 wget -qO- http://{name}:3000/")
     pair.swarmpy("stack", "rm", "site")
 
 
