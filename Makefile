@@ -8,7 +8,7 @@
 #   make test-engines   the Engine contracts and real-cluster cases on newer Docker Engines; newer CLIs and HAProxy
 #   make test-vagrant   `vagrant up` with three virtual machines on libvirt
 #   make test-replication  PostgreSQL and Django on replicated volumes, on three nodes with their own kernels
-#   make release-check  what a release needs beyond `make test`, in under two hours; it can resume
+#   make release-check  what a release needs beyond `make test`, in about two hours; it can resume
 #                       STEPS=NAME runs one of its steps, or another named suite
 #   make dist           the source archive and the wheel in dist/, once the wheel has run a service (needs root)
 #   make docs           the manual as a site in build/site; fails on a broken link or anchor
