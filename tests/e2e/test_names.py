@@ -116,18 +116,31 @@ def check_api_shows_cluster_networks(pair: Cluster) -> None:
 
 
 def test_server_on_its_hostname_is_reached_whichever_address_comes_first(pair: Cluster) -> None:
-    """The addresses are chosen by subnet, because Engine 28 may name the outbound interface eth0."""
     services = {}
-    for name, subnet in {"overlay": "10.0.0.0/16", "mesh": "10.255.0.0/16"}.items():
-        own = f"$$(ip -4 -o address show to {subnet} | awk -F'[ /]+' '{{print $$4}}')"
-        route = {"x-routes": [f"{name}.test,port=3000,tls=off"]}
-        services[name] = service("w1", command=["sh", "-c", f"PORT={own}:3000 exec serve"], **route)
+    for link in ("eth0", "ing0"):
+        own = f"$$(ip -4 -o address show {link} | awk -F'[ /]+' '{{print $$4}}')"
+        route = {"x-routes": [f"{link}.test,port=3000,tls=off"]}
+        services[link] = service("w1", command=["sh", "-c", f"PORT={own}:3000 exec serve"], **route)
     deploy(pair, "site", {**services, "client": service("m1")})
-    for name in services:
-        wait_served(pair, host=f"{name}.test")
-        assert re.search(r" 10\.[\d.]+:3000 ", inside(pair, f"site_{name}", "w1", "netstat -ltn"))
-        assert "version=1" in inside(pair, "site_client", "m1", f"timeout 5 wget -qO- http://{name}:3000/")
+    for link in services:
+        wait_served(pair, host=f"{link}.test")
+        assert "version=1" in inside(pair, "site_client", "m1", f"timeout 5 wget -qO- http://{link}:3000/")
     pair.swarmpy("stack", "rm", "site")
+
+
+def test_eth0_is_on_the_stacks_network_in_every_task(pair: Cluster) -> None:
+    """Engine 28 joins a container's networks in a varying order, so one task would prove little."""
+    many = {"replicas": 12, "placement": {"constraints": ["node.hostname==w1"]}}
+    routed = service(deploy=many) | {"x-routes": ["eth0.test,port=80,tls=off"]}
+    deploy(pair, "many", {"routed": routed, "published": service(deploy=many, ports=["3005:80"])})
+    for name in ("many_routed", "many_published"):
+        containers = pair.container_ids(name, "w1")
+        assert len(containers) == 12
+        for container in containers:
+            routes = pair.engine("exec", container, "ip", "-4", "route", node="w1").stdout
+            assert re.search(r"^10\.0\.\S+ dev eth0 ", routes, re.MULTILINE), routes
+            assert re.search(r"^default via \S+ dev eth1", routes, re.MULTILINE), routes
+    pair.swarmpy("stack", "rm", "many")
 
 
 def test_nodejs_on_its_hostname_serves_its_route_or_is_told_what_to_set(pair: Cluster) -> None:

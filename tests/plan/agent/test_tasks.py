@@ -447,6 +447,29 @@ def test_dns_servers_on_container_networks_follow_ours() -> None:
     assert told("10.0.0.2") == ["10.0.1.1"], "an office's, whose addresses the ingress network has too"
 
 
+@pytest.mark.parametrize(
+    ("attached", "asking"),
+    [
+        ("ingress", "ingress"),
+        ("ingress open", "open"),
+        ("closed ingress", "closed"),
+        ("closed open", "closed open"),
+        ("closed", ""),
+    ],
+)
+def test_ingress_asks_for_the_outbound_interface_only_as_the_only_overlay(attached: str, asking: str) -> None:
+    known = {
+        "ingress": LocalNetwork("ingress", ingress=True),
+        "open": LocalNetwork("open"),
+        "closed": LocalNetwork("closed", internal=True),
+    }
+    networks = tuple(Attachment(network_id=name) for name in attached.split())
+    task = msgspec.structs.replace(assigned(), networks=networks)
+    connections = create_body(task, NODE, "cluster", known)[1]
+    found = [item.network_id for item in connections if item.options["io.swarmpy.isolated"] == "0"]
+    assert found == asking.split()
+
+
 def test_host_ports_and_bind_address() -> None:
     endpoint = json.dumps({"Ports": [
         {"TargetPort": 80, "PublishedPort": 8080, "PublishMode": "host", "HostIP": "192.0.2.1"},

@@ -15,7 +15,7 @@ from swarmpy.plan.agent.network.local_tables import dns_addresses
 
 OPTION_PREFIX = "io.swarmpy."
 """Prefix of the endpoint options read by swarmpy's network driver: network, task, addresses (comma-separated
-CIDRs), mac, prefix (of the interface name) and isolated (1: no external connectivity).
+CIDRs), mac, prefix (of the interface name) and isolated (1: it asks for no outbound interface).
 """
 ALIASES_OPTION = OPTION_PREFIX + "aliases"
 """Endpoint option of a standalone container: its network aliases, comma-separated."""

@@ -127,9 +127,12 @@ def _connections(
 
     They are private where the Engine's resolver would mislead other containers: on ingress, which joins
     unrelated stacks, and everywhere if the task has a `hostname`, which may be the name of a service.
+
+    Ingress asks for the outbound interface only if it is the task's only overlay. Engine 28 joins networks in
+    any order, and would name that interface eth0 if ingress came first.
     """
     endpoint = endpoint_view(task.endpoint)
-    isolated = all(networks[network.network_id].internal for network in task.networks)
+    internal = all(networks[network.network_id].internal for network in task.networks)
     connections = []
     for attachment in task.networks:
         network = networks[attachment.network_id]
@@ -139,6 +142,7 @@ def _connections(
         if network.ingress or hostname:
             name = private_networks.private_name(network.name, task.id, ingress=network.ingress)
             network = replace(network, name=name)
+        isolated = internal or (network.ingress and len(task.networks) > 1)
         connections.append(build_connection(task.id, attachment, network, isolated=isolated))
     return tuple(connections)
 
