@@ -9,7 +9,7 @@ from typing import Literal
 
 from swarmpy.model import status_text
 from swarmpy.model.lifecycle import TaskState
-from swarmpy.model.objects import Service, Task
+from swarmpy.model.objects import Release, Service, Task
 from swarmpy.model.reasons import ProblemReason
 from swarmpy.plan.admission.held_services import hold_status
 from swarmpy.plan.canary import notes as canary_notes
@@ -57,6 +57,8 @@ class ServiceHealth:
     held: Wait | None
     unsupervised: set[str]
     """The names of the nodes on which its missing tasks run without a daemon."""
+    is_undone: bool
+    """Whether it is a job that has failed for good, in a release that has been rolled back."""
 
     @property
     def converged(self) -> bool:
@@ -89,7 +91,7 @@ class ServiceHealth:
             return Status(
                 tone, f"{'Update' if update.state == 'paused' else 'Rollback'} paused", update.message
             )
-        if self.converged and not mode_of(self.service).rolling:
+        if self.is_undone or (self.converged and not mode_of(self.service).rolling):
             return self._ended_job()
         if self.unhealthy:
             return Status(tone, "Unhealthy", self.unhealthy, ProblemReason.UNHEALTHY)
@@ -110,6 +112,8 @@ class ServiceHealth:
         return stopped if self.stopped else self._progress()
 
     def _ended_job(self) -> Status:
+        if self.is_undone:
+            return Status("idle", "Rolled back", self.failing)
         if self.service.runs is None:
             return Status("idle", "Completed" if self.counts.total else "Idle")
         last = runs.find(self.service, runs.SUCCEEDED, runs.FAILED)
@@ -167,7 +171,21 @@ def assess(now: int, state: ClusterState, service: Service) -> ServiceHealth:
         stopped=_why_stopped(now, tasks, live, counts.total - finished) if is_short else "",
         held=hold_status(now, state, service),
         unsupervised={node_name(state, task.node_id) for task in left_running} if is_short else set(),
+        is_undone=failing is not None and _is_job_of_undone_release(state, service),
     )
+
+
+def _is_job_of_undone_release(state: ClusterState, service: Service) -> bool:
+    """Return whether a job has stopped trying, and the release that ran it has been rolled back."""
+    if not service.view.is_job or any(slot.live for slot in service_slots(state, service)):
+        return False
+    rollbacks: list[Release] = []
+    for release in reversed(history.releases_of(state, history.stack_of(service))):
+        if service.name in release.changed:
+            return any(one.restores < release.number for one in rollbacks)
+        if release.restores and release.state == "succeeded":
+            rollbacks.append(release)
+    return False
 
 
 def _volume_wait(state: ClusterState, service: Service, task: Task) -> str:

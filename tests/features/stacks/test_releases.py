@@ -14,6 +14,7 @@ from swarmpy.model.objects import Image
 from swarmpy.plan import images
 from swarmpy.plan.http_routes.outages import find_outage
 from swarmpy.plan.problem_types import Facts
+from swarmpy.plan.problems.services import assess
 from swarmpy.state import serialization
 from tests.features.rules import ADMIT_STEP
 from tests.features.stacks.harness import file, network, service
@@ -224,11 +225,16 @@ def test_rollback_neither_runs_nor_awaits_a_migration_unless_asked(h):
         deploy(version, job)
     assert h.states == ["succeeded", "succeeded", "failed"]
     migrate = h.state.service_named("migrate")
+    assert assess(h.now, h.state, migrate).status.severity == "critical"
     h.roll_back(1)
+    status = assess(h.now, h.state, migrate).status
+    assert (status.label, status.severity) == ("Rolled back", None)
     assert (h.images(), h.states[-1]) == ({"app:1"}, "succeeded")
     assert h.state.service_named("migrate") == migrate
     h.roll_back(1, run_jobs=True)
     assert h.images("migrate") == {"job:1"}
+    deploy(4, "crash")
+    assert assess(h.now, h.state, h.state.service_named("migrate")).status.severity == "critical"
 
 
 def test_rollback_keeps_anonymous_volumes_and_restores_networks(h):
