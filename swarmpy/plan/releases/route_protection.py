@@ -12,7 +12,7 @@ from swarmpy.model.labels.routes import OFF, Route, serving
 from swarmpy.model.objects import Service
 from swarmpy.model.specs import service_view
 from swarmpy.plan.declaration import Admitted
-from swarmpy.plan.releases import history, specs
+from swarmpy.plan.releases import history, route_bypass, specs
 from swarmpy.state.changes import Put
 from swarmpy.state.cluster_state import ClusterState
 
@@ -24,7 +24,9 @@ def amend(_now: int, state: ClusterState, _command: AnyCommand, admitted: Admitt
     warnings: list[str] = []
     for new in {item.id: item for item in items if isinstance(item, Service)}.values():
         old = state.services.get(new.id)
-        warnings += of_service(state, old.requested if old else None, new.requested)
+        before = old.requested if old else None
+        warnings += of_service(state, before, new.requested)
+        warnings += route_bypass.warnings(state, before, new.requested)
     if not warnings:
         return admitted
     return changes, replace(result, warnings=(*result.warnings, *warnings))

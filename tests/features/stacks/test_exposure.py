@@ -64,6 +64,34 @@ async def test_which_ports_are_published(rig, deploy, files, expected):
     assert published(rig) == expected
 
 
+@pytest.mark.parametrize("way", ["file", "by hand"])
+async def test_an_open_port_that_bypasses_a_new_protection_is_named_until_it_is_closed(
+    rig, deploy, capfd, way
+):
+    async def output(*words):
+        await swarmpy(rig, *words)
+        return " ".join("".join(capfd.readouterr()).split())
+
+    text = "services: {web: {image: 'web:1', ports: ['8080:80', '2222:22'], x-routes: ['shop.test,tls=off']}}"
+    protected = text.replace("tls=off", "tls=off,allow=10.0.0.0/8")
+    await deploy(text=text)
+    assert "bypass" not in await output("status")
+    if way == "file":
+        _, said = await deploy(text=protected)
+    else:
+        said = await output(
+            "service", "update", "-d", "--route-add", "shop.test,allow=10.0.0.0/8", "shop_web"
+        )
+    assert said.count("is open to everyone") == 1
+    assert "port 8080 is open to everyone, and bypasses the protection of route shop.test" in said
+    [advice] = re.findall("A port bypasses its route. Fix: run 'swarmpy (.*?)'", await output("status"))
+    assert await swarmpy(rig, *advice.split(), "-d") == 0
+    await finish(rig)
+    assert (await deploy(text=protected))[0] == 0
+    assert published(rig) == {2222}
+    assert "bypass" not in await output("status")
+
+
 @pytest.mark.parametrize("mode", ["service:vpn", "container:vpn"])
 async def test_a_shared_network_is_refused_or_else_a_risk(rig, deploy, capfd, mode):
     async def status():

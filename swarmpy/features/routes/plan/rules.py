@@ -13,7 +13,7 @@ from swarmpy.features.routes.plan import (
 )
 from swarmpy.model.objects import Service
 from swarmpy.plan.explanation import Explanation
-from swarmpy.plan.releases import route_protection
+from swarmpy.plan.releases import route_bypass, route_protection
 from swarmpy.plan.rules import Rules
 from swarmpy.state.cluster_state import ClusterState
 
@@ -42,4 +42,5 @@ RULES = Rules(
     explainers=(_explain,),
     gauges=(metrics.certificate_gauges,),
     problems=(problems.route_problems, health_problems.health_problems),
+    risks=(route_bypass.risks,),
 )

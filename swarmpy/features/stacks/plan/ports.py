@@ -9,6 +9,7 @@ from swarmpy.model.specs import Port, ServiceSpec, compact_json, parse_spec, ser
 from swarmpy.plan.access.fields import port_grant, private_listener
 from swarmpy.plan.access.ownership import Owner, specs_of
 from swarmpy.plan.releases import history, specs
+from swarmpy.plan.releases.route_bypass import bypassed_route
 from swarmpy.state.cluster_state import ClusterState
 
 
@@ -66,9 +67,6 @@ def without_private(state: ClusterState, stack: Stack) -> Stack:
 def _harm(spec: ServiceSpec, port: Port, keys: OptionalKeys) -> str:
     if listener := private_listener(spec, port.target_port):
         return f"expose {listener}"
-    for route in spec.routes:
-        # Where only the image knows the route's port, it may be any.
-        is_target = (route.port or keys.route_port) in (0, port.target_port)
-        if is_target and route.is_protected and not route.redirect and port.protocol.lower() in ("", "tcp"):
-            return f"bypass the protection of route {route.address}"
+    if route := bypassed_route(spec, port, keys.route_port):
+        return f"bypass the protection of route {route.address}"
     return ""
