@@ -4,8 +4,10 @@ import pytest
 
 from swarmpy.features.history.plan import events
 from swarmpy.features.stacks.plan.deploy import StackError
+from swarmpy.features.stacks.plan.releases import rollback
 from swarmpy.model.labels import ROUTES_LABEL, routes
 from swarmpy.plan.releases.route_protection import loosened
+from tests.features.rules import ADMIT_STEP
 from tests.features.stacks.harness import service
 from tests.features.stacks.release_harness import Releases
 
@@ -142,6 +144,41 @@ def test_a_deployment_does_not_drop_a_protection_that_was_set_by_hand(case, name
     assert "$6$" not in str(caught.value)
     site.deploy(web(BY_HAND[case]))
     assert any("is less protected" in text for text in warnings(site.deploy(web(OPEN))))
+
+
+@pytest.mark.parametrize("name", ["web", "renamed"])
+@pytest.mark.parametrize("case", BY_HAND)
+def test_undoing_a_deployment_keeps_a_protection_that_was_set_by_hand(case, name):
+    site = Site()
+    site.deploy(web(OPEN))
+    site.deploy(web(OPEN, name, "app:2"), prune=True)
+    site.change(web(BY_HAND[case], name, "app:2"))
+    site.settle()
+    steps = site.roll_back(1)
+    after = site.state.service_named("web").view.routes
+    assert site.images() == {"app:1"}
+    assert not list(loosened(routes.parse(BY_HAND[case]), after, ()))
+    assert (site.timeline, site.states[-1]) == ([], "succeeded")
+    assert any(f"keeps its {case.split()[0]}" in note for step in steps for note in step.notes)
+    with pytest.raises(StackError, match="would lose its"):
+        site.deploy(web(OPEN))
+
+
+@pytest.mark.parametrize(("with_data", "expected"), [(False, OPEN), (True, LOCKED)])
+def test_undoing_only_a_change_by_hand_lifts_its_protection_unless_data_returns(with_data, expected):
+    site = Site()
+    site.deploy(web(OPEN))
+    site.change(web(LOCKED))
+    site.settle()
+    target = site.releases[0]
+    site.start(
+        rollback.plan(site.now, site.state, target, "back", admit=ADMIT_STEP, with_data=with_data),
+        source="rollback",
+        restores=target.number,
+    )
+    site.settle()
+    [route] = site.state.service_named("web").view.routes
+    assert route.basic_auth == routes.parse_route(expected).basic_auth
 
 
 def test_a_file_may_change_a_protection_that_was_set_by_hand_but_not_ignore_it():

@@ -30,16 +30,19 @@ def review(draft: Draft, before: ClusterState) -> None:
                 _note_removal(draft, service.name, old)
 
 
+def declared_route(state: ClusterState, stack: str, wanted: Route) -> Route:
+    """Return the route that served this address in the last deployment, or else one without options."""
+    last = next((one for one in history.lineage(state, stack) if one.source == "deploy"), None)
+    kept = history.specs_of(state, last).values() if last else ()
+    declared = [route for spec in kept for route in service_view(specs.text_of(spec)).routes]
+    return serving(declared, wanted) or Route(wanted.host)
+
+
 def _check_protection(state: ClusterState, stack: str, service: str, old: Route, new: Route) -> None:
     """Only a file that differs from the last deployment's in a restriction may loosen that."""
     for key in access_losses(old, new):
-        last = next((one for one in history.lineage(state, stack) if one.source == "deploy"), None)
-        kept = history.specs_of(state, last).values() if last else ()
-        declared = serving(
-            [route for spec in kept for route in service_view(specs.text_of(spec)).routes], old
-        )
         field = key.replace("-", "_")
-        if getattr(new, field) == getattr(declared or Route(old.host), field):
+        if getattr(new, field) == getattr(declared_route(state, stack, old), field):
             message = (
                 f"route {old.address} would lose its {key}, which was set by hand: copy it from 'swarmpy "
                 f"service inspect {service}' to x-routes, or lift it with 'swarmpy service update "

@@ -11,7 +11,7 @@ from swarmpy.features.stacks.plan.deploy import Stack, StackError, Step, network
 from swarmpy.features.stacks.plan.deploy.diff import changed_paths
 from swarmpy.features.stacks.plan.deploy.draft import Draft
 from swarmpy.features.stacks.plan.deploy.model import Remarks
-from swarmpy.features.stacks.plan.releases import overrides, run_once
+from swarmpy.features.stacks.plan.releases import overrides, restrictions, run_once
 from swarmpy.model import commands as c
 from swarmpy.model.errors import FailedPrecondition
 from swarmpy.model.kinds import REGISTRY, SERVICE
@@ -139,7 +139,7 @@ def release_for(state: ClusterState, target: Release, key: str, message: str) ->
     )
 
 
-def plan(
+def plan(  # noqa: PLR0913  the options are keywords
     now: int,
     state: ClusterState,
     target: Release,
@@ -147,6 +147,7 @@ def plan(
     *,
     admit: AdmitStep,
     run_jobs: bool = False,
+    with_data: bool = False,
     user: User | None = None,
     leave: Collection[str] = (),
 ) -> list[Step]:
@@ -163,8 +164,13 @@ def plan(
         if not run_jobs and run_once.runs_once(state, target, service_view(text))
     }
     restored = {name: text for name, text in texts.items() if name not in skipped and name not in leave}
+    notes: dict[str, list[str]] = {}
+    if with_data or not _undoes_one_manual_change(state, target):
+        restored, notes = restrictions.keep(state, target.stack, restored)
     wanted = tuple((text, _auth(state, kept[name])) for name, text in restored.items())
-    remarks = {name: Remarks(notes=tuple(overrides.notes(name, manual))) for name in restored}
+    remarks = {
+        name: Remarks(notes=(*overrides.notes(name, manual), *notes.get(name, ()))) for name in restored
+    }
     stack = Stack(target.stack, services=wanted, exact_files=True, user=user, remarks=remarks)
     draft = Draft(now, without_removed(state), stack, seed, admit)
     for service in owned(state, SERVICE, target.stack):
@@ -184,6 +190,12 @@ def plan(
             draft.add(Step("service", name, "keep", job.id if job else "", notes=(note,)))
     untouched = {name.lower() for name in (*skipped, *leave)}
     return [_finish(state, step, restored.get(step.name, ""), untouched) for step in draft.steps]
+
+
+def _undoes_one_manual_change(state: ClusterState, target: Release) -> bool:
+    """Such a rollback may be meant to lift a restriction that locks out the wrong people."""
+    later = (one for one in history.releases_of(state, target.stack) if one.number > target.number)
+    return [one.source for one in later] == ["api"]
 
 
 def _auth(state: ClusterState, kept: ReleaseSpec) -> str:
