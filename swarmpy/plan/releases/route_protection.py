@@ -10,26 +10,30 @@ from msgspec.structs import replace
 from swarmpy.model.commands import AnyCommand
 from swarmpy.model.labels.routes import OFF, Route, serving
 from swarmpy.model.objects import Service
-from swarmpy.model.specs import service_view
+from swarmpy.model.specs import Port, ServiceSpec, service_view
 from swarmpy.plan.declaration import Admitted
-from swarmpy.plan.releases import history, route_bypass, specs
-from swarmpy.state.changes import Put
+from swarmpy.plan.releases import history, specs
+from swarmpy.state.changes import Change, Put
 from swarmpy.state.cluster_state import ClusterState
 
 
 def amend(_now: int, state: ClusterState, _command: AnyCommand, admitted: Admitted) -> Admitted:
     """Add the warnings to the result of any command that changes a service."""
     changes, result = admitted
-    items = (change.item for change in changes if isinstance(change, Put))
-    warnings: list[str] = []
-    for new in {item.id: item for item in items if isinstance(item, Service)}.values():
-        old = state.services.get(new.id)
-        before = old.requested if old else None
-        warnings += of_service(state, before, new.requested)
-        warnings += route_bypass.warnings(state, before, new.requested)
+    warnings = [text for old, new in changed_services(state, changes) for text in of_service(state, old, new)]
     if not warnings:
         return admitted
     return changes, replace(result, warnings=(*result.warnings, *warnings))
+
+
+def changed_services(
+    state: ClusterState, changes: Iterable[Change]
+) -> Iterator[tuple[Service | None, Service]]:
+    """Yield each service that the changes store, as it is requested before and after them."""
+    items = (change.item for change in changes if isinstance(change, Put))
+    for new in {item.id: item for item in items if isinstance(item, Service)}.values():
+        old = state.services.get(new.id)
+        yield old.requested if old else None, new.requested
 
 
 def of_service(state: ClusterState, old: Service | None, new: Service) -> list[str]:
@@ -84,6 +88,19 @@ def access_losses(old: Route, new: Route) -> dict[str, str]:
     if not _covers(new.deny, old.deny):
         losses["deny"] = "deny is narrower" if new.deny else "deny is dropped"
     return losses
+
+
+def bypassed_route(spec: ServiceSpec, port: Port, default_port: int = 0) -> Route | None:
+    """Return a protected route that leads to the same container port. If only the image knows the route's
+    port, it may be any.
+    """
+    if port.protocol.lower() not in ("", "tcp"):
+        return None
+    for route in spec.routes:
+        is_target = (route.port or default_port) in (0, port.target_port)
+        if is_target and route.is_protected and not route.redirect:
+            return route
+    return None
 
 
 def _other_losses(old: Route, new: Route) -> Iterator[str]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from swarmpy.features.routes.plan import (
+    bypass,
     certificate_admission,
     health_admission,
     health_problems,
@@ -13,7 +14,7 @@ from swarmpy.features.routes.plan import (
 )
 from swarmpy.model.objects import Service
 from swarmpy.plan.explanation import Explanation
-from swarmpy.plan.releases import route_bypass, route_protection
+from swarmpy.plan.releases import route_protection
 from swarmpy.plan.rules import Rules
 from swarmpy.state.cluster_state import ClusterState
 
@@ -37,10 +38,11 @@ RULES = Rules(
     amendments=(
         certificate_admission.check_secrets,
         route_protection.amend,
+        bypass.amend,
     ),
     notes=(_notes, health_problems.health_notes),
     explainers=(_explain,),
     gauges=(metrics.certificate_gauges,),
     problems=(problems.route_problems, health_problems.health_problems),
-    risks=(route_bypass.risks,),
+    risks=(bypass.risks,),
 )

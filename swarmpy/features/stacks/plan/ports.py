@@ -9,7 +9,7 @@ from swarmpy.model.specs import Port, ServiceSpec, compact_json, parse_spec, ser
 from swarmpy.plan.access.fields import port_grant, private_listener
 from swarmpy.plan.access.ownership import Owner, specs_of
 from swarmpy.plan.releases import history, specs
-from swarmpy.plan.releases.route_bypass import bypassed_route
+from swarmpy.plan.releases.route_protection import bypassed_route
 from swarmpy.state.cluster_state import ClusterState
 
 

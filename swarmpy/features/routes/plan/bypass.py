@@ -4,28 +4,19 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from swarmpy.model.labels.routes import NOT_HTTP, Route
+from msgspec.structs import replace
+
+from swarmpy.model.commands import AnyCommand
+from swarmpy.model.labels.routes import NOT_HTTP
 from swarmpy.model.objects import Service
-from swarmpy.model.specs import Port, ServiceSpec
 from swarmpy.plan.access.fields import port_grant
 from swarmpy.plan.access.ownership import Owner
+from swarmpy.plan.declaration import Admitted
 from swarmpy.plan.problem_types import Facts, Problem
 from swarmpy.plan.problems.risks import of_service
 from swarmpy.plan.releases.history import stack_of
+from swarmpy.plan.releases.route_protection import bypassed_route, changed_services
 from swarmpy.state.cluster_state import ClusterState
-
-
-def bypassed_route(spec: ServiceSpec, port: Port, default_port: int = 0) -> Route | None:
-    """Return a protected route that leads to the same container port. If only the image knows the route's
-    port, it may be any.
-    """
-    if port.protocol.lower() not in ("", "tcp"):
-        return None
-    for route in spec.routes:
-        is_target = (route.port or default_port) in (0, port.target_port)
-        if is_target and route.is_protected and not route.redirect:
-            return route
-    return None
 
 
 def _open_ports(state: ClusterState, service: Service) -> Iterator[tuple[str, str]]:
@@ -42,10 +33,16 @@ def _open_ports(state: ClusterState, service: Service) -> Iterator[tuple[str, st
             )
 
 
-def warnings(state: ClusterState, old: Service | None, new: Service) -> list[str]:
-    """Return a warning for each port that begins to bypass a route with this change."""
-    known = list(_open_ports(state, old)) if old else []
-    return [f"{detail}: {fix}" for detail, fix in _open_ports(state, new) if (detail, fix) not in known]
+def amend(_now: int, state: ClusterState, _command: AnyCommand, admitted: Admitted) -> Admitted:
+    """Warn of each port that begins to bypass a route with this command."""
+    changes, result = admitted
+    warnings: list[str] = []
+    for old, new in changed_services(state, changes):
+        known = list(_open_ports(state, old)) if old else []
+        warnings += (": ".join(found) for found in _open_ports(state, new) if found not in known)
+    if not warnings:
+        return admitted
+    return changes, replace(result, warnings=(*result.warnings, *warnings))
 
 
 def risks(facts: Facts) -> Iterator[Problem]:
