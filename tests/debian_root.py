@@ -18,8 +18,8 @@ from contextlib import suppress
 from pathlib import Path
 
 from tests import debian
-from tests.conventions import ROOT
 
+ROOT = Path(__file__).resolve().parent.parent
 PROJECT_DIR = "srv/swarmpy"
 PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 PACKAGES = "make,git,ca-certificates"

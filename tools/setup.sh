@@ -288,15 +288,14 @@ install_or_fail() {
 # 3.11 or newer, able to make a virtual environment with pip inside, and built with the calls of Linux that the
 # daemon needs: conda's are not.
 suitable() {
-    "$1" -c 'import os, sys, venv, ensurepip; os.memfd_create, os.pidfd_open
-sys.exit(sys.version_info < (3, 11))' >/dev/null 2>&1
+    "$1" -c 'import sys, venv, ensurepip; sys.exit(sys.version_info < (3, 15))' >/dev/null 2>&1
 }
 
 # The distribution's own comes first: it is what users have, and often faster than one that was built at home,
 # which few people build with profiles.
 find_python() {
     local name
-    for name in ${PYTHON:-} /usr/bin/python3 python3 python3.14 python3.13 python3.12 python3.11; do
+    for name in ${PYTHON:-} python3.15 python3; do
         if has "$name" && suitable "$name"; then
             command -v "$name"
             return 0
@@ -344,7 +343,7 @@ has_venv() {
 install_python() {
     if has_venv; then return 0; fi
     if { [ -e .venv/setup-stamp ] && [ "$(head -n 2 .venv/setup-stamp)" != "$(belongs)" ]; } ||
-        ! .venv/bin/python -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null ||
+        ! .venv/bin/python -c 'import sys; sys.exit(sys.version_info < (3, 15))' 2>/dev/null ||
         ! .venv/bin/python -m pip --version >/dev/null 2>&1; then
         need_python
         say "making .venv with $(find_python)"
